@@ -84,7 +84,29 @@ class StorageDamaged(Exception):
     The node must not start. The message contains the file and the offset."""
 
 
-class EntryUnreadable(StorageDamaged):
+class FromLaterRelease(StorageDamaged):
+    """Raised for data that only a later release can read.
+
+    The data is probably intact, so no message about it may advise replacing it."""
+
+    def __init__(self, what: object, why: object) -> None:
+        super().__init__(
+            f"{what} was written by a later release and cannot be read ({why}); keep the data, "
+            "and upgrade MetaStore"
+        )
+
+
+def check_format(what: object, found: int, supported: int) -> None:
+    """Raises FromLaterRelease if the format version `found` is higher than the `supported` one, and
+    ValueError if it is lower."""
+    why = f"it has format {found}, and this release reads format {supported}"
+    if found > supported:
+        raise FromLaterRelease(what, why)
+    if found < supported:
+        raise ValueError(why)
+
+
+class EntryUnreadable(FromLaterRelease):
     """Raised for a log entry that this release cannot decode.
 
     The node that proposed the entry can decode it and applies it. If this node skipped the entry,
@@ -92,10 +114,7 @@ class EntryUnreadable(StorageDamaged):
     continues with this entry."""
 
     def __init__(self, entry: LogEntry, why: object) -> None:
-        super().__init__(
-            f"entry {entry.index} of term {entry.term} was written by a later release and cannot "
-            f"be read ({why}); no data is lost: upgrade this node and restart it"
-        )
+        super().__init__(f"entry {entry.index} of term {entry.term}", why)
 
 
 class Applied(Struct, frozen=True):

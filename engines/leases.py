@@ -13,7 +13,7 @@ from typing import Protocol
 from msgspec import Struct, field
 from sortedcontainers import SortedList
 
-from metastore.engines.contract import LeaseChange, StorageDamaged
+from metastore.engines.contract import FromLaterRelease, LeaseChange, StorageDamaged
 from metastore.engines.meta_rows import decode_owner, encode_owner, in_order
 from metastore.engines.records import Sliced
 from metastore.engines.validation import (
@@ -476,6 +476,8 @@ def _encode(lease: StoredLease) -> bytes:
 def _decode(value: bytes) -> StoredLease:
     """Raises struct.error or ValueError if `_encode` has not made the value."""
     ttl_s, renewed_at, remaining_s, flags = _LEASE.unpack_from(value)
+    if flags & ~(_IS_OWN | _HAS_STAMP):
+        raise FromLaterRelease("the state", f"a lease has the flags {flags}")
     lease, end = StoredLease(ttl_s, renewed_at, remaining_s, bool(flags & _IS_OWN)), _LEASE.size
     if flags & _HAS_STAMP:
         lease.stamp = Stamp(*_STAMP.unpack_from(value, end))

@@ -15,8 +15,9 @@ from typing import NamedTuple, TypeAlias
 import msgpack
 
 from metastore.base.decoding import decode
-from metastore.engines.contract import StorageDamaged
+from metastore.engines.contract import FromLaterRelease, StorageDamaged
 from metastore.engines.timeline import Timeline
+from metastore.transport.protocol.operations import Alarm
 
 MetaRow: TypeAlias = tuple[bytes, bytes]
 """(name, value)"""
@@ -43,7 +44,11 @@ class Scalars(NamedTuple):
 
 def decode_scalars(value: bytes) -> Scalars:
     """Returns the decoded values. Raises StorageDamaged if the value is invalid."""
-    return decode(Scalars, value, lambda why: StorageDamaged(f"invalid scalars: {why}"))
+    scalars = decode(Scalars, value, lambda why: StorageDamaged(f"invalid scalars: {why}"))
+    if unknown := set(scalars.alarms).difference(Alarm):
+        # Other replicas would refuse operations because of this alarm.
+        raise FromLaterRelease("the state", f"unknown alarm {min(unknown)}")
+    return scalars
 
 
 def encode_owner(owner: str | None) -> bytes:

@@ -18,7 +18,7 @@ from metastore.engines.alarms import Alarms, allowed
 from metastore.engines.auth.authorizer import Authorizer
 from metastore.engines.auth.operations import CHANGES, READS, AuthOperations
 from metastore.engines.auth.tables import ADMINISTRATOR, AUTH_ROW, AuthTables
-from metastore.engines.contract import SKIPPED, EntryUnreadable, LogEntry, StorageDamaged
+from metastore.engines.contract import SKIPPED, EntryUnreadable, FromLaterRelease, LogEntry
 from metastore.engines.leases import LEASE_ROW, LEASED_ROW, LeaseOperations, Leases
 from metastore.engines.meta_rows import SCALARS_ROW, MetaRow, Scalars, decode_scalars
 from metastore.engines.mvcc import KeySpace
@@ -169,14 +169,7 @@ class State:
         """Does the same as `apply`, except for the physical compaction."""
         self._index = entry.index
         self._position = 0
-        try:
-            batch, self.keys.now_ms = split_time(decode_batch(entry.data))
-            internal = decode_internal_or_none(batch)
-            requests = list(map(decode_request, batch)) if internal is None else ()
-        except MalformedRequest as error:
-            # An error reply would be wrong: replicas with the release that wrote the entry can
-            # decode and apply it.
-            raise EntryUnreadable(entry, error) from None
+        requests, internal, self.keys.now_ms = decode_entry(entry)
         # If the terms differ, the leader that created the operations was deposed in between. Such a
         # leader must not let leases expire.
         if internal is not None and internal[0] == entry.term:
@@ -435,6 +428,21 @@ class State:
         )
 
 
+def decode_entry(
+    entry: LogEntry,
+) -> tuple[Sequence[Sequence[Operation]], tuple[int, Sequence[Operation]] | None, int]:
+    """Returns the requests of clients, the term and operations of the leader's own proposal or
+    None, and the leader's time. Raises EntryUnreadable unless the whole entry can be decoded."""
+    try:
+        batch, now_ms = split_time(decode_batch(entry.data))
+        internal = decode_internal_or_none(batch)
+        return list(map(decode_request, batch)) if internal is None else (), internal, now_ms
+    except MalformedRequest as error:
+        # An error reply would be wrong: replicas with the release that wrote the entry can decode
+        # and apply it.
+        raise EntryUnreadable(entry, error) from None
+
+
 def load_tables(meta_rows: Iterable[MetaRow]) -> Tables:
     """Decodes meta rows, which can be in any order. Raises StorageDamaged if they are invalid."""
     leases, sessions, auth, cursors = Leases(), SessionTable(), AuthTables(), Cursors()
@@ -455,9 +463,7 @@ def load_tables(meta_rows: Iterable[MetaRow]) -> Tables:
         elif name == SCALARS_ROW:
             scalars = decode_scalars(value)
         else:
-            raise StorageDamaged(
-                f"unknown meta row {name!r}; it may have been written by a later release"
-            )
+            raise FromLaterRelease("the state", f"unknown meta row {name!r}")
     leases.load(of_leases)
     sessions.load(of_sessions)
     auth.load(of_auth)

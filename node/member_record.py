@@ -14,19 +14,29 @@ from msgspec import Struct, field
 from msgspec.structs import astuple, replace
 
 from metastore.base.decoding import Unsigned, checked, unpack
-from metastore.engines.contract import EntryUnreadable, LogEntry, SnapshotMeta, StorageDamaged
+from metastore.engines.contract import (
+    EntryUnreadable,
+    FromLaterRelease,
+    LogEntry,
+    SnapshotMeta,
+    StorageDamaged,
+)
 from metastore.node.raft.changes import Changer, ChangeRefused, restore
 from metastore.node.raft.model import ConfigurationChange, ConfigurationState
 from metastore.transport.peers.peer_handshake import NO_BOOTSTRAP, BootstrapId
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState, Role
 from metastore.transport.protocol.operations import FIRST_VERSION
 
-_FORMAT = 2
+FORMAT_VERSION = 2
 _ORIGIN_BYTES = 8
 
 
 class RecordDamaged(Exception):
     """The bytes are not a member list that this version can decode."""
+
+
+class LaterRecord(RecordDamaged):
+    """The member list has a format version or a role that only a later release knows."""
 
 
 class MemberRecord(Struct, frozen=True, array_like=True):
@@ -175,7 +185,7 @@ class Membership(Struct, frozen=True, array_like=True):
 
     def encode(self) -> bytes:
         """Returns the list as bytes, for the field `configuration` of a SnapshotMeta."""
-        return bytes(msgpack.packb((_FORMAT, *astuple(self)), default=astuple))
+        return bytes(msgpack.packb((FORMAT_VERSION, *astuple(self)), default=astuple))
 
     @classmethod
     def decode(cls, data: bytes) -> "Membership":
@@ -234,7 +244,7 @@ def encode_edits(
     """Returns the `context` of a ConfigurationChange, with the changes of the member list that are
     not part of the Raft configuration."""
     records = [astuple(member) for member in put]
-    return bytes(msgpack.packb((_FORMAT, records, list(removed), seal)))
+    return bytes(msgpack.packb((FORMAT_VERSION, records, list(removed), seal)))
 
 
 def decode_edits(data: bytes) -> Edits:
@@ -261,14 +271,16 @@ def decode_change(entry: LogEntry) -> tuple[ConfigurationChange, Edits]:
 def _fields_in(data: bytes) -> list[object]:
     """Returns the fields after the number of the format."""
     match unpack(data, RecordDamaged):
-        case (int(number), *fields) if number == _FORMAT:
+        case (int(number), *fields) if number == FORMAT_VERSION:
             return fields
-    raise RecordDamaged(f"not a member list of format {_FORMAT}")
+        case (int(number), *_) if number > FORMAT_VERSION:
+            raise LaterRecord(f"the member list has format {number}")
+    raise RecordDamaged(f"not a member list of format {FORMAT_VERSION}")
 
 
 def _check_roles(members: Iterable[MemberRecord]) -> None:
     if any(member.role not in tuple(Role) for member in members):
-        raise RecordDamaged("a member has an unknown role")
+        raise LaterRecord("a member has an unknown role")
 
 
 def membership_of(meta: SnapshotMeta, file: object = "") -> Membership:
@@ -278,17 +290,19 @@ def membership_of(meta: SnapshotMeta, file: object = "") -> Membership:
         return Membership.decode(meta.configuration)
     except RecordDamaged as error:
         where = file or f"the member list at index {meta.index}"
+        if isinstance(error, LaterRecord):
+            raise FromLaterRelease(where, error) from None
         raise StorageDamaged(f"{where}: {error}") from None
 
 
 def membership_after(membership: Membership, entry: LogEntry) -> Membership:
     """Returns the member list after a configuration entry. An entry that cannot be applied changes
-    nothing, as on every node."""
+    nothing, as on every node. Raises EntryUnreadable."""
+    change, (put, removed, seal) = decode_change(entry)
     try:
-        change, (put, removed, seal) = decode_change(entry)
         configuration, progress = restore(membership.configuration, entry.index, 1)
         changer = Changer(configuration, progress, entry.index, 1)
         after = changer.make(change)[0].to_state()
-    except (ChangeRefused, EntryUnreadable):
+    except ChangeRefused:
         return membership
     return membership.changed(after, put=put, removed=removed, seal=seal, index=entry.index)

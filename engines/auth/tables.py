@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, TypeAlias
 import msgpack
 
 from metastore.base.decoding import decode
-from metastore.engines.contract import StorageDamaged
+from metastore.engines.contract import FromLaterRelease, StorageDamaged
 from metastore.transport.protocol.auth_ops import Permission
 
 FIRST_AUTH_REVISION = 1  # as in etcd; each change adds 1
@@ -157,7 +157,7 @@ class AuthTables:
             scalars = decode(tuple[int, bool, bytes], value)
             self.revision, self.is_enabled, self.token_secret = scalars
         else:
-            raise ValueError(name)
+            raise FromLaterRelease("the state", f"unknown meta row {name!r}")
 
     def _scalars(self) -> tuple[int, bool, bytes]:
         return self.revision, self.is_enabled, self.token_secret

@@ -12,7 +12,13 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta, StorageDamaged
+from metastore.engines.contract import (
+    FromLaterRelease,
+    LogRecord,
+    RecoveredLog,
+    SnapshotMeta,
+    StorageDamaged,
+)
 from metastore.engines.durable_log import recovered_log
 from metastore.engines.files import UNFINISHED, Files
 from metastore.engines.memory.segments import (
@@ -60,8 +66,8 @@ class Replay:
         return self.entries[-1].term if self.entries else self._base_term
 
     def take(self, record: SegmentRecord) -> None:
-        """Applies the next record. Raises InvalidLog if the record breaks a rule, and struct.error
-        or ValueError if the payload has another format."""
+        """Applies the next record. Raises InvalidLog if the record breaks a rule, struct.error or
+        ValueError if the payload is invalid, and FromLaterRelease."""
         if record.kind == RecordKind.ENTRY:
             self._take_entry(LogRecord(*decode_entry(record.payload)))
         elif record.kind == RecordKind.HARD_STATE:
@@ -69,8 +75,10 @@ class Replay:
         elif record.kind == RecordKind.SNAPSHOT:
             snapshot, keeps_suffix = decode_snapshot(record.payload)
             self._take_snapshot(snapshot, keeps_suffix)
-        else:
+        elif record.kind == RecordKind.SEGMENT:
             self._take_segment(decode_segment_start(record.payload), record.start)
+        else:
+            raise FromLaterRelease("the log", f"unknown record kind {record.kind}")
 
     def _take_entry(self, entry: LogRecord) -> None:
         if entry.index > self.last_index + 1:

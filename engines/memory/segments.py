@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from metastore.engines.contract import SnapshotMeta
+from metastore.engines.contract import SnapshotMeta, check_format
 
 FORMAT_VERSION = 1
 RECORD_BYTES_MAX = 256 << 20  # of the payload of one record
@@ -37,7 +37,8 @@ _CHECKED = struct.Struct("<QQIBQ")  # sequence, position, length, kind, synced
 _ENTRY = struct.Struct("<QQB")
 _HARD_STATE = struct.Struct("<QQQ")
 _SNAPSHOT = struct.Struct("<QQB")
-_SEGMENT = struct.Struct(f"<{len(SEGMENT_MAGIC)}sHQQQQQQQQ")
+_SEGMENT_FORMAT = struct.Struct(f"<{len(SEGMENT_MAGIC)}sH")  # the same in every format version
+_SEGMENT = struct.Struct(_SEGMENT_FORMAT.format + "QQQQQQQQ")
 HEADER_BYTES = _HEADER.size
 
 
@@ -46,9 +47,6 @@ class RecordKind(IntEnum):
     ENTRY = 2
     HARD_STATE = 3
     SNAPSHOT = 4
-
-
-_KINDS = frozenset(int(kind) for kind in RecordKind)
 
 
 class SegmentRecord(NamedTuple):
@@ -131,28 +129,27 @@ def encode_segment_start(start: SegmentStart) -> bytes:
 
 
 def decode_segment_start(payload: bytes) -> SegmentStart:
-    """Returns the decoded start of a segment. Raises ValueError if the magic or the format version
-    is wrong, and struct.error if the payload is too short."""
-    magic, version, sequence, term, voted_for, commit, index, snapshot_term, last, last_term = (
-        _SEGMENT.unpack_from(payload)
-    )
+    """Returns the decoded start of a segment. Raises FromLaterRelease for a later format,
+    ValueError for any other wrong format, and struct.error if the payload is too short."""
+    magic, version = _SEGMENT_FORMAT.unpack_from(payload)
     if magic != SEGMENT_MAGIC:
         raise ValueError("not a log segment")
-    if version != FORMAT_VERSION:
-        raise ValueError(
-            f"unsupported log format {version} (this release reads format {FORMAT_VERSION})"
-        )
+    check_format("the log", version, FORMAT_VERSION)
+    _, _, sequence, term, voted_for, commit, index, snapshot_term, last, last_term = (
+        _SEGMENT.unpack_from(payload)
+    )
     snapshot = SnapshotMeta(index, snapshot_term, payload[_SEGMENT.size :])
     return SegmentStart(sequence, (term, voted_for, commit), snapshot, last, last_term)
 
 
 def record_or_none(data: bytes, start: int, sequence: int) -> SegmentRecord | None:
-    """Returns the valid record that begins at `start`, or None if there is none."""
+    """Returns the valid record that begins at `start`, or None if there is none. Its kind can be
+    unknown, because a record of a later release must never be truncated as a torn tail."""
     if len(data) - start < HEADER_BYTES:
         return None
     magic, length, kind, synced, crc = _HEADER.unpack_from(data, start)
     end = start + HEADER_BYTES + length
-    if magic != MAGIC or kind not in _KINDS or length > RECORD_BYTES_MAX or end > len(data):
+    if magic != MAGIC or length > RECORD_BYTES_MAX or end > len(data):
         return None
     payload = data[start + HEADER_BYTES : end]
     checked = _CHECKED.pack(sequence, start, length, kind, synced)

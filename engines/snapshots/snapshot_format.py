@@ -32,7 +32,7 @@ import msgpack
 from msgspec import Struct
 
 from metastore.base.decoding import unpack
-from metastore.engines.contract import SnapshotMeta, StorageDamaged
+from metastore.engines.contract import FromLaterRelease, SnapshotMeta, StorageDamaged, check_format
 from metastore.engines.files import Files
 from metastore.engines.meta_rows import MetaRow
 from metastore.engines.records import KEY, MOD, KeyValue, record_bytes, visible
@@ -131,10 +131,10 @@ class BlockReader:
         magic, version = _START.unpack(self._read(_START.size))
         if magic != _MAGIC:
             raise self.damaged("not a snapshot file")
-        if version != FORMAT_VERSION:
-            raise self.damaged(
-                f"unsupported format {version} (this release reads format {FORMAT_VERSION})"
-            )
+        try:
+            check_format(self._path, version, FORMAT_VERSION)
+        except ValueError as error:
+            raise self.damaged(str(error)) from None
 
     def _checked(self) -> tuple[int, bytes]:
         length, crc, kind = _BLOCK.unpack(self._read(_BLOCK.size))
@@ -142,6 +142,8 @@ class BlockReader:
         self._crc = _checksum(kind, payload, self._crc)
         if self._crc != crc:
             raise self.damaged("checksum mismatch")
+        if kind > _FOOTER:
+            raise FromLaterRelease(self._path, f"unknown block kind {kind}")
         return kind, payload
 
     def _block(self) -> tuple[int, Any]:

@@ -74,7 +74,7 @@ def check_it_stops(cluster: NodeProcesses, node_id: int) -> None:
     last = cluster.log(node_id).splitlines()[-1]
     assert "was written by a later release" in last
     assert f"unknown operation {code_of(PutOfNextRelease)}" in last
-    assert "upgrade this node" in last
+    assert "upgrade MetaStore" in last
 
 
 def wait_for_cluster_version(cluster: NodeProcesses, version: int) -> None:

@@ -110,7 +110,7 @@ def test_a_replica_whose_data_was_changed_on_disk_is_quarantined_until_replaced(
 def check_the_quarantine(cluster: NodeProcesses, victim: int) -> None:
     with at_node(cluster, victim) as pinned:
         for level in ("local", "linearizable"):
-            with pytest.raises(ReplicaCorrupt, match="an empty data_dir"):
+            with pytest.raises(ReplicaCorrupt, match="a new data_dir"):
                 pinned.get(ALTERED, level=level)
         with pytest.raises(ReplicaCorrupt):
             pinned.put(ALTERED, "more")

@@ -242,7 +242,7 @@ def _check_applicant(membership: Membership, change: Enrollment | JoinRequest) -
         check_addresses(node_id, addresses_in(change))
     if node_id in membership.removed:
         raise ChangeDenied(
-            f"{REMOVED}; the id {node_id} cannot be reused: start it with an empty data_dir and "
+            f"{REMOVED}; the id {node_id} cannot be reused: start it with a new data_dir and "
             "without node_id"
         )
 
@@ -257,8 +257,8 @@ def _join(draft: Draft, change: JoinRequest) -> None:
     if listed.directory_id not in (0, change.directory_id):
         raise ChangeDenied(
             f"{LOST_DATA}: node {node_id} is now registered with another data directory. Check "
-            "this node's data_dir setting. If that directory is lost, start this node with an "
-            "empty data_dir"
+            "this node's data_dir setting. If that directory is lost, start this node with a "
+            "new data_dir"
         )
     if listed.directory_id and draft.is_active(node_id):
         # The node has the registered data directory, so its new addresses are accepted. If another
@@ -313,8 +313,8 @@ def _check_bootstrap(membership: Membership, node_id: int, bootstrap: BootstrapI
         raise ChangeDenied(
             f"{OTHER_BOOTSTRAP}: it was first started without the other members, or with a "
             "different member list. The two logs cannot be merged. To keep the data of the "
-            f"running cluster, start node {node_id} with an empty data_dir. To keep the data of "
-            f"node {node_id}, start the other nodes with an empty data_dir instead. If the nodes "
+            f"running cluster, start node {node_id} with a new data_dir. To keep the data of "
+            f"node {node_id}, start the other nodes with a new data_dir instead. If the nodes "
             "were restored with different member lists, restore all of them again with the same "
             "list"
         )
@@ -327,7 +327,7 @@ def _promote(draft: Draft, change: Promote) -> None:
         return
     if not draft.is_active(node_id):
         raise ChangeDenied(
-            f"metastore: node {node_id} has not joined yet; start it with an empty data_dir, "
+            f"metastore: node {node_id} has not joined yet; start it with a new data_dir, "
             "and promote it when it has caught up"
         )
     if not draft.is_caught_up(node_id):

@@ -212,7 +212,7 @@ NEW_DIRECTORY = (
 )
 ONLY_FOREIGN = (
     "no node of this cluster is reachable; correct the join setting, or correct cluster_id and "
-    "use an empty data_dir"
+    "use a new data_dir"
 )
 
 # Errors from a node of another cluster, which do not concern this cluster.

@@ -46,7 +46,7 @@ def check_join(settings: Settings, identity: Identity, book: AddressBook) -> Non
     if book.is_sole_member and identity.confirmed_list != _own_digest(settings):
         raise JoinRefused(
             "this node already has its own store, so it cannot join another one. To keep its "
-            "data, remove the `join` setting. To join, start it with an empty data_dir"
+            "data, remove the `join` setting. To join, start it with a new data_dir"
         )
 
 
@@ -245,7 +245,7 @@ class SplitBrainGuard:
                 raise OtherBootstrap(
                     f"this node has its own data, but the store at {_shown(address)} has a "
                     "majority of the nodes in `members`, and two stores cannot be merged. To "
-                    "join that store, start this node with an empty data_dir. To save this "
+                    "join that store, start this node with a new data_dir. To save this "
                     "node's data first, start it at another address and without `members`"
                 )
 
@@ -267,9 +267,9 @@ class SplitBrainGuard:
             return text + (
                 f"There is a separate store at each of "
                 f"{_addresses([self._settings.own_member, *with_data])}. Choose the one to keep, "
-                "stop the others, and start them with an empty folder (data_dir)"
+                "stop the others, and start them with a new folder (data_dir)"
             )
-        return text + "Start them with an empty folder (data_dir), or correct `members`"
+        return text + "Start them with a new folder (data_dir), or correct `members`"
 
     # A recovered store serves without a majority, so a second store can get one
 
@@ -291,7 +291,7 @@ class SplitBrainGuard:
                 raise OtherBootstrap(
                     f"this node was recovered, but another store at {_shown(address)} serves the "
                     "same members (split brain). Choose the store to keep, and start the nodes "
-                    "of the other store with an empty data_dir"
+                    "of the other store with a new data_dir"
                 )
 
     # A move or a copy

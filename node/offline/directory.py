@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 
 from metastore.base import file_locks
-from metastore.engines.contract import StorageDamaged, StorageFailed
+from metastore.engines.contract import FromLaterRelease, StorageDamaged, StorageFailed
 from metastore.engines.rocksdb.binding import EngineMissing
 from metastore.node.offline.contents import Contents, MemoryContents, Progress
 from metastore.node.offline.rocksdb_contents import open_rocksdb
@@ -115,7 +115,9 @@ def check_protobuf() -> None:
 
 def is_damage(error: BaseException) -> bool:
     """Returns whether the data are damaged or incomplete. Other causes return False: missing
-    permissions, a failing disk, a full temporary folder, or too little memory."""
+    permissions, a failing disk, a full temporary folder, too little memory, or a later release."""
+    if isinstance(error, FromLaterRelease):
+        return False
     if isinstance(error.__context__, MemoryError):  # the engines also report this as damage
         return False
     return isinstance(error, StorageDamaged | DataDirectoryForeign | FileNotFoundError)

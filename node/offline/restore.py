@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from metastore.engines.contract import SnapshotMeta
+from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files
 from metastore.engines.memory.records import MemoryRecords
@@ -122,6 +122,7 @@ def restore(
     with new_data_directory(data_dir, identity) as directory:
         adopted_file = data_dir / _ADOPTED
         adopted = adopt_snapshot(backup, adopted_file, progress)
+        check_header(adopted.header, backup)
         start = _new_start(adopted.header, backup, members, bump_revision)
         start = start._replace(keeps_revision=not bump_revision)
         filled = _fill(directory, adopted_file, start, progress)
@@ -174,8 +175,6 @@ def _new_start(
     old: SnapshotHeader, backup: Path, members: Sequence[MemberRecord], bump_revision: int
 ) -> TimelineStart:
     """Raises RestoreRefused if the members or numbers are not valid."""
-    if max(old.meta.index, old.revision) > START_MAX:
-        raise RestoreRefused("the log index or the revision is too close to the 64-bit limit")
     if bump_revision and old.revision + bump_revision > TIME_US_MAX:
         raise RestoreRefused(f"revision {old.revision} + {bump_revision} does not fit in 53 bits")
     # All members must be restored from the same file. Otherwise their states would differ
@@ -265,5 +264,19 @@ def install_state(store: Store, log: DurableLog, meta: SnapshotMeta, file: Path)
 
 
 def check_backup(path: Path, progress: Progress) -> SnapshotHeader:
-    """Reads a whole backup and returns its header. Raises StorageDamaged or OSError."""
-    return verify(path, ReadingFiles(progress))
+    """Reads a whole backup and returns its header. Raises OSError, and StorageDamaged unless this
+    release can restore the backup."""
+    header = verify(path, ReadingFiles(progress))
+    check_header(header, path)
+    return header
+
+
+def check_header(header: SnapshotHeader, path: Path) -> None:
+    """Raises StorageDamaged unless a new cluster can start from the file with this header."""
+    membership_of(header.meta, path)
+    numbers = (header.meta.index, header.meta.term, header.revision, header.compacted_revision)
+    if not all(0 <= number <= START_MAX for number in numbers):
+        raise StorageDamaged(
+            f"{path}: the log index, the term or a revision is negative or too close to the 64-bit "
+            "limit"
+        )

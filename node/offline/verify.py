@@ -9,19 +9,23 @@ from enum import Enum
 from pathlib import Path
 from typing import NamedTuple, cast
 
-from metastore.engines.contract import RecoveredLog, SnapshotMeta, StorageDamaged
+from metastore.engines.contract import (
+    EntryUnreadable,
+    FromLaterRelease,
+    RecoveredLog,
+    SnapshotMeta,
+    StorageDamaged,
+)
 from metastore.engines.durable_log import DurableLog
 from metastore.engines.records import KEY, LEASE, MOD, KeyValue, is_tombstone, mark_newest
 from metastore.engines.snapshots.digests import hash_versions
-from metastore.engines.snapshots.verification import verify as verify_snapshot
-from metastore.engines.state import State
+from metastore.engines.state import State, decode_entry
 from metastore.engines.store import Store
-from metastore.node.member_record import MemberRecord, Membership, membership_of
+from metastore.node.member_record import MemberRecord, Membership, decode_change, membership_of
 from metastore.node.offline.contents import (
     Contents,
     KeptSnapshot,
     Progress,
-    ReadingFiles,
     StoredState,
 )
 from metastore.node.offline.directory import (
@@ -35,7 +39,8 @@ from metastore.node.offline.directory import (
     text_of,
 )
 from metastore.node.offline.etcd.bolt import check_hash, is_etcd_snapshot
-from metastore.node.raft.model import ConfigurationChange, EntryType
+from metastore.node.offline.restore import check_backup, check_header
+from metastore.node.raft.model import EntryType
 from metastore.node.storage.identity import DataDirectoryForeign, Identity
 from metastore.node.storage.recovery import recover
 
@@ -46,6 +51,7 @@ class Integrity(Enum):
     SOUND = "sound"
     WARNING = "warning"  # a start can handle it, but the operator should look at it
     UNREAD = "unread"  # the part could not be read, so its state is unknown
+    NEWER = "newer"  # a later release wrote the part, and only such a release can verify it
     DAMAGED = "damaged"
 
 
@@ -72,8 +78,8 @@ def verify_directory(
     with held(path):
         try:
             identity = identity_of(path)
-        except DataDirectoryForeign as error:
-            yield CheckedPart(Integrity.DAMAGED, "identity", str(error))
+        except (DataDirectoryForeign, FromLaterRelease) as error:
+            yield _failure("identity", error)
             return
         yield from _check_identity(identity, cluster_id, node_id)
         if not identity.has_log and not log_of(path, identity).exists():
@@ -90,7 +96,8 @@ def verify_directory(
 
 
 def verify_file(path: Path, progress: Progress) -> Iterator[CheckedPart]:
-    """Checks one file: a snapshot, a backup or an etcd snapshot. Raises ProtobufMissing."""
+    """Checks one file: a snapshot, a backup or an etcd snapshot. The checks are the same as in a
+    restore. Raises ProtobufMissing."""
     try:
         if is_etcd_snapshot(path):
             check_protobuf()
@@ -98,8 +105,9 @@ def verify_file(path: Path, progress: Progress) -> Iterator[CheckedPart]:
 
             check_hash(path, progress)
             origin, header = "from etcd, ", check_snapshot(path, progress)
+            check_header(header, path)
         else:
-            origin, header = "", verify_snapshot(path, ReadingFiles(progress))
+            origin, header = "", check_backup(path, progress)
     except BAD as error:
         yield _failure("snapshot", error)
         return
@@ -166,12 +174,8 @@ def _check_log(log: RecoveredLog) -> Iterator[CheckedPart]:
             )
     for entry in log.entries:
         if entry.type not in tuple(EntryType):
-            raise StorageDamaged(f"entry {entry.index} has unknown type {entry.type}")
-        if entry.type != EntryType.NORMAL:
-            try:
-                ConfigurationChange.decode(entry.data)
-            except ValueError as error:
-                raise StorageDamaged(f"entry {entry.index}: {error}") from None
+            raise EntryUnreadable(entry, f"unknown type {entry.type}")
+        (decode_entry if entry.type == EntryType.NORMAL else decode_change)(entry)
     term, voted_for, commit = log.hard_state
     entries = f"{len(log.entries)} entries" + (
         f" ({log.entries[0].index} to {log.entries[-1].index})" if log.entries else ""
@@ -214,7 +218,7 @@ def _check_together(
             has_log=identity.has_log,
         )
     except StorageDamaged as error:
-        yield CheckedPart(Integrity.DAMAGED, "together", str(error))
+        yield _failure("together", error)
         return
     committed, last_index = result.durable_commit_index, result.mirror.last_index()
     if committed > last_index:
@@ -241,6 +245,8 @@ def _check_members(membership: Membership, node_id: int) -> Iterator[CheckedPart
 
 
 def _failure(part: str, error: BaseException) -> CheckedPart:
+    if isinstance(error, FromLaterRelease):
+        return CheckedPart(Integrity.NEWER, part, str(error))
     verdict = Integrity.DAMAGED if is_damage(error) else Integrity.UNREAD
     return CheckedPart(verdict, part, text_of(error))
 

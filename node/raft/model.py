@@ -59,7 +59,7 @@ class LogLost(RaftFailed):
             "received a commit index beyond the last entry: this node has lost entries that it "
             "had acknowledged (was its data directory emptied or restored from an older copy?). "
             "If another process is running with this node_id, never start this one again. "
-            "Otherwise, start it with an empty data_dir"
+            "Otherwise, start it with a new data_dir"
         )
 
 
@@ -74,7 +74,7 @@ class LeaderLacksEntries(RaftFailed):
             "restored from an older copy, or was there a power loss with syncing disabled?). "
             "This node has stopped to preserve these writes. To continue with its data, stop the "
             "other nodes and run `metastore recover` on its data_dir. To discard the writes, "
-            "start it with an empty data_dir"
+            "start it with a new data_dir"
         )
 
 

@@ -225,7 +225,7 @@ class Quarantine:
         node_id = self._own_replica[0]
         return (
             f"the data of node {node_id} differs from the other replicas; it will not serve "
-            "clients until it is restarted with an empty data_dir"
+            "clients until it is restarted with a new data_dir"
         )
 
     def refuses(self, identity: bytes, frame: ClientFrame | TokenRequest) -> bool:

@@ -179,7 +179,7 @@ class LeaderSearch:
                 "this node has bootstrapped its own cluster, but is receiving messages from node "
                 f"{sender}, the leader of another cluster with the same cluster_id. If this node "
                 "belongs to that cluster, list all of its members in the `members` setting, and "
-                "start this node with an empty data_dir. Otherwise, choose another cluster_id"
+                "start this node with a new data_dir. Otherwise, choose another cluster_id"
             )
 
 

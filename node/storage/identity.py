@@ -25,6 +25,7 @@ from msgspec.structs import asdict, astuple, replace
 from metastore.base import file_locks, system
 from metastore.base.decoding import checked
 from metastore.base.private_files import data_file_mode, keep_mode
+from metastore.engines.contract import FromLaterRelease, check_format
 from metastore.node.settings.values import DEFAULT_CLUSTER, parse_cluster_id
 from metastore.transport.peers.peer_handshake import BootstrapId
 
@@ -36,7 +37,7 @@ DIRECTORY_ID_BITS = 64
 # The incarnation has 64 bits. Its steps are almost equal. So after one more start than its copies,
 # a directory has the highest incarnation. This holds for the first 4,096 starts after the copy.
 INCARNATION_STEP, INCARNATION_RANDOM = 1 << 40, 1 << 28
-FORMAT_VERSION = 2
+FORMAT_VERSION = 2  # of the identity file, the directory's layout and the rows in RocksDB
 # A directory that contains only these names counts as empty.
 _IGNORED_NAMES = {LOCK_FILE, "lost+found", ".DS_Store"}  # the Finder of macOS leaves the last one
 
@@ -75,7 +76,7 @@ class RemovedFromCluster(Exception):
     def __init__(self, node_id: int) -> None:
         super().__init__(
             f"node {node_id} was removed from the cluster, and its id cannot be reused; to use "
-            "this machine again, start it with an empty data_dir and without node_id"
+            "this machine again, start it with a new data_dir and without node_id"
         )
         self.node_id = node_id
 
@@ -129,7 +130,7 @@ class CopiedDirectory(Exception):
     def __init__(self, node_id: int, address: str) -> None:
         super().__init__(
             f"this data_dir is a copy of the directory of node {node_id}, which is running at "
-            f"{address}. To add this machine to the cluster, start it with an empty data_dir. To "
+            f"{address}. To add this machine to the cluster, start it with a new data_dir. To "
             "move the node here, stop the original first"
         )
 
@@ -188,7 +189,7 @@ class DataDirectory:
         if self.identity.has_log and not (log.is_dir() and any(log.iterdir())):
             raise DataDirectoryWiped(
                 f"data directory {self.path} has lost its log ({log.name} is missing or empty), "
-                "and with it its votes; restore the log, or start the node with an empty data_dir"
+                "and with it its votes; restore the log, or start the node with a new data_dir"
             )
 
     def note_enrollment(self, node_id: int, *, joins: BootstrapId | None) -> None:
@@ -231,7 +232,7 @@ class DataDirectory:
                 return  # only the lock file was deleted, and no other node has started meanwhile
         raise DataDirectoryUnusable(
             f"the files in the data directory {self.path} were deleted while the node was running; "
-            "start the node with an empty data_dir"
+            "start the node with a new data_dir"
         )
 
     def free_bytes(self) -> int:
@@ -254,7 +255,7 @@ def open_data_directory(path: Path, cluster_id: int, node_id: int, engine: str) 
 
     Raises DataDirectoryLocked if another process uses the directory. Raises DataDirectoryForeign if
     the directory belongs to another node, cluster or engine. Raises DataDirectoryUnusable if a file
-    operation fails."""
+    operation fails, and FromLaterRelease."""
     try:
         _create(path)
         lock_file = _lock(path)
@@ -300,9 +301,9 @@ def _check_unused(path: Path) -> None:
         identity = read_identity(path / IDENTITY_FILE)
         raise DataDirectoryForeign(
             f"data directory {path} belongs to node {identity.node_id} of cluster "
-            f"{identity.cluster_id}; use an empty directory"
+            f"{identity.cluster_id}; use another directory"
         )
-    _check_empty(path, "is not empty: it contains {}; use an empty directory")
+    _check_empty(path, "is not empty: it contains {}; use another directory")
 
 
 def _empty(path: Path) -> None:
@@ -369,7 +370,7 @@ def _start(path: Path, expected: Identity) -> Identity:
         stored = replace(stored, node_id=stored.node_id or expected.node_id)
         _check_same(path, stored, replace(expected, node_id=expected.node_id or stored.node_id))
     else:
-        advice = "use an empty directory, or restore the identity file from a backup of this node"
+        advice = "use another directory, or restore the identity file from a backup of this node"
         _check_empty(
             path, "has no identity file but contains {}; " + advice, IDENTITY_FILE + ".new"
         )
@@ -386,16 +387,13 @@ def _start(path: Path, expected: Identity) -> Identity:
 def read_identity(file: Path) -> Identity:
     """Returns the identity from the file.
 
-    Raises DataDirectoryForeign if the file is not an identity file of this version. Raises OSError
+    Raises FromLaterRelease, DataDirectoryForeign if the file is not an identity file, and OSError
     if the file cannot be read."""
     try:
         record: dict[str, Any] = json.loads(file.read_bytes())
-        format_version = record.pop("format")
-        if format_version != FORMAT_VERSION:
-            raise DataDirectoryForeign(
-                f"{file} has format {format_version!r}, but this release reads format "
-                f"{FORMAT_VERSION}; use the release that wrote it"
-            )
+        check_format(file, record.pop("format"), FORMAT_VERSION)
+        if unknown := record.keys() - Identity.__struct_fields__:
+            raise FromLaterRelease(file, f"unknown field {min(unknown)[:40]!r}")
         identity = checked(Identity, astuple(Identity(**record)))
         if not 0 < identity.directory_id < 1 << DIRECTORY_ID_BITS:
             raise ValueError("invalid directory_id")
@@ -403,8 +401,8 @@ def read_identity(file: Path) -> Identity:
             raise ValueError("invalid bootstrap id")
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
         raise DataDirectoryForeign(
-            f"{file} is not an identity file ({error}); restore it from a backup of this node, or "
-            "start the node with an empty data_dir"
+            f"{file} is not an identity file ({error}); the other files may be intact, so keep the "
+            "directory, and restore this file from a backup of the node or use a new data_dir"
         ) from None
     return identity
 

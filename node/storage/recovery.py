@@ -36,7 +36,7 @@ BOOTSTRAP_INDEX = 1
 BOOTSTRAP_TERM = 1
 LOG_IS_GONE = (
     "the log is empty, but this node had one: it has lost its log, and with it its votes; restore "
-    "the log, or start the node with an empty data_dir"
+    "the log, or start the node with a new data_dir"
 )
 
 

@@ -48,12 +48,12 @@ UNKNOWN_NODE_GRACE_S = 5.0  # a new member can send before this node has applied
 _ADVICE = {
     PeerRefusal.OTHER_BOOTSTRAP: (
         "; the two nodes belong to different bootstraps of this cluster. Decide whose data to "
-        "keep, and start the other node with an empty data_dir"
+        "keep, and start the other node with a new data_dir"
     ),
     PeerRefusal.OLD_INCARNATION: (
         "; another process is using this node id, or has used it. If an older process of the node "
         "is still running, stop it. If the data_dir was restored from an older copy, it may be "
-        "missing votes and acknowledged writes: start the node with an empty data_dir"
+        "missing votes and acknowledged writes: start the node with a new data_dir"
     ),
 }
 

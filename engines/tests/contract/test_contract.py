@@ -115,7 +115,7 @@ def test_a_store_without_a_raft_node_reports_the_state_standalone(store: Any) ->
 def test_an_entry_of_a_later_release_is_not_applied(store: Any) -> None:  # I3
     run(store, put(b"k", b"v"))
     later = LogRecord(1, 2, 0, encode_batch([encode_request([(99, b"k")])]))
-    with pytest.raises(EntryUnreadable, match=r"entry 2 .* upgrade this node"):
+    with pytest.raises(EntryUnreadable, match=r"entry 2 .* upgrade MetaStore"):
         store.apply([later])
     assert store.last_applied == 1
 

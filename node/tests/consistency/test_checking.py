@@ -318,7 +318,7 @@ def test_a_quarantined_replica_refuses_reads_and_writes(one: Checked, request_: 
     (answer,) = one.node.answers()
     assert isinstance(answer, envelope.Error)
     assert answer.code == ErrorCode.CORRUPT
-    assert "an empty data_dir" in answer.message
+    assert "a new data_dir" in answer.message
 
 
 def test_a_quarantined_replica_makes_no_backup(one: Checked) -> None:

@@ -80,7 +80,7 @@ def test_a_member_with_a_log_of_the_same_bootstrap_may_register() -> None:
 def test_a_log_of_another_bootstrap_is_refused_with_the_command_that_repairs_it(
     node_id: int,
 ) -> None:
-    assert f"start node {node_id} with an empty data_dir" in refusal(
+    assert f"start node {node_id} with a new data_dir" in refusal(
         BOOTSTRAPPED, join(node_id, bootstrap=BootstrapId(5, 6))
     )
 

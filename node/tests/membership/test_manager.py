@@ -250,11 +250,11 @@ def test_a_join_from_another_bootstrap_is_logged_once_without_the_advice_for_the
     with capture_logs() as logged:
         for _ in range(2):
             refused = cluster.ask(member_change([structs.replace(join(2), bootstrap=(5, 6))]))
-            assert "start node 2 with an empty data_dir" in refused.fields[0]
+            assert "start node 2 with a new data_dir" in refused.fields[0]
     (line,) = logged
     assert (line["event"], line["sender"]) == ("another bootstrap of this cluster exists", 2)
     assert "has a majority" in line["advice"]
-    assert "empty data_dir" not in str(line)
+    assert "new data_dir" not in str(line)
 
 
 REMOVE_1 = (Change(ChangeType.REMOVE, 1),)
@@ -276,7 +276,7 @@ def test_an_entry_of_a_later_release_raises_an_error_that_advises_an_upgrade(
     data: bytes,
 ) -> None:  # I3
     server = MemberCluster(1).at(1)
-    with pytest.raises(EntryUnreadable, match=r"entry 9 .* upgrade this node"):
+    with pytest.raises(EntryUnreadable, match=r"entry 9 .* upgrade MetaStore"):
         server.manager.on_entry(Entry(1, 9, EntryType.CONFIGURATION, data))
     assert (server.manager.membership, server.changes) == (bootstrapped(record(1)), [])
 

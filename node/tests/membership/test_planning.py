@@ -160,7 +160,7 @@ def test_a_learner_that_is_behind_is_not_promoted() -> None:
 
 def test_a_node_that_has_not_joined_is_not_promoted() -> None:
     assert refusal(awaiting(three(), record(4)), promote(4)) == (
-        "metastore: node 4 has not joined yet; start it with an empty data_dir, and "
+        "metastore: node 4 has not joined yet; start it with a new data_dir, and "
         "promote it when it has caught up"
     )
 

@@ -306,27 +306,6 @@ def test_a_missing_snapshot_is_reported_if_the_log_begins_after_it(tmp_path: Pat
     assert "the log starts after index 5" in sentence
 
 
-@pytest.mark.parametrize(
-    ("entry_type", "data", "message"),
-    [
-        (9, b"", "has unknown type 9"),
-        (2, b"\0\5", "a configuration change is truncated at 2 bytes"),
-    ],
-)
-def test_an_entry_that_no_node_can_apply_is_found_by_its_index(
-    tmp_path: Path, entry_type: int, data: bytes, message: str
-) -> None:
-    path = make_directory(tmp_path / "data", "memory")
-    log = WriteAheadLog(path / "wal")
-    log.recover()
-    log.append([LogRecord(2, LAST_INDEX + 1, entry_type, data)], None, None)
-    log.close()
-    ((part, sentence),) = damages(path)
-    assert part == "log"
-    assert sentence.startswith(f"entry {LAST_INDEX + 1}")
-    assert message in sentence
-
-
 # --- a backup alone
 
 

@@ -92,7 +92,7 @@ def test_a_quarantined_node_cancels_its_watches_and_refuses_new_ones_until_the_q
     bench.send(WatchRequest(2, b"k", b"", 0, 0, 10))
     ended = [frame for frame in bench.environment.replies if isinstance(frame, Canceled)]
     assert [frame.request_id for frame in ended] == [1, 2]
-    assert all("an empty data_dir" in frame.reason for frame in ended)
+    assert all("a new data_dir" in frame.reason for frame in ended)
     bench.propose(QuarantineChange(1, DIRECTORY, False))
     bench.send(WatchRequest(3, b"k", b"", 0, 0, 10))
     assert isinstance(bench.environment.replies[-1], Watched)

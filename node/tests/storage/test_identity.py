@@ -170,7 +170,6 @@ def test_a_first_start_that_crashed_before_its_identity_was_complete_may_be_repe
         "7",
         '{"format": 2}',
         '{"format": 2, "cluster_id": "99", "node_id": 1, "engine": "memory", "directory_id": 5}',
-        '{"format": 2, "cluster_id": 99, "node_id": 1, "engine": "memory", "more": 1}',
         '{"format": 2, "cluster_id": 99, "node_id": 1, "engine": "memory", "directory_id": 0}',
         '{"format": 2, "cluster_id": 99, "node_id": 1, "engine": "memory", "directory_id": '
         "18446744073709551616}",
@@ -181,14 +180,6 @@ def test_a_first_start_that_crashed_before_its_identity_was_complete_may_be_repe
 def test_a_damaged_identity_file_is_refused(tmp_path: Path, text: str) -> None:
     (tmp_path / "identity").write_bytes(text.encode("latin-1"))
     with pytest.raises(DataDirectoryForeign, match="is not an identity file"):
-        start(tmp_path)
-
-
-def test_an_identity_of_a_newer_format_is_refused_as_such_even_with_other_fields(
-    tmp_path: Path,
-) -> None:
-    (tmp_path / "identity").write_text('{"format": 3, "name": "x"}')
-    with pytest.raises(DataDirectoryForeign, match="the release that wrote it"):
         start(tmp_path)
 
 
@@ -250,7 +241,7 @@ def test_a_directory_that_lost_its_log_is_refused(tmp_path: Path, leaves_folder:
     again = open_data_directory(tmp_path, CLUSTER, 1, "memory")
     with pytest.raises(DataDirectoryWiped, match="has lost its log") as caught:
         again.check_log(log)
-    assert "start the node with an empty data_dir" in str(caught.value)
+    assert "start the node with a new data_dir" in str(caught.value)
     log.mkdir(exist_ok=True)
     (log / "segment").write_text("x")
     again.check_log(log)

@@ -105,7 +105,7 @@ def test_an_entry_type_of_a_later_release_is_refused_with_advice_to_upgrade(
     disk.start()
     disk.log.append([LogRecord(1, 2, 3, b"")], (1, 0, 1), None)
     disk.crash()
-    with pytest.raises(EntryUnreadable, match=r"entry 2 .* upgrade this node"):
+    with pytest.raises(EntryUnreadable, match=r"entry 2 .* upgrade MetaStore"):
         disk.start()
 
 

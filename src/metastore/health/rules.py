@@ -27,7 +27,7 @@ CLOCKS_S_MAX = 5.0  # includes the time between the replies of two nodes
 ADD_ADDRESS = "add it to the `members` setting of every node"
 _NETWORK = "check the peer addresses and the network between the nodes"
 _DISK = "check the disk of this node"
-_REPLACE = "start it with an empty data_dir"
+_REPLACE = "start it with a new data_dir"
 
 RULES: list[Rule] = []  # in the order in which findings of the same severity are shown
 

@@ -31,7 +31,10 @@ class LastRuns:
             stored = found.json(dict) if found else {}
             self.times = {name: datetime.fromisoformat(text) for name, text in stored.items()}
         except (TypeError, ValueError) as error:
-            raise ValueError(f"the key {key!r} does not contain run times; delete it") from error
+            raise ValueError(
+                f"the key {key!r} does not contain run times; check whether another application "
+                "or a later release has written it"
+            ) from error
         self.inherited = set(self.times)  # the jobs that have run under earlier leaders
 
     def record(self, runs: Mapping[str, datetime], known: Collection[str]) -> None:

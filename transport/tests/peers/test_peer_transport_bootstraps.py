@@ -50,8 +50,8 @@ def test_a_peer_whose_bootstrap_has_diverged_is_refused_on_the_open_connection(
     refused, reported = [record.getMessage() for record in caplog.records]
     assert refused.startswith("refused a message from node 2: other bootstrap; ")
     assert reported.startswith("node 1 refuses this node: other bootstrap; ")
-    assert "with an empty data_dir" in refused
-    assert "with an empty data_dir" in reported
+    assert "with a new data_dir" in refused
+    assert "with a new data_dir" in reported
 
 
 def test_a_node_without_a_log_sends_nothing_before_it_knows_the_bootstrap(
@@ -120,4 +120,4 @@ def test_an_older_copy_of_a_node_is_refused_and_logs_the_command_that_repairs_it
     assert restored.refusals == {1: "old incarnation"}
     reported = caplog.records[-1].getMessage()
     assert reported.startswith("node 1 refuses this node: old incarnation; ")
-    assert "with an empty data_dir" in reported
+    assert "with a new data_dir" in reported

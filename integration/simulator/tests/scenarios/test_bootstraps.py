@@ -96,7 +96,7 @@ def test_a_node_that_bootstrapped_its_own_cluster_stops_when_the_other_members_s
     assert simulation.run_until(lambda: not node.is_running, 60.0)
     assert isinstance(node.ended_by, OtherBootstrap)
     code, reason = describe(node.ended_by)
-    assert (code, "with an empty data_dir" in reason) == (NodeExitCode.IDENTITY, True)
+    assert (code, "with a new data_dir" in reason) == (NodeExitCode.IDENTITY, True)
     write(cluster, "real/after")
 
 

@@ -23,6 +23,7 @@ from metastore.cli.terminal.printing import TABLE, output_option, progress_bar, 
 from metastore.client import ops
 from metastore.client.cluster.backups import BackupFacts, NotCurrent, fetch_backup
 from metastore.client.errors import Unavailable
+from metastore.engines.contract import FromLaterRelease
 from metastore.node.offline.directory import BAD, is_damage
 from metastore.node.offline.restore import check_backup
 
@@ -124,6 +125,11 @@ def _check(path: Path) -> None:
     """Reads and verifies the backup. Raises Unavailable if the backup is damaged."""
     try:
         check_backup(path, lambda description, done, total: None)
+    except FromLaterRelease as error:
+        raise Unavailable(
+            "the node runs a later release, whose backup this release cannot verify; make the "
+            "backup with the node's release"
+        ) from error
     except BAD as error:
         if not is_damage(error):  # this machine cannot read the file, so the node is not the cause
             raise

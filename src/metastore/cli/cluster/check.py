@@ -90,7 +90,7 @@ def _print(found: ReplicaCheck) -> None:
     differing = [replica for replica in found.replicas if replica.verdict == "differs"]
     for replica in differing:
         reason = "differs from the majority" if any(replica.digest) else "cannot read its data"
-        advice = "stop it, and restart it with an empty data_dir"
+        advice = "stop it, and restart it with a new data_dir"
         warn(f"node {replica.node_id} {reason} and no longer serves clients; {advice}")
     if not differing and not found.is_alike:
         warn(

@@ -41,7 +41,7 @@ def _next_steps(members: Sequence[Member], cluster_id: int, has_keys: bool) -> I
         if member.state == MemberState.AWAITED:
             line = _serve_line(member, members, cluster_id, has_keys)
             yield (
-                f"node {member.node_id} has not joined yet; start it with an empty data_dir, "
+                f"node {member.node_id} has not joined yet; start it with a new data_dir, "
                 f"adding any options that your nodes need, such as --engine: {line}"
             )
         elif member.state == MemberState.JOINING:
@@ -160,7 +160,7 @@ def add(ctx: click.Context, node_id: int, address: str, role: MemberRole, priori
     if added.state != MemberState.AWAITED:
         click.echo(f"node {node_id} is already a {added.role}")
         return
-    click.echo(f"node {node_id} was added as a {role}; start it with an empty data_dir:")
+    click.echo(f"node {node_id} was added as a {role}; start it with a new data_dir:")
     click.echo(_serve_line(added, members, cluster_id, find_security(ctx) is not None))
 
 

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from metastore.base.atomic_files import UNFINISHED
+from metastore.engines.contract import FromLaterRelease
 from metastore.engines.snapshots.snapshot_format import is_snapshot
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding, duration
 from metastore.node.offline.directory import NOT_READ, identity_of, text_of
@@ -14,15 +15,15 @@ from metastore.node.opening import check_secret
 from metastore.node.settings.schema import NodeSettingsInvalid, Settings
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, DataDirectoryLocked
 
-_SEVERITIES = {Integrity.WARNING: NOTE, Integrity.UNREAD: ERROR, Integrity.DAMAGED: ERROR}
 _ADVICE = {
     Integrity.WARNING: "no action is needed: the node repairs this when it starts",
     Integrity.UNREAD: (
         "check the permissions and the disk, then run `metastore inspect --verify {path}`"
     ),
+    Integrity.NEWER: "install the release that last ran in {path}",
     Integrity.DAMAGED: (
         "keep the directory, and run `metastore inspect --verify {path}`; if the other nodes have "
-        "a majority, start the node with an empty data_dir"
+        "a majority, start the node with a new data_dir"
     ),
 }
 _NO_NODE = "check the path; for a folder with backups, use `metastore doctor --backups DIR`"
@@ -45,7 +46,8 @@ def check_directory(path: Path, settings: Settings | None = None) -> Iterator[Fi
         for verdict, part, sentence in verify_directory(path, _no_progress, is_quick=True):
             if verdict is not Integrity.SOUND:
                 advice = _ADVICE[verdict].format(path=path) if is_used(path) else _NO_NODE
-                yield Finding(_SEVERITIES[verdict], f"{part} in {path}: {sentence}", advice)
+                severity = NOTE if verdict is Integrity.WARNING else ERROR
+                yield Finding(severity, f"{part} in {path}: {sentence}", advice)
     except DataDirectoryLocked:
         advice = "check the running node with `metastore doctor`, without arguments"
         yield Finding(NOTE, f"a node is running in {path}, so its files were not checked", advice)
@@ -59,7 +61,7 @@ def check_directory(path: Path, settings: Settings | None = None) -> Iterator[Fi
 def _check_owner(path: Path, settings: Settings) -> Iterator[Finding]:
     try:
         identity = identity_of(path)
-    except (DataDirectoryForeign, OSError):
+    except (DataDirectoryForeign, FromLaterRelease, OSError):
         return  # verify_directory reports this
     for name in ("cluster_id", "node_id", "engine"):
         stored, expected = getattr(identity, name), getattr(settings, name)
@@ -112,7 +114,7 @@ def check_backups(folder: Path, age_s_max: float) -> Iterator[Finding]:
     if verdict is Integrity.DAMAGED:
         advice = "run `metastore backup FILE`, and check the disk and whatever copies the backups"
         yield Finding(WARNING, f"the newest backup, {path}, is damaged: {sentence}", advice)
-    elif verdict is Integrity.UNREAD:
+    elif verdict is not Integrity.SOUND:
         text = f"the newest backup, {path}, could not be verified: {sentence}"
         yield Finding(WARNING, text, f"fix the cause, and run `metastore inspect {path}`")
 

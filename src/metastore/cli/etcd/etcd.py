@@ -22,6 +22,7 @@ from metastore.cli.etcd.etcd_flags import (
 from metastore.cli.etcd.etcd_mapping import MemberLayout, data_dir, layout_of, node_settings
 from metastore.client.client import Client
 from metastore.client.errors import Unavailable
+from metastore.engines.contract import FromLaterRelease
 from metastore.node import process
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, read_identity
 
@@ -109,7 +110,7 @@ def _member_ids(layout: MemberLayout, directory: Path, secret_file: str | None) 
     if file.exists():
         try:
             identity = read_identity(file)
-        except (OSError, DataDirectoryForeign) as error:
+        except (OSError, DataDirectoryForeign, FromLaterRelease) as error:
             raise click.UsageError(f"--data-dir {directory}: {error}") from None
         return MemberIds(identity.node_id, identity.cluster_id)
     if layout.is_new:

@@ -76,7 +76,7 @@ def _reuse(
         if given is not None and given != found:
             raise LayoutFailed(
                 f"{directory} holds a cluster with --{name} {found}, not {given}; "
-                "choose another --data-dir, or delete this one with its data"
+                f"use --{name} {found}, or choose another --data-dir"
             )
     fresh = replace(kept, nodes=[replace(node, pid=0) for node in kept.nodes])
     if base_port is None and all(is_free(port) for port in layouts.ports_of(kept)):

@@ -25,8 +25,8 @@ from metastore.node.settings.schema import parse_cluster_id
 
 @click.command(
     epilog="Exit codes: 0 shown or sound (possibly with warnings); 1 damaged; 3 a file could not "
-    "be read, there was no space for temporary files, a node is using the directory, or "
-    "its engine is not installed."
+    "be read, there was no space for temporary files, a node is using the directory, its engine "
+    "is not installed, or a later release wrote the data."
 )
 @click.argument("path", metavar="DATA_DIR|FILE", type=InputPath(dir_okay=True))
 @number_option("--from", "first", metavar="INDEX", help="Show log entries starting at this index.")
@@ -132,5 +132,7 @@ def _verify(path: Path, cluster_id: str | None, node_id: int | None, output: str
         fail(f"not verified: {text_of(error)}", ExitCode.UNAVAILABLE)
     if Integrity.DAMAGED in found:
         fail(f"{path} is damaged")
+    if Integrity.NEWER in found:
+        fail(f"{path} is not verified: it needs a later release", ExitCode.UNAVAILABLE)
     if Integrity.UNREAD in found:
         fail(f"{path} is not verified: parts of it could not be read", ExitCode.UNAVAILABLE)

@@ -213,9 +213,9 @@ def test_the_check_command_names_differing_replicas_and_how_to_replace_them(
     assert shown.stdout.splitlines()[2] == "node 3  differs"
     assert shown.stderr.splitlines() == [
         "metastore: node 2 differs from the majority and no longer serves clients; stop it, and "
-        "restart it with an empty data_dir",
+        "restart it with a new data_dir",
         "metastore: node 3 cannot read its data and no longer serves clients; "
-        "stop it, and restart it with an empty data_dir",
+        "stop it, and restart it with a new data_dir",
     ]
 
 

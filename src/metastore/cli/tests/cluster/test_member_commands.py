@@ -116,7 +116,7 @@ def test_member_add_prints_the_command_that_starts_the_node(cluster: Any, run: R
     added = run("member", "add", "4", "h4:1", "--role", "learner", "--priority", "2")
     assert added.exit_code == 0, added.output
     first, line = added.stdout.splitlines()
-    assert first == "node 4 was added as a learner; start it with an empty data_dir:"
+    assert first == "node 4 was added as a learner; start it with a new data_dir:"
     assert shlex.split(line) == [
         *("metastore", "serve", "--node-id", "4", "--cluster-id", "77", "--data-dir", "DATA_DIR"),
         *("--join", "h1:1", "--role", "learner", "--address", "h4:1"),

@@ -9,6 +9,7 @@ from metastore.engines.contract import LogRecord
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.health.findings import ERROR, NOTE
 from metastore.node.storage.identity import open_data_directory
+from metastore.transport.protocol import schema
 
 
 @pytest.fixture
@@ -17,7 +18,8 @@ def segment(tmp_path: Path) -> Path:
     directory = open_data_directory(tmp_path, 5, 1, "memory")
     log = WriteAheadLog(tmp_path / "wal")
     log.recover()
-    log.append([LogRecord(1, index, 0, b"x" * 50) for index in (1, 2, 3)], (1, 1, 3), None)
+    data = schema.encode_batch([schema.encode_request([schema.put(b"key", b"x" * 40)])])
+    log.append([LogRecord(1, index, 0, data) for index in (1, 2, 3)], (1, 1, 3), None)
     log.sync()
     log.close()
     directory.note_log()
@@ -48,6 +50,13 @@ def test_damage_is_an_error_with_the_next_step(segment: Path, tmp_path: Path) ->
     (found,) = check_directory(tmp_path)
     assert found.severity == ERROR
     assert f"`metastore inspect --verify {tmp_path}`" in found.advice
+
+
+def test_data_of_a_later_release_is_an_error_without_advice_to_replace_it(tmp_path: Path) -> None:
+    (tmp_path / "identity").write_text('{"format": 99}')
+    (found,) = check_directory(tmp_path)
+    assert (found.severity, "later release" in found.text) == (ERROR, True)
+    assert found.advice.startswith("install the release")
 
 
 def test_a_directory_without_an_identity_is_an_error(tmp_path: Path) -> None:
