@@ -4,9 +4,9 @@ from fastapi.testclient import TestClient
 from shop import app
 
 
-def test_the_last_ticket_is_sold_once(store):
+def test_the_last_ticket_is_sold_once(metastore_store):
     with TestClient(app) as client:
-        store.put("tickets", json=1)
+        metastore_store.put("tickets", json=1)
         assert client.post("/tickets").json() == {"ticket": 1}
         assert client.post("/tickets").status_code == 409
 

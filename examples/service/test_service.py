@@ -30,16 +30,18 @@ def wait_for_new_tasks(store: Client, cluster: LocalCluster) -> None:
     cluster.wait_for("new tasks are done", lambda: store.counter("done").value() >= goal)
 
 
-def test_another_process_takes_over(store: Client, metastore_cluster: LocalCluster) -> None:
+def test_another_process_takes_over(
+    metastore_store: Client, metastore_cluster: LocalCluster
+) -> None:
     for name in ("ann", "bob"):
         with running(name):
-            wait_for_new_tasks(store, metastore_cluster)
+            wait_for_new_tasks(metastore_store, metastore_cluster)
 
 
 def test_the_service_survives_the_loss_of_a_node(
-    store: Client, metastore_cluster: LocalCluster
+    metastore_store: Client, metastore_cluster: LocalCluster
 ) -> None:
     with running("ann"), running("bob"):
-        wait_for_new_tasks(store, metastore_cluster)
+        wait_for_new_tasks(metastore_store, metastore_cluster)
         metastore_cluster.kill(metastore_cluster.leader())
-        wait_for_new_tasks(store, metastore_cluster)
+        wait_for_new_tasks(metastore_store, metastore_cluster)

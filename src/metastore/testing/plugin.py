@@ -3,7 +3,12 @@
 pytest imports this module wherever the package is installed, so the client and the testing kit are
 imported only when a test uses a fixture or opens a store. The `metastore` marker configures the
 cluster for a test, class or module.
+
+For the same reason, the plugin must load in old versions of pytest, and all its names have a
+prefix. Annotations are not evaluated, because pytest 6 lacks most of the types.
 """
+
+from __future__ import annotations
 
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Any
@@ -22,7 +27,7 @@ MARKER = (
     "configure the cluster of the metastore_cluster fixture; own=True gives this test a fresh "
     "cluster of its own"
 )
-_REDIRECTION = pytest.StashKey[Redirection]()
+_redirections: dict[pytest.Config, Redirection] = {}  # pytest 6 has no `Config.stash`
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -48,12 +53,13 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def _redirection_of(config: pytest.Config) -> Redirection:
-    if _REDIRECTION not in config.stash:
-        made = config.stash[_REDIRECTION] = Redirection(**_default_options(config))
+    if config not in _redirections:
+        made = _redirections[config] = Redirection(**_default_options(config))
+        config.add_cleanup(lambda: _redirections.pop(config))
         config.add_cleanup(made.close)
         if config.getini("metastore_redirect"):
             made.begin()
-    return config.stash[_REDIRECTION]
+    return _redirections[config]
 
 
 @pytest.fixture(autouse=True)
@@ -66,7 +72,7 @@ def _metastore_redirection(pytestconfig: pytest.Config) -> Iterator[Redirection]
 @pytest.fixture
 def metastore_cluster(
     request: pytest.FixtureRequest, _metastore_redirection: Redirection
-) -> "Iterator[LocalCluster]":
+) -> Iterator[LocalCluster]:
     """A running, empty cluster of real nodes.
 
     Tests share the cluster, which is reset or replaced before each test. During the test,
@@ -85,7 +91,7 @@ def metastore_cluster(
 
 
 @pytest.fixture
-def metastore_clock(_metastore_checked_cluster: "LocalCluster") -> "Iterator[Clock]":
+def metastore_clock(_metastore_checked_cluster: LocalCluster) -> Iterator[Clock]:
     """Freezes time for jobs. `advance(seconds)` runs the ticks in that interval immediately, and
     `drain()` lets consumers process their messages."""
     from metastore.testing.clock import Clock
@@ -95,19 +101,20 @@ def metastore_clock(_metastore_checked_cluster: "LocalCluster") -> "Iterator[Clo
 
 
 @pytest.fixture
-def store(_metastore_checked_cluster: "LocalCluster") -> "Client":
+def metastore_store(_metastore_checked_cluster: LocalCluster) -> Client:
     """A client for the empty store that `metastore.open` is redirected to in this test."""
     return _metastore_checked_cluster.client()
 
 
 @pytest.fixture
-def aio_store(_metastore_checked_cluster: "LocalCluster") -> "aio.Client":
-    """The asyncio version of `store`. It works in any event loop, and is closed after the test."""
+def metastore_aio_store(_metastore_checked_cluster: LocalCluster) -> aio.Client:
+    """The asyncio version of `metastore_store`. It works in any event loop, and is closed after the
+    test."""
     return _metastore_checked_cluster.aio_client()
 
 
 @pytest.fixture
-def _metastore_checked_cluster(metastore_cluster: "LocalCluster") -> "LocalCluster":
+def _metastore_checked_cluster(metastore_cluster: LocalCluster) -> LocalCluster:
     """Fails if the application under test uses a different store than the test."""
     from metastore.testing.application import clients_of_other_stores
 
@@ -116,7 +123,7 @@ def _metastore_checked_cluster(metastore_cluster: "LocalCluster") -> "LocalClust
             f"{', '.join(names)} was opened before this test, and does not use the test's "
             "cluster. Remove the `metastore` marker or the setting `metastore_redirect = false` "
             "(docs/python/testing.md). If this is intended, use `metastore_cluster.client()` "
-            "instead of `store`.",
+            "instead of `metastore_store`.",
             pytrace=False,
         )
     return metastore_cluster
@@ -125,7 +132,7 @@ def _metastore_checked_cluster(metastore_cluster: "LocalCluster") -> "LocalClust
 def _default_options(config: pytest.Config) -> dict[str, Any]:
     """Returns the options of the main cluster. The command line has priority over the ini file."""
     # `getoption` works only after the conftest.py files have been loaded.
-    given = {name: one for name, one in vars(config.option).items() if one}
+    given = {name: one for name, one in vars(config.option).items() if one is not None}
     given = vars(config.known_args_namespace) | given
     engine = given.get("metastore_engine") or config.getini("metastore_engine")
     nodes = given.get("metastore_nodes") or config.getini("metastore_nodes")
@@ -154,7 +161,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     """Adds the last log lines of every node to the report of a failed test. This is an old-style
     hook wrapper, so that the plugin also works with old versions of pytest."""
     outcome = yield
-    cluster = getattr(item, "funcargs", {}).get("metastore_cluster")
+    cluster = (getattr(item, "funcargs", None) or {}).get("metastore_cluster")
     report = outcome.get_result()
     if report.failed and cluster is not None and hasattr(cluster, "log_tail"):
         report.sections.append(("MetaStore nodes", cluster.log_tail()))

@@ -47,6 +47,7 @@ class Redirection:
         self._probe: Client | None = None  # of the main cluster, which closes it at a reset
         self._chosen: LocalCluster | None = None  # by the current test
         self._may_have_faults = False  # whether a test has controlled the main cluster
+        self._has_set_variables = False
 
     def begin(self) -> None:
         """Redirects the whole process until `close`. Call it before importing the application."""
@@ -123,6 +124,7 @@ class Redirection:
 
         with self._lock:
             url = SCHEME + ",".join((self._chosen or self._main_cluster()).endpoints)
+            self._has_set_variables = True
             _replace_variables({URL_VARIABLE: url})
             return url
 
@@ -147,7 +149,8 @@ class Redirection:
             yield
         finally:
             redirection.active = earlier
-            _replace_variables(variables)
+            if self._has_set_variables:  # other software, such as Hive, uses the same prefix
+                _replace_variables(variables)
             if earlier is self and self._main is not None:
                 self.url()
 

@@ -230,19 +230,21 @@ def test_a_method_has_the_options_and_defaults_of_what_it_calls(method: Any, rec
 
 @pytest.mark.extended
 @pytest.mark.metastore(nodes=1)
-def test_a_time_to_live_can_be_a_timedelta(store: Client) -> None:
+def test_a_time_to_live_can_be_a_timedelta(metastore_store: Client) -> None:
     minute = timedelta(seconds=59.5)
-    store.put("key", "", ttl_s=minute)
-    store.queue("queue", ttl_s=minute).put("")
+    metastore_store.put("key", "", ttl_s=minute)
+    metastore_store.queue("queue", ttl_s=minute).put("")
     with (
-        store.lease(minute),
-        store.lock("lock", ttl_s=minute),
-        store.registry("registry").register("worker", ttl_s=minute),
-        store.queue("queue", ttl_s=minute).take(),
-        store.every(60, lambda: None, name="job", ttl_s=minute),
+        metastore_store.lease(minute),
+        metastore_store.lock("lock", ttl_s=minute),
+        metastore_store.registry("registry").register("worker", ttl_s=minute),
+        metastore_store.queue("queue", ttl_s=minute).take(),
+        metastore_store.every(60, lambda: None, name="job", ttl_s=minute),
     ):
-        store.barrier("barrier", 1, ttl_s=minute).wait()
-        assert store.once("once", lambda: None, ttl_s=minute)
+        metastore_store.barrier("barrier", 1, ttl_s=minute).wait()
+        assert metastore_store.once("once", lambda: None, ttl_s=minute)
         keys = ("key", "_locks/", "registry", "queue", "_jobs/")
-        items = [item for key in keys for item in store.range(key, prefix=True) if item.lease]
-        assert {store.time_to_live(item.lease).granted_ttl_s for item in items} == {60}
+        items = [
+            item for key in keys for item in metastore_store.range(key, prefix=True) if item.lease
+        ]
+        assert {metastore_store.time_to_live(item.lease).granted_ttl_s for item in items} == {60}

@@ -14,20 +14,22 @@ START = datetime(2020, 1, 1, 12, tzinfo=UTC)
 
 
 @pytest.fixture
-def clock(store: Client) -> Iterator[Clock]:
+def clock(metastore_store: Client) -> Iterator[Clock]:
     with Clock(START) as made:
         yield made
 
 
 @pytest.mark.extended
-def test_ticks_and_delayed_messages_come_in_their_order(store: Client, clock: Clock) -> None:
-    mails, seen = store.namespace("shop/").queue("mails"), []
+def test_ticks_and_delayed_messages_come_in_their_order(
+    metastore_store: Client, clock: Clock
+) -> None:
+    mails, seen = metastore_store.namespace("shop/").queue("mails"), []
 
     def digest(tick: Tick) -> None:
         seen.append(f"digest {tick.time:%d %H}")
         mails.put("mail", delay_s=7.5 * 3600)
 
-    store.every("0 6 * * *", digest)
+    metastore_store.every("0 6 * * *", digest)
     mails.consume(lambda _: seen.append(f"mail {clock.now:%d %H}"))
     clock.advance(timedelta(days=3))
     assert seen == ["digest 02 06", "mail 02 13", "digest 03 06", "mail 03 13", "digest 04 06"]
@@ -36,23 +38,23 @@ def test_ticks_and_delayed_messages_come_in_their_order(store: Client, clock: Cl
 
 @pytest.mark.extended
 def test_a_frequent_job_runs_for_its_last_ticks(
-    store: Client, clock: Clock, monkeypatch: pytest.MonkeyPatch
+    metastore_store: Client, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("metastore.testing.clock.TICKS_MAX", 3)
     minutes = []
-    store.every(60, lambda tick: minutes.append(tick.time.minute), name="frequent")
+    metastore_store.every(60, lambda tick: minutes.append(tick.time.minute), name="frequent")
     clock.advance(3 * 60)
     clock.advance(4 * 60)
     assert minutes == [1, 2, 3, 5, 6, 7]
-    store.queue("mails").put("", delay_s=10.5 * 60)
+    metastore_store.queue("mails").put("", delay_s=10.5 * 60)
     clock.advance(50 * 60)
     assert minutes[6:] == [17, 55, 56, 57]
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("year", [2020, 2100])
-def test_the_time_of_a_message_is_that_of_the_clock(store: Client, year: int) -> None:
-    mails, seen = store.queue("mails"), []
+def test_the_time_of_a_message_is_that_of_the_clock(metastore_store: Client, year: int) -> None:
+    mails, seen = metastore_store.queue("mails"), []
     with Clock(START.replace(year=year)) as clock:
         mails.consume(lambda message: seen.append(message.text))
         mails.put("now", at=clock.now)
@@ -64,12 +66,14 @@ def test_the_time_of_a_message_is_that_of_the_clock(store: Client, year: int) ->
 
 
 @pytest.mark.extended
-def test_drain_reports_each_run_that_exceeds_its_time(aio_store: aio.Client, clock: Clock) -> None:
+def test_drain_reports_each_run_that_exceeds_its_time(
+    metastore_aio_store: aio.Client, clock: Clock
+) -> None:
     async def hang(_message: object) -> None:
         await asyncio.Event().wait()
 
     async def main() -> list[BaseException]:
-        mails = aio_store.queue("mails", max_attempts=1)
+        mails = metastore_aio_store.queue("mails", max_attempts=1)
         for _ in range(12):
             await mails.put("")
         mails.consume(hang, time_limit_s=0.1, concurrency=4)
@@ -79,8 +83,10 @@ def test_drain_reports_each_run_that_exceeds_its_time(aio_store: aio.Client, clo
 
 
 @pytest.mark.extended
-def test_drain_follows_messages_through_several_queues(store: Client, clock: Clock) -> None:
-    first, second, seen = store.queue("first"), store.queue("second"), []
+def test_drain_follows_messages_through_several_queues(
+    metastore_store: Client, clock: Clock
+) -> None:
+    first, second, seen = metastore_store.queue("first"), metastore_store.queue("second"), []
 
     def count_down(message: ConsumedMessage) -> None:
         seen.append(number := message.json())
@@ -96,14 +102,14 @@ def test_drain_follows_messages_through_several_queues(store: Client, clock: Clo
 
 
 @pytest.mark.extended
-def test_the_test_gets_the_exceptions_of_runs(store: Client, clock: Clock) -> None:
-    job = store.every("@daily", lambda: 1 / 0, name="divide")
+def test_the_test_gets_the_exceptions_of_runs(metastore_store: Client, clock: Clock) -> None:
+    job = metastore_store.every("@daily", lambda: 1 / 0, name="divide")
     with pytest.raises(ZeroDivisionError):
         clock.advance(timedelta(days=3))
     assert clock.now == START + timedelta(hours=12)
     job.stop()
 
-    mails = store.queue("mails", max_attempts=4, retry_delay_s=600)
+    mails = metastore_store.queue("mails", max_attempts=4, retry_delay_s=600)
     mails.consume(lambda message: {}[message.attempts])
     mails.put("")
     failures = clock.advance(timedelta(days=1), raises=False)
@@ -111,14 +117,16 @@ def test_the_test_gets_the_exceptions_of_runs(store: Client, clock: Clock) -> No
 
 
 @pytest.mark.extended
-def test_a_coroutine_runs_in_the_loop_of_the_test(aio_store: aio.Client, clock: Clock) -> None:
+def test_a_coroutine_runs_in_the_loop_of_the_test(
+    metastore_aio_store: aio.Client, clock: Clock
+) -> None:
     loops = []
 
     async def note() -> None:
         loops.append(asyncio.get_running_loop())
 
     async def main() -> None:
-        aio_store.every("@hourly", note)
+        metastore_aio_store.every("@hourly", note)
         with pytest.raises(ClientMisused, match="to_thread"):
             clock.advance(7200)
         await asyncio.to_thread(clock.advance, 7200)

@@ -16,11 +16,12 @@ PLUGIN = ("--disable-plugin-autoload", "-p", "metastore", "-p", "no:cacheprovide
 
 
 def run(folder: Path, text: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Loads the plugins in `arguments` first, so that our fixtures would override theirs."""
     (folder / "test_user.py").write_text(text)
     (folder / "pytest.ini").write_text("[pytest]\naddopts = --strict-markers\n")
     environment = {k: v for k, v in os.environ.items() if not k.startswith(("PYTEST", "COV_"))}
     return subprocess.run(
-        [sys.executable, "-m", "pytest", *PLUGIN, *arguments],
+        [sys.executable, "-m", "pytest", *arguments, *PLUGIN],
         cwd=folder,
         env=environment,
         capture_output=True,
@@ -33,14 +34,14 @@ import pytest
 
 pids = []
 
-def test_first(metastore_cluster, store):
-    store.put("k", "v")
+def test_first(metastore_cluster, metastore_store):
+    metastore_store.put("k", "v")
     assert metastore_cluster.node_ids == [1, 2]
     pids.append(metastore_cluster.pid(1))
     metastore_cluster.kill(2)
 
-def test_second(metastore_cluster, store):
-    assert store.get("k") is None
+def test_second(metastore_cluster, metastore_store):
+    assert metastore_store.get("k") is None
     assert metastore_cluster.pid(1) == pids[0], "the same cluster"
     assert metastore_cluster.running == [1, 2]
 
@@ -71,21 +72,22 @@ SHELL = {"METASTORE_URL": "metastore://127.0.0.1:1", "METASTORE_SECRET_FILE": "m
 os.environ.update(SHELL)
 left = {}
 
-def test_every_way_leads_to_the_cluster(store, aio_store):
+def test_every_way_leads_to_the_cluster(metastore_store, metastore_aio_store):
     metastore.open("data").put("open", "")
     metastore.Client().put("client", "")
     asyncio.run(metastore.aio.open("data").put("aio", ""))
     child = "import metastore; metastore.open('data').put('child', '')"
     subprocess.run([sys.executable, "-c", child], check=True)
-    assert len(store.range("a", "z")) == len(asyncio.run(aio_store.range("a", "z"))) == 4
+    assert len(metastore_store.range("a", "z")) == 4
+    assert len(asyncio.run(metastore_aio_store.range("a", "z"))) == 4
     assert not os.path.exists("data")
     assert "METASTORE_SECRET_FILE" not in os.environ
 
-def test_leaves_jobs_and_a_lock(store, aio_store):
+def test_leaves_jobs_and_a_lock(metastore_store, metastore_aio_store):
     async def start():
         ran = asyncio.Event()
         async def tick(): ran.set()
-        left["aio"] = aio_store.every(0.01, tick)
+        left["aio"] = metastore_aio_store.every(0.01, tick)
         await ran.wait()
 
     app, ran = metastore.open("data"), threading.Event()
@@ -95,11 +97,11 @@ def test_leaves_jobs_and_a_lock(store, aio_store):
     assert app.once("once", lambda: None) and ran.wait(30)
     asyncio.new_event_loop().run_until_complete(start())  # the loop stays open
 
-def test_finds_none_of_them(store):
+def test_finds_none_of_them(metastore_store):
     assert "stopped" in repr(left["job"]) and "stopped" in repr(left["aio"])
     assert "closed" not in repr(left["other"])
-    assert not store.range(*metastore.ALL_KEYS)
-    assert store.lock("lock").acquire(blocking=False)
+    assert not metastore_store.range(*metastore.ALL_KEYS)
+    assert metastore_store.lock("lock").acquire(blocking=False)
 
 def test_without_the_fixtures():
     assert SHELL.items() <= os.environ.items()
@@ -113,7 +115,7 @@ class TestOwnFixture:
         global early
         early = metastore.open("data")  # like a module that is imported outside a test
 
-def test_after_an_early_open(store): pass
+def test_after_an_early_open(metastore_store): pass
 """
 
 
@@ -161,10 +163,10 @@ def test_without_a_fixture(turn):
     assert late.store.lock("lock").acquire(blocking=False)
     assert not late.ticks
 
-def test_a_child_process(store):
+def test_a_child_process(metastore_store):
     child = "import metastore; metastore.open('data').put('child', '')"
     subprocess.run([sys.executable, "-c", child], check=True)
-    assert early.get("child") and store.get("child")
+    assert early.get("child") and metastore_store.get("child")
 
 @pytest.mark.parametrize("turn", [1, 2])
 def test_the_job_of_a_module_runs_with_the_clock(metastore_clock, turn):
@@ -173,14 +175,15 @@ def test_the_job_of_a_module_runs_with_the_clock(metastore_clock, turn):
     metastore_clock.advance(0.02)
     assert len(late.ticks) == 2 * turn
 
-def test_the_job_of_a_module_runs_on_request(store, metastore_clock):
+def test_the_job_of_a_module_runs_on_request(metastore_store, metastore_clock):
     import late
 
     late.ticks.clear()
-    for wrong in (store.job("note", kind="once"), store.namespace("other/").job("note")):
+    other = metastore_store.namespace("other/")
+    for wrong in (metastore_store.job("note", kind="once"), other.job("note")):
         with pytest.raises(metastore.RequestRefused, match="there is no job"):
             wrong.run_now()
-    store.job("note").run_now()
+    metastore_store.job("note").run_now()
     metastore_clock.drain()
     assert len(late.ticks) == 1
 """
@@ -226,6 +229,39 @@ def test_an_invalid_marker_is_reported_and_tests_without_a_cluster_do_not_import
     assert "marker metastore: unknown option 'node'" in done.stdout
     assert "only keyword arguments" in done.stdout
     assert "engine = 'disk': expected one of memory, rocksdb" in done.stdout
+
+
+UNRELATED = """
+import atexit, os
+
+os.environ["METASTORE_PORT"] = "9083"  # as for Hive
+atexit.register(lambda: print("port at exit:", os.environ.get("METASTORE_PORT")))
+
+def test_it(store, aio_store):
+    assert store == aio_store == "theirs"
+"""
+THEIR_PLUGIN = """
+import pytest
+
+class Array:
+    def __bool__(self): raise ValueError("the truth value is ambiguous")
+
+def pytest_addoption(parser): parser.addoption("--weights", default=Array())
+
+@pytest.fixture
+def store(): return "theirs"
+
+@pytest.fixture
+def aio_store(): return "theirs"
+"""
+
+
+@pytest.mark.extended
+def test_an_unrelated_project_keeps_its_fixtures_options_and_variables(tmp_path: Path) -> None:
+    (tmp_path / "theirs.py").write_text(THEIR_PLUGIN)
+    done = run(tmp_path, UNRELATED, "-p", "theirs")
+    assert "1 passed" in done.stdout, done.stdout + done.stderr
+    assert "port at exit: 9083" in done.stdout
 
 
 class Stub:
