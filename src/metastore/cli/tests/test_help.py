@@ -156,6 +156,12 @@ while read line; echo (complete -C $line | string split -f1 \\t); end
 
 
 @pytest.mark.extended
+def test_the_package_runs_as_a_module_under_the_name_of_the_command() -> None:
+    text = subprocess.check_output([sys.executable, "-m", "metastore", "--help"], text=True)
+    assert text.startswith("Usage: metastore [OPTIONS]")
+
+
+@pytest.mark.extended
 @pytest.mark.parametrize(("shell", "script"), [("bash", BASH), ("zsh", ZSH), ("fish", FISH)])
 def test_shells_complete_commands_and_options(shell: str, script: str, tmp_path: Path) -> None:
     if shutil.which(shell) is None:
