@@ -164,9 +164,11 @@ def _removed(old_membership: Membership, members: Sequence[MemberRecord]) -> tup
     restore. Raises RestoreRefused if `members` contains one of them."""
     for member in members:
         if member.node_id in (*old_membership.removed, *old_membership.leaving):
+            usable = {one.node_id for one in old_membership.members} - {*old_membership.leaving}
             raise RestoreRefused(
                 f"node {member.node_id} was removed from the backed-up cluster, and its disk may "
-                "still exist; use another id"
+                "still exist; use the ID of a remaining member instead: "
+                + ", ".join(map(str, sorted(usable)))
             )
     return tuple(sorted({*old_membership.removed, *old_membership.leaving}))
 

@@ -98,9 +98,9 @@ def test_a_removed_member_stays_removed_after_repeated_restores(
 def test_a_member_of_the_restored_cluster_cannot_use_the_id_of_a_removed_member(
     backup: Path, tmp_path: Path
 ) -> None:
-    old = replace(bootstrapped_by(1, 2), removed=(3,))
+    old = replace(bootstrapped_by(1, 2, 9), removed=(3,), leaving=(9,))
     used = with_members(backup, tmp_path / "used", old)
-    with pytest.raises(RestoreRefused, match=r"node 3 was removed .* use another id"):
+    with pytest.raises(RestoreRefused, match=r"node 3 was removed .* instead: 1, 2$"):
         restore(used, tmp_path / "new", new_identity(NEW_CLUSTER, 1, "memory"), MEMBERS, quiet)
     assert not (tmp_path / "new").exists()
 
