@@ -1,6 +1,5 @@
 """Messages on the socket of a folder can neither run a program nor harm other users."""
 
-import json
 import socket
 import sys
 from contextlib import suppress
@@ -28,9 +27,7 @@ def test_an_attach_message_cannot_name_a_program(programs: Programs) -> None:
     with connect(programs) as link:
         start = {"settings": {"python": str(program)}, "version": "999", "known": {}} | names
         files.send(link, "attach", start=start)
-        assert files.Reader(link).read_or_none() == [
-            {"kind": "outdated", "has_other_settings": False}
-        ]
+        assert not next(files.messages_of(link, "outdated"))["has_other_settings"]
     store.put("key", "value")
     assert node_of(programs.folder) == node
     assert not proof.exists()
@@ -41,12 +38,11 @@ def test_malformed_messages_end_only_their_own_link(programs: Programs) -> None:
     node = node_of(programs.folder)
     starts = [None, [], {"settings": {"name": 1}, "version": "", "known": {}}]
     starts += [{"settings": {}, "version": version, "known": {}} for version in (1, "9" * 9999)]
-    lines = [json.dumps({"kind": kind, "start": start}) for kind in ("attach", "replace")
-             for start in starts]  # fmt: skip
-    lines += ["[" * 100_000, "17", "{}", '{"kind": "leases", "ids": 1}', "x" * (2 << 20)]
+    lines = [files.encode(kind, start=start) for kind in ("attach", "replace") for start in starts]
+    lines += [b"[" * 100_000, b"17", b"{}", files.encode("leases", ids=1), b"x" * (2 << 20)]
     for line in lines:
         with connect(programs) as link, suppress(ConnectionError):
-            link.sendall(line.encode() + b"\n")
+            link.sendall(line.strip() + b"\n")
             assert link.recv(1) == b"", line[:100]
     assert programs.open().put("key", "value")
     assert store.get("key").text == "value"

@@ -249,12 +249,14 @@ def stop_node(folder: Path) -> list[int] | None:
 
 
 def _ask_to_stop(folder: Path, link: socket.socket) -> list[int] | None:
-    users, reader = None, files.Reader(link)
+    users = None
     link.settimeout(STOP_S_MAX)
     files.send(link, "stop")
     try:
-        while (messages := reader.read_or_none()) is not None:
-            users = next((one["users"] for one in messages if "users" in one), users)
+        for message in files.messages_of(link, "stopping"):
+            users = message["users"]
+    except files.LaterRelease as error:
+        raise NodeStopped(f"cannot use the folder {folder}: {error}") from None
     except TimeoutError:
         text = f"the node did not stop within {STOP_S_MAX:g} s; see {folder / files.LOG}"
         raise NodeStopped(text) from None

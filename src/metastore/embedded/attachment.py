@@ -7,7 +7,6 @@ restarted even if the client only talks to other nodes.
 This is the only module that starts a node, and it always uses the current interpreter.
 """
 
-import json
 import os
 import select
 import socket
@@ -254,12 +253,10 @@ class Attachment(ForkAware):
     def _wait_for_end(self, link: socket.socket) -> str:
         """Returns the cause, as far as the node has reported one."""
         problem = f"the node for {self.folder} exited and is being restarted"
-        reader = files.Reader(link)
         with suppress(OSError, ValueError, KeyError, TypeError):
-            while (messages := reader.read_or_none()) is not None:
-                for message in messages:
-                    problem = str(self._failed(message))
-                    LOG.error("%s", problem)
+            for message in files.messages_of(link, "failed"):
+                problem = str(self._failed(message))
+                LOG.error("%s", problem)
         return problem
 
 
@@ -283,9 +280,10 @@ def _ask_or_none(link: socket.socket, start: files.Start, wait_s: float) -> file
     link.settimeout(wait_s)
     files.send(link, "attach", start=start._asdict())
     reader = files.Reader(link)
-    while (messages := reader.read_or_none()) == []:
-        pass
-    return None if messages is None else messages[-1]
+    while (messages := reader.read_or_none()) is not None:
+        if replies := [one for one in messages if one["kind"] in ("ready", "outdated", "failed")]:
+            return replies[-1]
+    return None
 
 
 def _connect_or_none(launcher: "Launcher", start: files.Start) -> socket.socket | None:
@@ -368,8 +366,12 @@ class Launcher:
             with suppress(RuntimeError):
                 threading.Thread(target=_reap, args=(process,), daemon=True).start()
             raise
-        with suppress(ValueError, IndexError):
+        try:
             return files.decode(lines[-1])
+        except files.LaterRelease as error:  # the installation was upgraded under this process
+            raise NodeStopped(f"the node for {self.folder} cannot start: {error}") from None
+        except (ValueError, IndexError):
+            pass
         # The exit code is lost in a program that ignores or handles SIGCHLD.
         if process.returncode or (lines and not (self.folder / files.SOCKET).exists()):
             ending = f"{self._python} exited with code {process.returncode}"
@@ -403,7 +405,8 @@ class Launcher:
         variables["PYTHONSAFEPATH"] = "1"
         if libraries := variables.get("LD_LIBRARY_PATH"):
             variables["LD_LIBRARY_PATH"] = ":".join(filter(os.path.isabs, libraries.split(":")))
-        variables[files.LAUNCH_VARIABLE] = json.dumps(launch | {"import_path": self._import_path})
+        message = files.encode("launch", **launch, import_path=self._import_path)
+        variables[files.LAUNCH_VARIABLE] = message.decode()
         return variables
 
 

@@ -241,11 +241,15 @@ class Control:
 
     def _receive(self, user: FolderUser) -> bool:
         """Returns False, and closes the link, if it has ended or has nothing valid to read."""
-        with suppress(OSError, ValueError, KeyError, TypeError):
+        try:
             if (messages := user.reader.read_or_none()) is not None:
                 for message in messages:
                     self._on_message(user, message)
                 return True
+        except files.LaterRelease as error:
+            files.send(user.link, "failed", error="NodeStopped", text=str(error))
+        except (OSError, ValueError, KeyError, TypeError):
+            pass
         self._users.remove(user)
         self._selector.unregister(user.link)
         user.link.close()

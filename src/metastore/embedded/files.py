@@ -4,6 +4,7 @@ A connection carries either requests (transport/local_socket.py) or control mess
 says which, and comes with proof of write access (`system.connect_to_file`). A control message is a
 JSON object on one line, whose "kind" determines the other keys:
 
+    launch    from a user to the process that it starts, in LAUNCH_VARIABLE (see attachment.py)
     attach    from a user: `start` (see Start)
     ready     from the node: its `address`, `secret_file` and `settings`; `missing_host` is the host
               of its advertised address, if the node's own network lacks that host
@@ -17,16 +18,21 @@ JSON object on one line, whose "kind" determines the other keys:
     failed    from the node: the name of an `error` in errors.py, and its `text`; `is_refused` if it
               must not be restarted; `own_settings` of the user that started it
 
-No message or file ever names an executable. Every release must understand `attach` and `replace`
-from all other releases, so unknown keys are ignored.
+No file, and no message on the socket, ever names an executable.
+
+Processes of different releases share a folder. Each message therefore has a "protocol" version, and
+each JSON file has a "format" version. Readers ignore unknown keys and unknown kinds of messages, so
+a release raises a version only for a change that earlier releases must not ignore. A node answers
+a message of a later protocol with `failed`, which tells the sender the protocol to use instead.
 """
 
 import json
 import os
 import socket
+from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from metastore.base.system import NO_SIGPIPE, connect_to_file, remove_acl
 from metastore.embedded.permissions import (
@@ -37,6 +43,9 @@ from metastore.embedded.permissions import (
     take_over_files,
 )
 from metastore.transport.addresses import FOLDER_SOCKET, FOLDER_STATUS
+
+CONTROL_PROTOCOL_VERSION = 1
+FOLDER_FORMAT_VERSION = 1  # of LAST_START and REFUSAL, and of the layout of the folder
 
 SOCKET, STATUS = FOLDER_SOCKET, FOLDER_STATUS
 DATA = "node"  # the data directory
@@ -52,6 +61,10 @@ MESSAGE_BYTES_MAX = 1 << 20
 CONTROL = b" "  # the first byte of a connection for control messages
 
 Message = dict[str, Any]
+
+
+class LaterRelease(ValueError):
+    """A file or a message has a version that this release cannot read."""
 
 
 class Start(NamedTuple):
@@ -129,17 +142,49 @@ def read_end(path: Path) -> bytes:
         os.close(descriptor)
 
 
+def read_json(path: Path) -> dict[str, Any]:
+    """Returns the fields of a file from `write_json`. Raises OSError, LaterRelease, or another
+    ValueError if the file is corrupt."""
+    match _json_or_none(read_end(path)):
+        case {"format": int(version)} if version > FOLDER_FORMAT_VERSION:
+            raise LaterRelease(
+                f"{path.name} was written by a later release of MetaStore (format {version}, but "
+                f"this release reads format {FOLDER_FORMAT_VERSION}); use that release to open "
+                "the folder"
+            )
+        case {"format": version, **fields} if version == FOLDER_FORMAT_VERSION:
+            return cast("dict[str, Any]", fields)
+    raise _corrupt(path.name)
+
+
+def write_json(folder: Path, name: str, fields: dict[str, Any]) -> None:
+    """Replaces a file of the folder atomically. Raises OSError."""
+    text = json.dumps({"format": FOLDER_FORMAT_VERSION, **fields}, indent=2)
+    Access.of(folder).write(folder / name, text.encode())
+
+
+def _json_or_none(data: bytes) -> object:
+    with suppress(ValueError, RecursionError):
+        return json.loads(data)
+    return None
+
+
+def _corrupt(name: str) -> ValueError:
+    return ValueError(
+        f"{name} is corrupt, but it contains none of the store's data; repair it, or rename it and "
+        "specify all settings again"
+    )
+
+
 def read_last_start(folder: Path) -> LastStart:
-    """Returns empty values before the first start. Raises OSError or ValueError."""
+    """Returns empty values before the first start. Raises the errors of `read_json`."""
     with suppress(FileNotFoundError):
-        data = read_end(folder / LAST_START)
+        stored = read_json(folder / LAST_START)
         try:
-            stored = json.loads(data)
             last = LastStart(**{name: stored[name] for name in LastStart._fields if name in stored})
             return last._replace(secret_file=secret_in(folder, last.secret_file))
-        except (ValueError, TypeError, RecursionError) as error:
-            advice = "delete it, and specify all settings again"
-            raise ValueError(f"{LAST_START} is corrupt ({error}); {advice}") from None
+        except (ValueError, TypeError):
+            raise _corrupt(LAST_START) from None
     return LastStart({}, "", "", [])
 
 
@@ -147,7 +192,7 @@ def write_last_start(folder: Path, last: LastStart) -> None:
     """Records a successful start. Raises OSError."""
     if last.secret_file == str(folder / SECRET):
         last = last._replace(secret_file=SECRET)
-    Access.of(folder).write(folder / LAST_START, json.dumps(last._asdict(), indent=2).encode())
+    write_json(folder, LAST_START, last._asdict())
 
 
 def prepare_files(folder: Path) -> None:
@@ -209,7 +254,8 @@ def connect_or_none(folder: Path) -> socket.socket | None:
 
 
 def encode(kind: str, **fields: object) -> bytes:
-    return json.dumps({"kind": kind, **fields}).encode() + b"\n"
+    message = {"protocol": CONTROL_PROTOCOL_VERSION, "kind": kind, **fields}
+    return json.dumps(message).encode() + b"\n"
 
 
 def send(link: socket.socket, kind: str, **fields: object) -> None:
@@ -240,7 +286,7 @@ class Reader:
 
     def read_or_none(self) -> list[Message] | None:
         """Receives once, and returns the messages that are complete. Returns None at the end of the
-        link. Raises TimeoutError, and ValueError for a line that is not a message."""
+        link. Raises TimeoutError, and the errors of `decode`."""
         try:
             data = self._link.recv(1 << 16)
         except ConnectionError:
@@ -251,9 +297,22 @@ class Reader:
         return [decode(line) for line in lines] if data else None
 
 
+def messages_of(link: socket.socket, kind: str) -> Iterator[Message]:
+    """Yields the messages of one kind until the link ends. Raises the errors of `Reader`."""
+    reader = Reader(link)
+    while (messages := reader.read_or_none()) is not None:
+        yield from (message for message in messages if message["kind"] == kind)
+
+
 def decode(line: bytes) -> Message:
-    """Decodes a control message. Raises ValueError if it is malformed."""
-    with suppress(RecursionError):
-        if isinstance(message := json.loads(line), dict) and "kind" in message:
-            return message
-    raise ValueError("a control message must be a JSON object with a kind")
+    """Decodes a control message. Raises LaterRelease, or another ValueError if it is malformed."""
+    match _json_or_none(line):
+        case {"protocol": int(version)} if version > CONTROL_PROTOCOL_VERSION:
+            raise LaterRelease(
+                f"a control message comes from a later release of MetaStore (protocol {version}, "
+                f"but its receiver supports protocol {CONTROL_PROTOCOL_VERSION}); use that release "
+                "for all processes that share the folder"
+            )
+        case {"protocol": version, "kind": str()} as message if version == CONTROL_PROTOCOL_VERSION:
+            return cast(Message, message)
+    raise ValueError("a control message must be a JSON object with a protocol and a kind")

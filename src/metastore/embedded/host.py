@@ -4,7 +4,6 @@ The working directory is the folder, and this process holds its lock and its soc
 on that socket, and all of them are told the cause if startup fails.
 """
 
-import json
 import os
 import socket
 from collections.abc import Callable, Sequence
@@ -114,7 +113,7 @@ class Host:
                     f"same data, delete {files.REFUSAL}"
                 )
                 refusal = {"settings": _only(_PLACING, self._given), "text": text}
-                Access.of(Path()).write(Path(files.REFUSAL), json.dumps(refusal, indent=2).encode())
+                files.write_json(Path(), files.REFUSAL, refusal)
                 details |= {"is_refused": True, "text": text}
             if self._last.former is not None and self._is_unaccepted():
                 forgotten = _only(_PLACING, self._given)
@@ -155,6 +154,8 @@ class Host:
             str(self._folder),
             self._config,
         )
+        if unknown := sorted(_without_empty(last.settings).keys() - self._given.keys()):
+            LOG.warning("dropping settings that this release does not have: %s", ", ".join(unknown))
         if started != self._last:
             files.write_last_start(Path(), started)
         self._last = started
@@ -202,9 +203,9 @@ def _check_not_copy_of_member(last: files.LastStart, settings: dict[str, str]) -
 
 
 def _check_not_refused(settings: dict[str, str]) -> None:
-    """Raises StillRefused."""
+    """Raises StillRefused, or the errors of `files.read_json`."""
     with suppress(FileNotFoundError):
-        refusal = json.loads(files.read_end(Path(files.REFUSAL)))
+        refusal = files.read_json(Path(files.REFUSAL))
         if refusal["settings"] == _only(_PLACING, settings):
             raise StillRefused(refusal["text"])
 
@@ -284,6 +285,10 @@ def _failure_of(error: Exception, *, logs: bool) -> files.Message:
         return {"error": "NodeStopped", "text": str(error), "is_refused": True}
     if isinstance(error, UnsafeFolder):
         return {"error": "SettingsInvalid", "text": f"the folder {error}"}
+    if isinstance(error, files.LaterRelease):
+        if logs:
+            LOG.error("%s", error)
+        return {"error": "NodeStopped", "text": str(error)}
     if logs:
         log_failure(error)
     code, text = describe(error)

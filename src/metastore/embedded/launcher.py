@@ -10,7 +10,6 @@ The process works inside the folder and uses relative paths. If the folder is de
 a new one is created with the same name, this node cannot write into the new folder.
 """
 
-import json
 import os
 import signal
 import socket
@@ -38,7 +37,11 @@ def main() -> NoReturn:
     This hides the node from servers that wait for any child, as gunicorn does. A failure is
     reported on the last line of output.
     """
-    folder, launch = Path(sys.argv[-1]), json.loads(os.environ.pop(files.LAUNCH_VARIABLE))
+    try:  # the installation may have been downgraded while the user was running
+        launch = files.decode(os.environ.pop(files.LAUNCH_VARIABLE).encode())
+    except files.LaterRelease as error:
+        _fail("NodeStopped", str(error))
+    folder = Path(sys.argv[-1])
     start, predecessor = files.Start.of(launch), None
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
