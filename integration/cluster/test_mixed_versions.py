@@ -12,7 +12,7 @@ from integration.support.node_changes import PutOfNextRelease
 from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
 from integration.support.replicas import details, wait_applied, wait_for_same_hash
 from integration.support.workloads.load import Written, start_writers
-from metastore import Client, InvalidRequest
+from metastore import Client, InvalidRequest, Unavailable
 from metastore.node.exit_codes import NodeExitCode
 from metastore.testing.waiting import eventually
 from metastore.transport.protocol.envelope import ReadLevel
@@ -60,10 +60,10 @@ def test_a_rolling_upgrade_and_downgrade_under_load_loses_no_write(cluster: Node
         wait_for_same_hash(cluster, client.put("last", "").revision)
 
 
-def put_as_next_release(client: Client, key: bytes, value: bytes) -> int:
+def put_as_next_release(client: Client, key: bytes, value: bytes, timeout_s: float = 20) -> int:
     """Returns the revision. Raises the same errors as `put`."""
     operation = PutOfNextRelease(key, value)
-    call = client._perform([operation], None, ReadLevel.LINEARIZABLE)
+    call = client._perform([operation], timeout_s, ReadLevel.LINEARIZABLE)
     if call.error is not None:
         raise call.error
     return int(call.results[0].revision)
@@ -96,12 +96,12 @@ def test_a_new_operation_is_refused_until_every_member_supports_it(
         with pytest.raises(InvalidRequest, match="unknown operation"):
             put_as_next_release(client, b"k", b"refused")
         cluster.move_leader(client, 1)
-        with pytest.raises(InvalidRequest, match=r"first upgrade and start these nodes: .*3$"):
-            put_as_next_release(client, b"k", b"refused")
+        with pytest.raises(Unavailable, match=r"first upgrade and start these nodes: .*3$"):
+            put_as_next_release(client, b"k", b"refused", timeout_s=3)
         wait_for_same_hash(cluster, client.put("more", "all nodes still run").revision)
 
         restart_as(cluster, NEXT, behind)
-        wait_for_cluster_version(cluster, CLUSTER_VERSION_MAX + 1)
+        put_as_next_release(client, b"k", b"before the node has registered its version")
         cluster.kill(cluster.leader())  # the next leader finds the version in the member list
         put_as_next_release(client, b"k", b"of the next release")
         assert client.get(b"k").value == b"of the next release"

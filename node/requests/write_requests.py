@@ -109,7 +109,8 @@ class WriteRequests:
         elif not self._quota.has_headroom and _may_use_headroom(operations):
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, NO_HEADROOM)
         elif is_upgrading and (text := self._why_too_new(operations)):
-            self._replies.refuse([request.waiter], ErrorCode.INVALID, text)
+            # The client retries, because an upgraded member may be about to register its version.
+            self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, text)
         else:
             self._timer.deadlines_s = None
             weight = self._store.cost_of(operations, self._timer.is_overdue)
@@ -136,8 +137,7 @@ class WriteRequests:
         node_ids = ", ".join(map(str, self._members.membership.ids_below(needed)))
         return (
             f"the request requires cluster version {needed}, but the cluster is at version "
-            f"{self._members.cluster_version}; if the nodes have just started, try again; "
-            f"otherwise, first upgrade and start these nodes: {node_ids}"
+            f"{self._members.cluster_version}; first upgrade and start these nodes: {node_ids}"
         )
 
     @property

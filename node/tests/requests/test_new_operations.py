@@ -31,7 +31,7 @@ def test_an_operation_of_a_later_cluster_version_does_not_reach_the_log(
     ask(alone, 1, schema.encode_request([operation, schema.put(b"k", b"v")]))
     alone.settle()
     [refused] = errors(alone)
-    assert (refused.code, alone.core.last_index) == (ErrorCode.INVALID, last_index)
+    assert (refused.code, alone.core.last_index) == (ErrorCode.UNAVAILABLE, last_index)
     assert "requires cluster version 2" in refused.message
     assert refused.message.endswith("these nodes: 1")
 

@@ -184,7 +184,8 @@ class Discovery:
             self.reason = "the reachable nodes do not agree on a leader yet"
             self.backoff.extend(now)
 
-    def on_unavailable(self, now: float) -> None:
+    def on_unavailable(self, reason: str, now: float) -> None:
+        self.reason = reason  # calls that expire during the backoff report it
         self.backoff.extend(now)
 
     def on_quarantined(self, endpoint: str, reason: str, now: float) -> None:

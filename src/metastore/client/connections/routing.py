@@ -474,18 +474,18 @@ class Router:
             self.nodes.ask_for_leader(connection, failure.leader_id, now)
         if call.is_forwarded and failure.code in _TRY_LATER:
             self.nodes.on_forwarding_failed(connection)
-            self.discovery.on_unavailable(now)
+            self.discovery.on_unavailable(text, now)
             self._park(call)
         elif failure.code == ErrorCode.NOT_LEADER:
             self.discovery.on_redirect(connection.endpoint, failure.leader_id, now)
             self._retry_elsewhere(call, text, failure.leader_id)
         elif failure.code == ErrorCode.UNAVAILABLE:
-            self.discovery.on_unavailable(now)
+            self.discovery.on_unavailable(text, now)
             self._park(call)
         elif failure.code == ErrorCode.CORRUPT:
             self._on_quarantined(connection.endpoint, call, text, now)
         elif failure.code == ErrorCode.OUTCOME_UNKNOWN and call.may_be_sent_again():
-            self.discovery.on_unavailable(now)
+            self.discovery.on_unavailable(text, now)
             self._park(call, is_lost=True)
         elif failure.code == ErrorCode.OUTCOME_UNKNOWN:
             call.fail(unknown_of(call, text))
