@@ -1,5 +1,8 @@
 """Folders of `metastore.open`, and programs that use them. Nothing runs after the test."""
 
+import os
+import re
+import shutil
 import subprocess
 import sys
 import textwrap
@@ -11,9 +14,12 @@ from typing import Any
 import psutil
 
 import metastore
+from integration.support.node_changes import PutOfNextRelease
 from metastore.embedded.files import LAUNCHER
 from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually
+from metastore.transport.protocol.schema import code_of
+from metastore.transport.protocol.versions import CLUSTER_VERSION_MAX
 
 
 def nodes_below(path: Path) -> list[psutil.Process]:
@@ -61,6 +67,28 @@ def other_release(path: Path, version: str) -> None:
             (package / entry.name).write_text(text)
         elif entry.name != "__pycache__":
             (package / entry.name).symlink_to(entry)
+
+
+def next_release(path: Path) -> dict[str, str]:
+    """Creates version 99.0 of this package, for which `ops.hit` is a new operation. Returns the
+    environment of a process that uses it."""
+    package = path / "metastore"
+    ignored = shutil.ignore_patterns("tests")
+    shutil.copytree(Path(metastore.__file__).parent, package, ignore=ignored)
+    version = CLUSTER_VERSION_MAX + 1
+    for name, pattern, replacement in (
+        ("__init__.py", r'__version__ = ".*"', '__version__ = "99.0"'),
+        ("transport/protocol/versions.py", r"(CLUSTER_VERSION_MAX =) \d+", rf"\1 {version}"),
+        (
+            "transport/protocol/operations.py",
+            r"(?s)(class Hit\(.*?tag=)\d+(.*?result_type = HitOk)",
+            rf"\g<1>{code_of(PutOfNextRelease)}\2\n    cluster_version = {version}",
+        ),
+    ):
+        text, count = re.subn(pattern, replacement, (package / name).read_text())
+        assert count == 1, name
+        (package / name).write_text(text)
+    return os.environ | {"PYTHONPATH": str(path)}
 
 
 def free_address() -> str:

@@ -217,6 +217,9 @@ class ClientEnvironment:
     def process(self) -> tuple[str, int]:
         return self.name, 1
 
+    def local_failure(self) -> str:
+        return ""
+
     def make_poll(self) -> SimulatedPoll:
         return SimulatedPoll(self.simulation)
 

@@ -77,7 +77,8 @@ class BaseAdmin(ProcessBound):
             lambda: bool(discovery.members or discovery.refusal), self._limit(timeout_s)
         )
         if not discovery.members:
-            raise discovery.refusal or Unavailable(f"no node replied; {discovery.reason}")
+            reason = discovery.explain(discovery.reason)
+            raise discovery.refusal or Unavailable(f"no node replied; {reason}")
         return tuple(discovery.members[node_id] for node_id in sorted(discovery.members))
 
     async def _status(self, timeout_s: float | None) -> dict[int, NodeStatus]:

@@ -69,6 +69,9 @@ class SocketEnvironment:
             raise CannotConnect(NO_DESCRIPTORS)
         return SocketChannel(self._context, endpoint, curve, self._private_id)
 
+    def local_failure(self) -> str:
+        return ""
+
     def thread_id(self) -> int:
         return threading.get_ident()
 

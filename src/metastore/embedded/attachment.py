@@ -36,6 +36,7 @@ POLL_INTERVAL_S = 0.005  # between two attempts to connect during this wait
 ATTEMPTS_MAX = 20  # to reach a node, which can be stopping or be replaced at that moment
 RESTART_S_MIN = 1.0  # between two starts of a node that fails again and again
 RESTART_S_MAX = 30.0  # the same, while no call waits for the node
+RECOVERY_S = 30.0  # a node that was restarted after a failure may fail again within this time
 _ERRORS = {error.__name__: error for error in (SettingsInvalid, BindFailed, NodeStopped)}
 # PYTHONPATH could not carry a directory with a colon in its name.
 _LAUNCH = (
@@ -82,6 +83,8 @@ class Attachment(ForkAware):
         self._link: socket.socket | None = None
         self._leases: WeakSet[LeaseState] = WeakSet()  # they would keep the client in memory
         self._problem = ""
+        self._failure = ""  # that the previous node reported when it exited
+        self._attached_at = 0.0
         self.is_refused = False  # by the cluster, for good
         self._has_tried = threading.Event()  # to attach this process
         self._is_needed = threading.Event()
@@ -101,6 +104,16 @@ class Attachment(ForkAware):
         if problem := self._problem:
             self._is_needed.set()
         return problem
+
+    def failure(self) -> str:
+        """Returns why the node is not running, or why it has just been restarted, or "".
+
+        A node accepts users before it applies its log. If it fails at an entry, it therefore seems
+        to be running for a moment after each restart."""
+        is_recovering = time.monotonic() < self._attached_at + RECOVERY_S
+        if not self._problem and self._failure and is_recovering:
+            return f"{self._failure} (the node has just been restarted)"
+        return self._problem
 
     def end_with_process(self, lease: LeaseState) -> None:
         """Tells the node to revoke the lease when this process exits."""
@@ -201,6 +214,7 @@ class Attachment(ForkAware):
             self.address = reply["address"]
             self.secret_file = files.secret_in(self.folder, reply["secret_file"])
             self._start = self._start._replace(known=reply["settings"])
+            self._attached_at = time.monotonic()
             self._link, self._problem, self.is_refused = link, "", False
             self._has_tried.set()
             self._send_leases()
@@ -252,12 +266,15 @@ class Attachment(ForkAware):
 
     def _wait_for_end(self, link: socket.socket) -> str:
         """Returns the cause, as far as the node has reported one."""
-        problem = f"the node for {self.folder} exited and is being restarted"
+        failure = ""
         with suppress(OSError, ValueError, KeyError, TypeError):
             for message in files.messages_of(link, "failed"):
-                problem = str(self._failed(message))
-                LOG.error("%s", problem)
-        return problem
+                failure = str(self._failed(message))
+                if failure not in self.failure():  # once, although each restart fails again
+                    LOG.error("%s", failure)
+                self._problem = failure
+        self._failure = failure
+        return failure or f"the node for {self.folder} exited and is being restarted"
 
 
 def _error_of(folder: Path, failure: files.Message) -> MetastoreError:

@@ -236,6 +236,9 @@ class FolderEnvironment(SocketEnvironment):
             raise CannotConnect(f"this process cannot read the secret {attachment.secret_file}")
         return super().connect(endpoint, curve)
 
+    def local_failure(self) -> str:
+        return self._attachment.failure()
+
     def end_with_process(self, lease: LeaseState) -> None:
         self._attachment.end_with_process(lease)
 

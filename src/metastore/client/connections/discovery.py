@@ -61,6 +61,7 @@ class Discovery:
         self._of_folder: MemberAddresses | None = None  # the node that answers in a given folder
         self._members_source_id = 0  # the node that reported `members`
         self.reason = "no node has been reached yet"  # why there is no leader to send requests to
+        self.local_failure: Callable[[], str] = str  # see ClientEnvironment
         # The error of a node that refused this client permanently.
         self.refusal: MetastoreError | None = None
         self.backoff = Backoff()  # for all requests that need the leader
@@ -95,6 +96,15 @@ class Discovery:
         # Include every endpoint that answers, even if the latest member list does not contain it
         # yet.
         return tuple(dict.fromkeys((*self.given, *reported, *self._node_of)))
+
+    def explain(self, reason: str) -> str:
+        """Returns the text for a call that has timed out for this reason. If the node of the
+        client's folder is failing, the text begins with that failure."""
+        failure = self.local_failure()
+        if not failure or failure in reason:
+            return reason
+        is_consequence = not self.leader_id and len(self.endpoints()) == 1
+        return failure if is_consequence else f"{failure}; {reason}"
 
     def on_welcome(
         self,

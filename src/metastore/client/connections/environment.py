@@ -97,6 +97,11 @@ class ClientEnvironment(Protocol):
         encrypted. Raises CannotConnect if no connection is possible."""
         ...
 
+    def local_failure(self) -> str:
+        """Returns why the node that this process runs for a folder is failing, or "". Never
+        blocks."""
+        ...
+
     def thread_id(self) -> object:
         """Identifies the current thread. The driver uses this ID to detect a call that interrupts
         another waiting call of the same thread."""

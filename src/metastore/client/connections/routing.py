@@ -251,6 +251,7 @@ class Router:
         self._quorum_reads = QuorumReads(self.nodes, self._finish, self._park)
         self._now = environment.now
         self.nodes.on_cluster_replaced = self._on_cluster_replaced
+        discovery.local_failure = environment.local_failure
 
     # Outwards
 
@@ -581,8 +582,8 @@ class Router:
 
     def _give_up(self, call: PendingRequest) -> None:
         error = ReplicaCorrupt if call.met_quarantine else Unavailable
-        text = f"not served in time; {call.reason}"
-        end_call(call, error(text), "no reply arrived in time")
+        text = f"not served in time; {self.discovery.explain(call.reason)}"
+        end_call(call, error(text), self.discovery.explain("no reply arrived in time"))
 
     def _refuse(
         self, call: PendingRequest, error: MetastoreError, *, is_answered: bool = False
