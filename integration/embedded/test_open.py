@@ -346,11 +346,6 @@ def test_a_newer_version_takes_over_and_old_users_continue(programs: Programs) -
     assert version() == "99.0"
 
 
-def test_versions_are_sorted_by_their_numbers() -> None:
-    versions = ["0.2.0rc1", "0.2.0rc2", "0.2.0", "0.2.1", "0.10.0"]
-    assert sorted({*versions}, key=control.version_key) == versions
-
-
 def test_a_dropped_client_no_longer_uses_the_folder(programs: Programs) -> None:
     store = metastore.open(programs.folder, timeout_s=30)
     with store.lock("job"):

@@ -9,9 +9,10 @@ from contextlib import chdir, contextmanager
 import pytest
 
 import metastore
-from integration.support.opened_folders import Programs, node_of
+from integration.support.opened_folders import Programs, next_release, node_of
 from metastore.cli.folder import stop_node
 from metastore.embedded import files
+from metastore.testing.waiting import eventually
 
 LATER_MESSAGE = files.encode("ready", protocol=files.CONTROL_PROTOCOL_VERSION + 1)
 
@@ -104,3 +105,43 @@ def test_an_installation_that_was_downgraded_in_place_reports_a_later_program(
     monkeypatch.setattr(files, "encode", lambda kind, **fields: encode(kind, **fields | later))
     with pytest.raises(metastore.NodeStopped, match="later release"):
         programs.open()
+
+
+USE_NEW_OPERATION = """
+import metastore
+metastore.open("data", timeout_s=60).batch([metastore.ops.hit("limits/", "a", window_s=9)])
+"""
+
+
+def test_a_rollback_after_a_new_operation_is_reported_before_and_after_the_next_restart(
+    programs: Programs, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old, upgraded = programs.open(), next_release(programs.root / "next")
+    old.put("key", "value")
+    assert programs.start(USE_NEW_OPERATION, upgraded).wait() == 0
+
+    doubt = "may not be able to restart this store"
+    node = node_of(programs.folder)
+    programs.open().close()
+    assert old.get("key").text == "value"
+    assert caplog.text.count(doubt) == 1
+    for name in ("status", "doctor"):
+        done = programs.command(name)
+        assert (done.returncode, doubt in done.stdout, done.stderr) == (1, True, "")
+    with monkeypatch.context() as changed:
+        changed.setenv("METASTORE_LOG_FORMAT", "json")
+        with pytest.raises(metastore.NodeStopped, match=doubt):
+            programs.open()
+    assert node_of(programs.folder) == node
+
+    stop_node(programs.folder)
+    cause = "written by a later release"
+    eventually("the restart has failed", lambda: cause in caplog.text)
+    log = programs.folder / files.LOG
+    while log.read_text().count(cause) < 4:  # calls end in every phase of the restarts
+        with pytest.raises(metastore.Unavailable, match=cause) as raised:
+            old.get("key", timeout_s=0.05)
+        assert "no leader" not in str(raised.value)
+    assert caplog.text.count(cause) == 1
+
+    assert programs.start(USE_NEW_OPERATION, upgraded).wait() == 0

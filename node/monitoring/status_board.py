@@ -13,12 +13,11 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from metastore import __version__
 from metastore.base.certificates import end_of_certificate
 from metastore.engines.contract import RaftStatus
+from metastore.health.releases import own_release
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
-from metastore.transport.protocol import versions
 from metastore.transport.protocol.member_ops import MemberInfo
 from metastore.transport.protocol.operations import FIRST_VERSION
 from metastore.transport.status_socket import UnknownMethod
@@ -93,8 +92,7 @@ class StatusBoard:
         # (access/unauthenticated.py).
         self._hides_directories = settings.serves_only_gateway
         self._constant_fields: dict[str, Any] = {
-            "version": __version__,
-            "cluster_version_max": versions.CLUSTER_VERSION_MAX,
+            **own_release(),
             "cluster_id": settings.cluster_id,
             "cluster_name": settings.cluster_name,
             "directory_id": 0 if self._hides_directories else identity.directory_id,

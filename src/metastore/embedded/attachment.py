@@ -16,6 +16,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import cache
 from pathlib import Path
 from weakref import WeakSet
 
@@ -26,6 +27,8 @@ from metastore.client.leases.lease_state import LeaseState
 from metastore.client.log import LOG
 from metastore.client.process_bound import ForkAware, abandon
 from metastore.embedded import files, permissions
+from metastore.health.findings import WARNING, Finding
+from metastore.health.releases import judge_release
 
 START_S_MAX = 60.0  # a node with much data reads it first
 START_LOCK_S_MAX = (
@@ -54,8 +57,9 @@ class Attachment(ForkAware):
     The constructor returns once the node is listening, or raises SettingsInvalid, BindFailed or
     NodeStopped. The object is thread-safe, and a forked process attaches on first use.
 
-    Unless `may_replace` is set, a running node with matching settings is never replaced. `wait_s`
-    limits the wait for the node's reply, and defaults to START_S_MAX.
+    Unless `may_replace` is set, a running node with matching settings is never replaced, and a
+    newer node causes no warning. `wait_s` limits the wait for the node's reply, and defaults to
+    START_S_MAX.
     """
 
     address: str  # "" if the node has none; it can have another one after a restart
@@ -72,6 +76,7 @@ class Attachment(ForkAware):
         super().__init__()
         self.folder = folder.resolve()  # the path can lead through a release that will be deleted
         self._is_closed = False
+        self._may_replace = may_replace
         # Resolved now, because the working directory can change or be deleted before a restart.
         self._launcher = Launcher(self.folder, wait_s or START_S_MAX)
         self._start = files.Start({}, __version__ if may_replace else "", {})
@@ -185,21 +190,27 @@ class Attachment(ForkAware):
                 elif reply["kind"] == "outdated":
                     # After a deployment, many workers ask at once, and one successor is enough.
                     if not (may_wait and _has_waited_for_start(self.folder)):
-                        start = self._replace_node(start, reply["has_other_settings"])
+                        start = self._replace_node(start, reply)
                     may_wait = False
                 # The node may have failed only with the settings of another user.
                 elif reply.get("own_settings", start.own_settings) == start.own_settings:
                     raise self._failed(reply)
         return None
 
-    def _replace_node(self, start: files.Start, has_other_settings: bool) -> files.Start:
+    def _replace_node(self, start: files.Start, outdated: files.Message) -> files.Start:
         """Starts a successor of the running node. Returns the start for the next attempt."""
         try:
+            # The successor would find out only after the running node has stopped.
+            if (newer := self._judge_node(outdated)) and newer.severity is WARNING:
+                raise NodeStopped(
+                    f"{newer.text}. It is therefore not restarted with other settings; change them "
+                    "with the newer version, or stop the node first (`metastore --dir FOLDER stop`)"
+                )
             with _start_lock(self.folder):
                 if (failure := self._launcher.run(start, replaces=True)) is not None:
                     raise self._failed(failure)
         except MetastoreError as error:
-            if has_other_settings:
+            if outdated["has_other_settings"]:
                 raise
             LOG.warning(
                 "keeping the running node, because this process cannot start a replacement: %s",
@@ -208,7 +219,12 @@ class Attachment(ForkAware):
             return start._replace(version="", host="")
         return start
 
+    def _judge_node(self, reply: files.Message) -> Finding | None:
+        return judge_release(f"the node for {self.folder}", reply["release"])
+
     def _on_ready(self, link: socket.socket, reply: files.Message) -> None:
+        if self._may_replace and (newer := self._judge_node(reply)):
+            _warn_once(str(newer))
         link.settimeout(None)
         with self._lock:
             self.address = reply["address"]
@@ -275,6 +291,12 @@ class Attachment(ForkAware):
                 self._problem = failure
         self._failure = failure
         return failure or f"the node for {self.folder} exited and is being restarted"
+
+
+@cache
+def _warn_once(text: str) -> None:
+    """Logs each text once per process, because a program may open its folder for each request."""
+    LOG.warning("%s", text)
 
 
 def _error_of(folder: Path, failure: files.Message) -> MetastoreError:

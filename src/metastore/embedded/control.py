@@ -14,7 +14,6 @@ imported lazily, because a deployment may delete a running node's virtual enviro
 
 import logging
 import os
-import re
 import selectors
 import signal
 import socket
@@ -37,6 +36,7 @@ from metastore.client.errors import MetastoreError, RequestRefused
 from metastore.client.target import Target
 from metastore.embedded import files
 from metastore.embedded.permissions import Access
+from metastore.health.releases import own_release, version_key
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.storage.identity import IDENTITY_FILE
 from metastore.transport import limits
@@ -303,9 +303,10 @@ class Control:
                 secret_file=secret_file,
                 settings=settings,
                 missing_host=self.missing_host,
+                release=own_release(),
             )
         elif not is_successor:
-            files.send(user.link, "outdated", has_other_settings=differs)
+            files.send(user.link, "outdated", has_other_settings=differs, release=own_release())
         else:
             # The successor waits for the end of the link, which must not precede that of this
             # process. The duplicate is never closed.
@@ -357,16 +358,6 @@ class Revoker:
                     return
 
         threading.Thread(target=run, daemon=True).start()
-
-
-def version_key(version: str) -> tuple[int, ...]:
-    """Returns a key that sorts versions. "0.2.0rc1" comes before "0.2.0"."""
-    release, rest = re.split(r"(?![\d.])", version, maxsplit=1)
-    return (
-        *map(int, re.findall(r"\d+", release)),
-        -bool(rest),
-        *map(int, re.findall(r"\d+", rest)),
-    )
 
 
 def _rotate_log(access: Access) -> None:

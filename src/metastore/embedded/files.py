@@ -7,9 +7,11 @@ JSON object on one line, whose "kind" determines the other keys:
     launch    from a user to the process that it starts, in LAUNCH_VARIABLE (see attachment.py)
     attach    from a user: `start` (see Start)
     ready     from the node: its `address`, `secret_file` and `settings`; `missing_host` is the host
-              of its advertised address, if the node's own network lacks that host
+              of its advertised address, if the node's own network lacks that host; its `release`
+              (see health/releases.py)
     outdated  from the node, instead of `ready`: the user must start a successor, because the user
-              has a newer version or the missing host, or because `has_other_settings`
+              has a newer version or the missing host, or because `has_other_settings`; the
+              node's `release`
     replace   from that successor: `start`
     handover  from the node, with the descriptors of the lock and the socket; it then stops
     leases    from a user: the `ids` of the leases to revoke when its process exits

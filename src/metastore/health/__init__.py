@@ -3,5 +3,6 @@
 findings  one finding, and the thresholds that `metastore doctor` shares with the rules
 statuses  the statuses of the nodes, in the form that the rules need
 rules     the list of all rules
+releases  whether this release could take over from a newer node
 verdict   applies the rules to a cluster, or to one node for its probes
 """

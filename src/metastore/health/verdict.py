@@ -44,9 +44,12 @@ class Verdict(NamedTuple):
         return [*(f"* {finding}" for finding in self.findings), self.summary]
 
 
-def judge(replies: Mapping[int, Status], now: datetime | None = None) -> Verdict:
+def judge(
+    replies: Mapping[int, Status], now: datetime | None = None, more: Iterable[Finding] = ()
+) -> Verdict:
     """Returns the verdict on the queried nodes. `replies` contains their statuses by node id, or
-    {"error": {"code": ..., "message": ...}} for a node that did not reply."""
+    {"error": {"code": ..., "message": ...}} for a node that did not reply. `more` contains
+    the caller's own findings."""
     cluster = Statuses(replies, now or datetime.now(UTC))
     found = (one._replace(rule=rule.__name__) for rule in rules.RULES for one in rule(cluster))
     leader = max((one.get("leader_id", 0) for one in cluster.running.values()), default=0)
@@ -54,7 +57,9 @@ def judge(replies: Mapping[int, Status], now: datetime | None = None) -> Verdict
     members = "the only member is reachable" if count < 2 else f"all {count} members are reachable"
     if len(replies) < count:
         members = f"only {len(replies)} of {count} members were queried"
-    return Verdict.of(found, f"node {cluster.leader_id or leader} is the leader, {members}")
+    return Verdict.of(
+        [*found, *more], f"node {cluster.leader_id or leader} is the leader, {members}"
+    )
 
 
 def judge_node(status: Status) -> Verdict:

@@ -36,7 +36,8 @@ from metastore.cli.terminal.printing import (
 )
 from metastore.client.cluster.status_client import REFUSED_S, STATUS_TIMEOUT_S, ask_statuses
 from metastore.client.errors import Unavailable
-from metastore.health.findings import ERROR, Finding
+from metastore.health.findings import ERROR, NOTE, Finding
+from metastore.health.releases import judge_release
 from metastore.health.verdict import Health, Verdict, judge
 from metastore.transport.addresses import FOLDER_STATUS, IPC, NodeAddress, address_for_client
 
@@ -79,7 +80,20 @@ def view_cluster(ctx: click.Context, previous: ClusterView | None = None) -> Clu
         finding = Finding(ERROR, str(error), advice, rule="no_reply")
         return ClusterView(datetime.now(UTC), {}, {}, Verdict.of([finding]))
     now = datetime.now(UTC)
-    return ClusterView(now, addresses, replies, judge(replies, now), endpoint)
+    return ClusterView(now, addresses, replies, judge_cluster(ctx, replies, now), endpoint)
+
+
+def judge_cluster(
+    ctx: click.Context, replies: Mapping[int, dict[str, Any]], now: datetime
+) -> Verdict:
+    """Returns the verdict on the nodes, including those that are newer than this installation.
+    Without --dir, a newer node is only a note, because a client does not restart it."""
+    newer = []
+    for node_id, reply in sorted(replies.items()):
+        if finding := judge_release(f"node {node_id}", reply):
+            severity = NOTE if global_options(ctx).folder is None else finding.severity
+            newer.append(finding._replace(severity=severity, nodes=(node_id,)))
+    return judge(replies, now, newer)
 
 
 def reply_timeout_s(ctx: click.Context) -> float:

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from metastore.cli.addresses import open_client
-from metastore.cli.cluster.status import EXIT_CODES, reply_timeout_s, view_cluster
+from metastore.cli.cluster.status import EXIT_CODES, judge_cluster, reply_timeout_s, view_cluster
 from metastore.cli.doctor.before_start import check_start
 from metastore.cli.doctor.data_directory import check_backups, check_directory
 from metastore.cli.options import UnlistedOption
@@ -17,7 +17,7 @@ from metastore.cli.terminal.printing import TABLE, output_option, printable, wri
 from metastore.client.cluster.certificates import served_ends
 from metastore.client.errors import OperationalError
 from metastore.health.findings import NOTE, WARNING, Finding
-from metastore.health.verdict import Health, Verdict, judge
+from metastore.health.verdict import Health, Verdict
 from metastore.node.settings.sources import given_flags, options
 
 HOUR_S = 3600
@@ -98,7 +98,7 @@ def _check_cluster(ctx: click.Context) -> tuple[str, list[Finding]]:
             if member["node_id"] == node_id and "etcd_cert_file" not in ends:
                 served = served_ends(member["client_urls"].split(","), reply_timeout_s(ctx))
                 ends |= {url: end.timestamp() for url, end in served.items()}
-    verdict = judge(view.replies, view.time) if view.replies else view.verdict
+    verdict = judge_cluster(ctx, view.replies, view.time) if view.replies else view.verdict
     findings = list(verdict.findings)
     if verdict.health is not Health.UNAVAILABLE:
         findings += _check_activity(ctx, view.endpoint)

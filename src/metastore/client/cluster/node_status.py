@@ -43,6 +43,7 @@ class StatusReply(TypedDict):
     version: str
     cluster_version: int
     cluster_version_max: int
+    formats: dict[str, int]
     cluster_id: int
     cluster_name: str
     directory_id: int
