@@ -28,7 +28,6 @@ from metastore.node.storage.identity import open_data_directory
 from metastore.node.storage.recovery import recover
 from metastore.node.tests.data_directories import (
     CLUSTER_ID,
-    ENGINES,
     LAST_INDEX,
     NODE_ID,
     TERM,
@@ -123,7 +122,7 @@ def places(content: list[Any]) -> Iterator[tuple[list[Any], int]]:
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("engine", ENGINES)
+@pytest.mark.parametrize("engine", ["memory", pytest.param("rocksdb", marks=pytest.mark.long)])
 def test_a_backup_is_sound_only_if_it_can_be_restored(tmp_path: Path, engine: str) -> None:
     """Changes each value of a backup in turn, and keeps the checksums correct."""
     original = make_backup(tmp_path / "original", tmp_path / "data", engine)
@@ -215,11 +214,9 @@ def test_a_later_data_directory_stops_the_node_and_is_kept(tmp_path: Path, chang
     with pytest.raises(StorageDamaged) as raised:
         start(path)
     code, text = describe(raised.value)
-    assert (code, "later release" in text, "data_dir" in text) == (
-        NodeExitCode.STORAGE,
-        True,
-        False,
-    )
+    assert code is NodeExitCode.STORAGE
+    assert "later release" in text
+    assert text.endswith("keep the data, and upgrade MetaStore")
     assert log == {file: file.read_bytes() for file in (path / "wal").iterdir()}
 
 
