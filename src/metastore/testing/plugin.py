@@ -55,7 +55,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def _redirection_of(config: pytest.Config) -> Redirection:
     if config not in _redirections:
         made = _redirections[config] = Redirection(**_default_options(config))
-        config.add_cleanup(lambda: _redirections.pop(config))
+        config.add_cleanup(lambda: _redirections.__delitem__(config))
         config.add_cleanup(made.close)
         if config.getini("metastore_redirect"):
             made.begin()
