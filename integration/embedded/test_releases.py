@@ -57,11 +57,12 @@ def test_a_node_ignores_unknown_kinds_and_reports_a_later_protocol(programs: Pro
 
 @contextmanager
 def node_that_replies(programs: Programs, reply: bytes) -> Iterator[None]:
-    """Answers one control connection, in place of the node of a later release."""
+    """Answers one control connection, in place of the node of another release."""
 
     def serve() -> None:
         with listener.accept()[0] as link, link.makefile("rb") as lines:
             lines.readline()
+            listener.close()
             link.sendall(reply)
 
     programs.folder.mkdir(0o700)
@@ -95,6 +96,12 @@ def test_a_program_ignores_unknown_kinds_of_messages(programs: Programs) -> None
         pytest.raises(metastore.NodeStopped, match="the cause"),
     ):
         programs.open()
+
+
+def test_a_program_starts_its_own_node_if_an_older_one_has_failed(programs: Programs) -> None:
+    reply = files.encode("failed", error="NodeStopped", text="unreadable", version="0.0.1")
+    with node_that_replies(programs, reply):
+        assert programs.open().put("key", "value")
 
 
 def test_an_installation_that_was_downgraded_in_place_reports_a_later_program(

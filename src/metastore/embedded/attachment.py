@@ -28,7 +28,7 @@ from metastore.client.log import LOG
 from metastore.client.process_bound import ForkAware, abandon
 from metastore.embedded import files, permissions
 from metastore.health.findings import WARNING, Finding
-from metastore.health.releases import judge_release
+from metastore.health.releases import judge_release, version_key
 
 START_S_MAX = 60.0  # a node with much data reads it first
 START_LOCK_S_MAX = (
@@ -192,8 +192,7 @@ class Attachment(ForkAware):
                     if not (may_wait and _has_waited_for_start(self.folder)):
                         start = self._replace_node(start, reply)
                     may_wait = False
-                # The node may have failed only with the settings of another user.
-                elif reply.get("own_settings", start.own_settings) == start.own_settings:
+                elif _would_fail_too(start, reply):
                     raise self._failed(reply)
         return None
 
@@ -302,6 +301,14 @@ def _warn_once(text: str) -> None:
 def _error_of(folder: Path, failure: files.Message) -> MetastoreError:
     error = _ERRORS.get(failure["error"], NodeStopped)
     return error(f"the node for {folder} cannot run: {failure['text']}")
+
+
+def _would_fail_too(start: files.Start, failure: files.Message) -> bool:
+    """Returns False if another user started the failed node, with other settings or with an older
+    version, which may be unable to read the data."""
+    if version_key(failure.get("version", __version__)) < version_key(__version__):
+        return False
+    return bool(failure.get("own_settings", start.own_settings) == start.own_settings)
 
 
 def _own_host(reply: files.Message) -> str:

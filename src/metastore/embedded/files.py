@@ -18,7 +18,7 @@ JSON object on one line, whose "kind" determines the other keys:
     stop      from `metastore stop`
     stopping  from the node, after `stop`: the process IDs of the `users`
     failed    from the node: the name of an `error` in errors.py, and its `text`; `is_refused` if it
-              must not be restarted; `own_settings` of the user that started it
+              must not be restarted; `own_settings` and `version` of the user that started it
 
 No file, and no message on the socket, ever names an executable.
 

@@ -12,11 +12,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from metastore import __version__
 from metastore.base.private_files import DIRECTORY_MODE
 from metastore.base.system import sync_path
 from metastore.embedded import files
 from metastore.embedded.control import LOG, Control
 from metastore.embedded.permissions import Access, UnsafeFolder
+from metastore.health.releases import version_key
 from metastore.node.exit_codes import NodeExitCode, describe
 from metastore.node.opening import check_start
 from metastore.node.process import log_failure, run_node
@@ -95,6 +97,7 @@ class Host:
         except Exception as error:
             failure = _failure_of(error, logs=True) | self._note_refusal(error)
             failure["own_settings"] = self._start.own_settings
+            failure["version"] = max(self._start.version, __version__, key=version_key)
         with suppress(OSError):
             files.correct_modes(Path())
         self._control.end(failure)
