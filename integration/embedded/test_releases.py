@@ -150,5 +150,9 @@ def test_a_rollback_after_a_new_operation_is_reported_before_and_after_the_next_
             old.get("key", timeout_s=0.05)
         assert "no leader" not in str(raised.value)
     assert caplog.text.count(cause) == 1
+    for words in (["status"], ["get", "key"]):
+        done = programs.command(*words)
+        assert done.returncode
+        assert cause in done.stdout + done.stderr
 
     assert programs.start(USE_NEW_OPERATION, upgraded).wait() == 0

@@ -214,7 +214,9 @@ def reach_folder(ctx: click.Context) -> ReachedFolder:
         notice.cancel()
     ctx.find_root().call_on_close(attachment.close)
     # The node names its members. The listed addresses can belong to another store.
-    options.reached = ReachedFolder(True, [str(folder)], attachment.address, attachment.secret_file)
+    options.reached = ReachedFolder(
+        True, [str(folder)], attachment.address, attachment.secret_file, attachment.failure
+    )
     if not last.others and ctx.info_name in ("status", "doctor", "ready"):
         if link is None:
             warn("the node was not running, so this command started it")

@@ -111,7 +111,7 @@ def folder_hint(ctx: click.Context) -> str:
     """Returns a hint to append to the error of a command that found no node, or "".
 
     Without --dir, the hint points to a `metastore.open` folder in the current directory. With
-    --dir, it says that the folder's node is stopped.
+    --dir, it says that the folder's node is stopped, or why it is failing.
     """
     options = global_options(ctx)
     if options.reached is not None and not options.reached.is_running:
@@ -119,6 +119,8 @@ def folder_hint(ctx: click.Context) -> str:
             f"; the node for {options.folder} is stopped, and commands do not start cluster "
             "members: start an application that opens the folder"
         )
+    if options.reached is not None and (failure := options.reached.failure()):
+        return f"; {failure}"
     is_named = options.endpoints or options.cluster or options.folder or os.getenv(URL_VARIABLE)
     with suppress(OSError):
         for path in () if is_named else (Path(), *sorted(Path().iterdir())):

@@ -1,5 +1,6 @@
 """Options that several commands share."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -9,12 +10,14 @@ import click
 @dataclass(frozen=True)
 class ReachedFolder:
     """How commands reach the --dir store. While the folder's node is running, `endpoints` contains
-    only the folder's path. `address` and `secret_file` are the node's, or "" if it has none."""
+    only the folder's path. `address` and `secret_file` are the node's, or "" if it has none.
+    `failure` returns why that node is failing, or ""."""
 
     is_running: bool
     endpoints: list[str]
     address: str
     secret_file: str
+    failure: Callable[[], str] = str
 
 
 @dataclass

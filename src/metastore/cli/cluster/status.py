@@ -36,7 +36,7 @@ from metastore.cli.terminal.printing import (
 )
 from metastore.client.cluster.status_client import REFUSED_S, STATUS_TIMEOUT_S, ask_statuses
 from metastore.client.errors import Unavailable
-from metastore.health.findings import ERROR, NOTE, Finding
+from metastore.health.findings import ERROR, NOTE, WARNING, Finding
 from metastore.health.releases import judge_release
 from metastore.health.verdict import Health, Verdict, judge
 from metastore.transport.addresses import FOLDER_STATUS, IPC, NodeAddress, address_for_client
@@ -88,12 +88,14 @@ def judge_cluster(
 ) -> Verdict:
     """Returns the verdict on the nodes, including those that are newer than this installation.
     Without --dir, a newer node is only a note, because a client does not restart it."""
-    newer = []
+    options, found = global_options(ctx), []
+    if options.reached is not None and (failure := options.reached.failure()):
+        found.append(Finding(WARNING, failure, rule="no_reply"))
     for node_id, reply in sorted(replies.items()):
         if finding := judge_release(f"node {node_id}", reply):
-            severity = NOTE if global_options(ctx).folder is None else finding.severity
-            newer.append(finding._replace(severity=severity, nodes=(node_id,)))
-    return judge(replies, now, newer)
+            severity = NOTE if options.folder is None else finding.severity
+            found.append(finding._replace(severity=severity, nodes=(node_id,)))
+    return judge(replies, now, found)
 
 
 def reply_timeout_s(ctx: click.Context) -> float:
