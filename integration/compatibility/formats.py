@@ -1,6 +1,7 @@
 """The formats that other releases read, each with its version number and one example of every
 encoding. golden/encodings/ has the examples of each released version."""
 
+import json
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -20,6 +21,7 @@ from metastore.engines.memory.store import MemoryStore, empty_state
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.snapshots import digests, snapshot_format
+from metastore.health import releases
 from metastore.node import codec, member_record
 from metastore.node.member_record import MemberRecord, Membership
 from metastore.node.raft import messages, model
@@ -199,6 +201,8 @@ def _folder(folder: Path) -> Examples:
 def _control_protocol(_: Path) -> Examples:
     start = files.Start({"engine": "memory"}, "0.1.0", {"address": "a:1"}, "a")
     yield Example("attach", files.encode("attach", start=start._asdict()), allows_new_keys=True)
+    types = {name: type(value).__name__ for name, value in releases.own_release().items()}
+    yield Example("release of a node", json.dumps(types).encode(), allows_new_keys=True)
 
 
 FORMATS = {

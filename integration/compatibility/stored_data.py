@@ -125,7 +125,7 @@ def check_history(client: Client, part: str) -> None:
     """Checks the earlier revisions, which a restore discards."""
     key = part + "app/setting"
     with client.watch(key, start_revision=client.get(key).create_revision) as watch:
-        assert [next(watch).kv.value, next(watch).kv.value] == [b"old", b"new"]
+        assert [next(watch).item.value, next(watch).item.value] == [b"old", b"new"]
 
 
 def check_token(endpoint: str, part: str) -> None:
