@@ -21,7 +21,7 @@ def test_a_node_reports_the_formats_that_it_writes() -> None:
         "identity": identity.FORMAT_VERSION,
         "log": segments.FORMAT_VERSION,
         "snapshot": snapshot_format.FORMAT_VERSION,
-        "member list": member_record._FORMAT,
+        "member list": member_record.FORMAT_VERSION,
         "peer protocol": PEER_PROTOCOL_VERSION,
         "folder": files.FOLDER_FORMAT_VERSION,
     }
