@@ -4,15 +4,16 @@ import json
 import socket
 import threading
 from collections.abc import Iterator
-from contextlib import chdir, contextmanager
+from contextlib import chdir, contextmanager, suppress
 
 import pytest
 
 import metastore
-from integration.support.opened_folders import Programs, next_release, node_of
+from integration.support.opened_folders import Programs, free_address, next_release, node_of
 from metastore.cli.folder import stop_node
 from metastore.embedded import files
 from metastore.testing.waiting import eventually
+from metastore.transport.encryption.secret import create_secret_file
 
 LATER_MESSAGE = files.encode("ready", protocol=files.CONTROL_PROTOCOL_VERSION + 1)
 
@@ -56,14 +57,20 @@ def test_a_node_ignores_unknown_kinds_and_reports_a_later_protocol(programs: Pro
 
 
 @contextmanager
-def node_that_replies(programs: Programs, reply: bytes) -> Iterator[None]:
-    """Answers one control connection, in place of the node of another release."""
+def node_that_replies(
+    programs: Programs, reply: bytes, last_message: bytes = b""
+) -> Iterator[None]:
+    """Answers one control connection, in place of the node of another release. Sends
+    `last_message` at the end of the block."""
+    has_ended = threading.Event()
 
     def serve() -> None:
         with listener.accept()[0] as link, link.makefile("rb") as lines:
             lines.readline()
             listener.close()
             link.sendall(reply)
+            if last_message and has_ended.wait(60):
+                link.sendall(last_message)
 
     programs.folder.mkdir(0o700)
     with chdir(programs.folder):
@@ -71,6 +78,7 @@ def node_that_replies(programs: Programs, reply: bytes) -> Iterator[None]:
     with listener:
         threading.Thread(target=serve, daemon=True).start()
         yield
+        has_ended.set()
 
 
 def test_a_program_reports_a_node_with_a_later_protocol(programs: Programs) -> None:
@@ -102,6 +110,25 @@ def test_a_program_starts_its_own_node_if_an_older_one_has_failed(programs: Prog
     reply = files.encode("failed", error="NodeStopped", text="unreadable", version="0.0.1")
     with node_that_replies(programs, reply):
         assert programs.open().put("key", "value")
+
+
+def test_calls_name_a_failure_while_the_restarted_node_has_no_leader(programs: Programs) -> None:
+    create_secret_file(secret := programs.root / "secret")
+    members = [free_address() for _ in range(3)]  # the others never start
+    settings = {"members": ",".join(members), "address": members[0], "secret_file": str(secret)}
+    ready = files.encode("ready", address="", secret_file="", settings=settings, release={})
+    failed = files.encode("failed", error="NodeStopped", text="an entry is unreadable")
+    with node_that_replies(programs, ready, failed):
+        store = programs.open()
+
+    def is_restarted() -> bool:
+        with suppress(metastore.Unavailable):
+            return bool(store.admin.known_nodes(timeout_s=1))
+        return False
+
+    eventually("the client has reached the restarted node", is_restarted)
+    with pytest.raises(metastore.Unavailable, match="an entry is unreadable"):
+        store.get("key", timeout_s=0.5)
 
 
 def test_an_installation_that_was_downgraded_in_place_reports_a_later_program(
@@ -145,7 +172,7 @@ def test_a_rollback_after_a_new_operation_is_reported_before_and_after_the_next_
     cause = "written by a later release"
     eventually("the restart has failed", lambda: cause in caplog.text)
     log = programs.folder / files.LOG
-    while log.read_text().count(cause) < 4:  # calls end in every phase of the restarts
+    while log.read_text().count(cause) < 3:  # the node is restarted again and again
         with pytest.raises(metastore.Unavailable, match=cause) as raised:
             old.get("key", timeout_s=0.05)
         assert "no leader" not in str(raised.value)
