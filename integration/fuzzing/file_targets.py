@@ -19,7 +19,7 @@ import msgpack
 from integration.fuzzing.client_targets import KV, REQUESTS
 from integration.fuzzing.mutation import Parts
 from integration.fuzzing.targets import Target, each, of_one
-from metastore.engines.contract import SnapshotMeta, StorageDamaged
+from metastore.engines.contract import FromLaterRelease, SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
 from metastore.engines.memory import segments
 from metastore.engines.memory.recovery import read_segments
@@ -294,7 +294,12 @@ def targets() -> Sequence[Target]:
             each(b"", bytes(range(256)) * 200),
             _from_file(wal_check.find_lost_record_or_none),
         ),
-        Target("identity", each(_IDENTITY), _from_file(read_identity), (DataDirectoryForeign,)),
+        Target(
+            "identity",
+            each(_IDENTITY),
+            _from_file(read_identity),
+            (DataDirectoryForeign, FromLaterRelease),
+        ),
         Target("secret file", each(_SECRETS), _from_file(read_secret_file), (SecretFileInvalid,)),
         Target(
             "settings file", each(_SETTINGS), _from_file(_settings_file), (NodeSettingsInvalid,)
