@@ -18,6 +18,8 @@ jobs:
       options: --privileged --init # the tests create network namespaces, and mount small disks
     steps:
       - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the upgrade test builds the latest release tag
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run --long
 
