@@ -58,6 +58,8 @@ AT_ONCE = """
 """
 
 
+# A round starts 33 processes, which takes several seconds on a busy machine.
+@pytest.mark.timeout(1200)
 @pytest.mark.parametrize("rounds", [1, pytest.param(100, marks=pytest.mark.long)])
 @pytest.mark.smoke
 def test_32_processes_at_once_get_one_node(programs: Programs, rounds: int) -> None:

@@ -138,7 +138,8 @@ def test_metastore_can_restore_and_serve_a_snapshot_of_a_real_etcd(
 def test_snapshots_between_etcd_and_metastore_keep_users_passwords_and_permissions(
     tmp_path: Path, make_gateways: Any, etcds: list[EtcdProcess]
 ) -> None:
-    etcds.append(EtcdProcess(tmp_path))
+    # etcdctl allows 2 s for a login, which the default cost can exceed on a busy machine.
+    etcds.append(EtcdProcess(tmp_path, ("--bcrypt-cost", "4")))
     other = f"http://127.0.0.1:{etcds[0].port}"
     to = ("etcdctl", "--endpoints", other)
     done(*to, "put", "secret", "of root")
