@@ -392,8 +392,8 @@ def read_identity(file: Path) -> Identity:
     try:
         record: dict[str, Any] = json.loads(file.read_bytes())
         check_format(file, record.pop("format"), FORMAT_VERSION)
-        if unknown := record.keys() - Identity.__struct_fields__:
-            raise FromLaterRelease(file, f"unknown field {min(unknown)[:40]!r}")
+        if record.keys() > (known := set(Identity.__struct_fields__)):
+            raise FromLaterRelease(file, f"unknown field {min(record.keys() - known)[:40]!r}")
         identity = checked(Identity, astuple(Identity(**record)))
         if not 0 < identity.directory_id < 1 << DIRECTORY_ID_BITS:
             raise ValueError("invalid directory_id")

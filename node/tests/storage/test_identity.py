@@ -169,6 +169,7 @@ def test_a_first_start_that_crashed_before_its_identity_was_complete_may_be_repe
         "[]",
         "7",
         '{"format": 2}',
+        '{"format": 2, "cluster_id": 99, "node_id": 1, "engine": "memory", "directory_ie": 5}',
         '{"format": 2, "cluster_id": "99", "node_id": 1, "engine": "memory", "directory_id": 5}',
         '{"format": 2, "cluster_id": 99, "node_id": 1, "engine": "memory", "directory_id": 0}',
         '{"format": 2, "cluster_id": 99, "node_id": 1, "engine": "memory", "directory_id": '
