@@ -65,7 +65,8 @@ def long_tier(arguments: Sequence[str]) -> Sequence[Step]:
         *static(),
         seeds("1-2000", workers=2),
         tests("not long", "--cov", "--cov-report=term:skip-covered", *arguments),
-        replace(tests("long", *arguments), name="long tests"),
+        replace(tests("long and not alone", *arguments), name="long tests"),
+        replace(tests("alone", "-n", "0", *arguments), name="long tests alone"),
         Step("mutations", (sys.executable, "scripts/mutate")),
     )
 

@@ -162,6 +162,7 @@ def write_and_watch(cluster: LocalCluster, client: Client, is_over: threading.Ev
 
 
 @pytest.mark.long
+@pytest.mark.alone  # the limits count CPU time, whereas the election timeout counts elapsed time
 @BOTH_ENGINES
 def test_no_request_of_a_token_causes_an_election_or_stops_other_writes(engine: Engine) -> None:
     with LocalCluster(engine=engine, secret=True, settings=PRODUCTION) as cluster:

@@ -154,7 +154,8 @@ class Drawing:
         lease = self._random.choice((*LEASES, UNKNOWN_LEASE))
         kind = self._random.randrange(5)
         if kind < 2 and lease != UNKNOWN_LEASE:
-            ttl_s = self._random.choice((60, 600, 9_000_000_001))
+            # No lease may expire during a test, because the two systems would not do so at once.
+            ttl_s = self._random.choice((3600, 7200, 9_000_000_001))
             return "lease_grant", rpc.LeaseGrantRequest(ID=lease, TTL=ttl_s)
         if kind == 2:
             return "lease_revoke", rpc.LeaseRevokeRequest(ID=lease)
