@@ -85,6 +85,10 @@ def test_a_token_works_as_a_password_and_as_a_header(cluster: LocalCluster, call
     assert "authentication failed" in revoked["message"]
 
 
+def test_a_stream_needs_a_credential_even_if_it_reads_no_key(calls: Calls) -> None:
+    assert "metastore token create" in calls.call(WATCH, {"progress_request": {}})["message"]
+
+
 def test_the_writes_of_an_unknown_token_never_reach_the_log(
     cluster: LocalCluster, calls: Calls
 ) -> None:
@@ -104,6 +108,10 @@ def test_the_administrator_makes_the_first_user_and_its_login_ends_with_auth(
         "user add root:r",
         "user grant-role root root",
         "user add ann:a",
+        "user add bob:b",
+        "role add writer",
+        "role grant-permission writer write bob",
+        "user grant-role bob writer",
         "auth enable",
     ):
         done(*etcdctl, *command.split())
@@ -118,6 +126,9 @@ def test_the_administrator_makes_the_first_user_and_its_login_ends_with_auth(
         with client_of(cluster, add_token(cluster.client(), "job", write="job/")) as owner:
             lease = {"ID": str(owner.lease(60).id)}
             assert calls.call(KEEP_ALIVE, lease, login) == DENIED
+            # Unlike ann, this user may use leases, but only those without an owner.
+            writer = calls.call(LOG_IN, {"name": "bob", "password": "b"})["token"]
+            assert calls.call(KEEP_ALIVE, lease, writer) == DENIED
             root = calls.call(LOG_IN, {"name": "root", "password": "r"})["token"]
             assert calls.call(KEEP_ALIVE, lease, root)["TTL"] == "60"
     finally:

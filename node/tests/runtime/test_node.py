@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 
 from metastore.node.runtime.system_environment import SystemEnvironment
+from metastore.node.settings.sources import load
+from metastore.node.tests.driven_node import ManualEnvironment, Runtime
 from metastore.node.tests.sole_node import DIRECTORY, Bench
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import (
@@ -35,6 +37,26 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
 
 def grant(lease: int, ttl_s: int) -> Operation:
     return LeaseGrant(lease, ttl_s)
+
+
+def test_a_sole_member_registers_only_with_itself(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a recovery, the former members may still run, and would refuse this node."""
+    sources = []
+
+    def make_registrar(
+        self: ManualEnvironment, _: int, __: object, addresses: Any, *___: Any
+    ) -> Any:
+        sources.append(addresses)
+        return self.bind_sockets()
+
+    monkeypatch.setattr(ManualEnvironment, "make_registrar", make_registrar)
+    node = Runtime(load(["--data-dir", str(tmp_path), "--node-id", "1"], {}), tmp_path)
+    (addresses,) = sources
+    own = addresses()
+    node.cluster.address_book.asked_first = ["tcp://former-member:1"]
+    assert addresses() == own
 
 
 def test_the_keys_of_an_expired_lease_are_deleted_and_a_watch_gets_the_event(bench: Bench) -> None:

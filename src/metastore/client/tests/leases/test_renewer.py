@@ -111,6 +111,14 @@ def test_a_dropped_registration_that_its_client_has_replaced_does_not_return(
     assert held(client) == []
 
 
+def test_a_delayed_deletion_spares_a_later_key_with_the_same_lease(client: Client) -> None:
+    with RECIPES["registration"](client) as first:
+        delayed = first._leased.ending
+    with RECIPES["registration"](client):
+        client.batch([delayed])
+        assert len(held(client)) == 1
+
+
 def test_a_dropped_message_returns(simulated: SimulatedCluster, client: Client) -> None:
     with pytest.warns(ResourceWarning, match="garbage collected while held"):
         hold(client, RECIPES["message"])
