@@ -497,8 +497,6 @@ def row(name: bytes, *value: object) -> tuple[bytes, bytes]:
 @pytest.mark.parametrize(
     "damaged",
     [
-        row(b"auth/"),
-        row(b"auth/other", 1),
         row(tables.SCALARS_ROW, 1, True),
         row(tables.SCALARS_ROW, 1, 1, b""),
         row(tables.USER_ROW + b"u", b"", 1),

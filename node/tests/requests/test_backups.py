@@ -14,6 +14,7 @@ from metastore.engines.contract import SnapshotMeta
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.store import Store
+from metastore.node.member_record import Membership
 from metastore.node.offline.restore import check_backup
 from metastore.node.requests.backups import (
     BACKUPS_MAX,
@@ -39,7 +40,7 @@ class Node:
         self.answers: list[tuple[bytes, list[Any]]] = []
         self.backups = Backups(store, self.save_now, self.answer, self.inbox.put, tick_ms=TICK_MS)
         self.is_saving = False
-        store.skip(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, b"members")
+        store.skip(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Membership().encode())
         store.apply(entries())
 
     def save_now(self) -> SnapshotMeta | None:
