@@ -75,7 +75,7 @@ def test_a_worker_whose_lease_has_barely_survived_leaves_time_to_the_others(
 ) -> None:
     lease = worker.receive("own")._held.lease
     monkeypatch.setattr(prefetcher, "GRACE_S", 3600)
-    with lease._lock:  # as if the renewal had come at the last moment
+    with lease.lock:  # as if the renewal had come at the last moment
         lease.ends_at = lease.now() + 0.9 * lease.interval_s
         lease.confirm(lease.ttl_s, lease.now(), 0)
     worker.queue.put("of a worker that has lost its lease")

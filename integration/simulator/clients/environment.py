@@ -150,6 +150,9 @@ class SimulatedPoll:
     def wake(self) -> None:
         self._is_woken = True
 
+    def is_waking(self) -> bool:
+        return False
+
     def close(self) -> None:
         """Does nothing, because there are no resources to release."""
 

@@ -1059,7 +1059,7 @@ class Client(BaseClient):
             return
         for pause_s in finish_runs(renewer, timeout_s):
             time.sleep(pause_s)
-        if driver.is_interrupted() or renewer.has_work_of(thread):
+        if renewer.is_interrupted() or renewer.has_work_of(thread):
             if renewer.close(in_use_except_by(None), limit_s, driver.close) is not None:
                 return
         elif (closed := renewer.close(in_use_except_by(thread), limit_s)) is not None:

@@ -29,6 +29,12 @@ def abandon(*objects: object) -> None:
     _inherited.extend(objects)
 
 
+def is_owned(lock: "threading.RLock") -> bool:
+    """Returns whether the current thread holds this lock."""
+    # threading.Condition relies on this method, too, so gevent and eventlet also have it.
+    return bool(lock._is_owned())  # type: ignore[attr-defined]
+
+
 class ForkAware(ABC):
     """An object that starts again at its first use in a forked process.
 

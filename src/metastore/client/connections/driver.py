@@ -26,7 +26,7 @@ from metastore.client.connections.environment import Channel, ClientEnvironment,
 from metastore.client.connections.routing import Router
 from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError, Unavailable
-from metastore.client.process_bound import ForkAware, abandon
+from metastore.client.process_bound import ForkAware, abandon, is_owned
 
 SWEEP_S = 0.05  # seconds between two searches for overdue calls and connections
 PARKED_POLL_S = 0.01  # seconds per turn while calls wait for a leader or for a backoff
@@ -416,11 +416,7 @@ class Driver(ForkAware):
         signal handler or a finalizer has interrupted."""
         self._follow_fork()
         is_waiting = self._environment.thread_id() in self._waiting_threads
-        return is_waiting or self._has_lock()
-
-    def _has_lock(self) -> bool:
-        # threading.Condition relies on this method, too, so gevent and eventlet also have it.
-        return bool(self._lock._is_owned())  # type: ignore[attr-defined]
+        return is_waiting or is_owned(self._lock) or self._poll.is_waking()
 
     def _check_open(self) -> None:
         if self.is_closed:
@@ -439,7 +435,7 @@ class Driver(ForkAware):
             self._waiting_threads.add(thread)
             condition.wait(timeout_s)
         except BaseException:
-            if not self._has_lock():
+            if not is_owned(self._lock):
                 self._lock.acquire()
             raise
         finally:
@@ -510,7 +506,7 @@ class Driver(ForkAware):
             ready = poll.wait(timeout_s)
             self._lock.acquire()
         except BaseException:  # Ctrl-C can strike before, in or after each of these calls
-            if not self._has_lock():
+            if not is_owned(self._lock):
                 self._lock.acquire()
             raise
         finally:

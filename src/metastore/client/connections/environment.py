@@ -70,6 +70,10 @@ class Poll(Protocol):
         """Ends `wait`, even if it has not started yet. Never blocks."""
         ...
 
+    def is_waking(self) -> bool:
+        """Returns whether this thread is inside `wake`, which other threads then cannot enter."""
+        ...
+
     def close(self) -> None: ...
 
 

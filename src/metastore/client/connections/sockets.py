@@ -22,6 +22,7 @@ from metastore.client.connections.client_keys import (
 )
 from metastore.client.connections.environment import CannotConnect, Channel
 from metastore.client.connections.local_channel import LocalChannel
+from metastore.client.process_bound import is_owned
 from metastore.transport.dialing import Dialing
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.poller import PolledSocket, Poller, Source
@@ -204,6 +205,9 @@ class SocketPoll:
         with self._waking, contextlib.suppress(BlockingIOError):
             if not self._is_closed:
                 os.write(self._wake_writer, WAKE_UP)
+
+    def is_waking(self) -> bool:
+        return is_owned(self._waking)
 
     def close(self) -> None:
         with self._waking:

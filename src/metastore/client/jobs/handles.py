@@ -46,7 +46,7 @@ class BaseHandle(ProcessBound, Generic[Started]):
         dispatcher.stop()
         deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
         while not dispatcher.has_ended and time.monotonic() < deadline:
-            if dispatcher.is_calling_here or dispatcher.renewer.driver.is_interrupted():
+            if dispatcher.is_calling_here or dispatcher.renewer.is_interrupted():
                 return
             yield POLL_INTERVAL_S
 
@@ -133,7 +133,7 @@ def must_close_later(renewer: LeaseRenewer) -> bool:
     in a signal handler that has interrupted the client."""
     own = [one for one in dispatchers() if one.renewer is renewer]
     is_in_run = any(one.is_calling_here for one in own)
-    return is_in_run or (bool(own) and renewer.driver.is_interrupted())
+    return is_in_run or (bool(own) and renewer.is_interrupted())
 
 
 def finish_runs(renewer: LeaseRenewer, timeout_s: float | None) -> Iterator[float]:

@@ -65,7 +65,7 @@ class LeaseState:
         self._process_id = os.getpid()
         # Orders confirmations against the expiry check, so that a late reply cannot revive a lease
         # that was seen as lost. Reentrant, because a signal handler can interrupt its holder.
-        self._lock = threading.RLock()
+        self.lock = threading.RLock()
         self._lost_reason = ""  # never cleared once it is set
         self._overdue_at = -math.inf
 
@@ -90,14 +90,14 @@ class LeaseState:
         """Why the application can no longer rely on the lease, or "" while it can."""
         if os.getpid() != self._process_id:
             return "it belongs to the parent process"
-        with self._lock:
+        with self.lock:
             if not self._lost_reason and self.now() >= self.ends_at:
                 self._lost_reason = f"it was not renewed for {self.ttl_s} s"
             return self._lost_reason
 
     def confirm(self, ttl_s: int, sent_at: float, revision: int) -> None:
         """Records a grant or a keep-alive. At `sent_at`, its request had not been sent yet."""
-        with self._lock:
+        with self.lock:
             if not self.lost_reason:
                 self._overdue_at = self.overdue_at
                 earlier = self.ends_at if self.is_granted else -math.inf

@@ -39,7 +39,7 @@ from metastore.client.leases.background import (
 )
 from metastore.client.leases.lease_state import CLOSED, ENDED, NEW_TIMELINE, LeasedKey, LeaseState
 from metastore.client.log import LOG
-from metastore.client.process_bound import ForkAware, abandon
+from metastore.client.process_bound import ForkAware, abandon, is_owned
 from metastore.client.results import (
     BatchResult,
     ErrorResult,
@@ -118,6 +118,13 @@ class LeaseRenewer(ForkAware):
     def check_open(self) -> None:
         if self.is_closing:
             raise ClientClosed("the client is closed; create a new one")
+
+    def is_interrupted(self) -> bool:
+        """Returns whether a signal handler or a finalizer has interrupted this thread while it
+        holds a lock that the background threads need. Waiting for them would then deadlock."""
+        if self.driver.is_interrupted() or is_owned(self.lock):
+            return True
+        return any(is_owned(lease.lock) for lease in [*self._leases, *self._shared.values()])
 
     def start(self, work: Work) -> None:
         """Runs a coroutine in the thread of the renewer. It can await `perform` and `pause`."""
