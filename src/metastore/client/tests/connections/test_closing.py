@@ -192,7 +192,7 @@ def test_a_lease_can_be_queried_by_a_thread_that_already_holds_its_internal_lock
     cluster.answers[LeaseGrant] = [0, 3, 7, 5]
     with client_of(cluster.leader) as client:
         lease = client.lease(5)
-        with lease._state._lock:
+        with lease._state.lock:
             assert lease.is_alive
 
 
