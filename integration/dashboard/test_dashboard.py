@@ -270,6 +270,23 @@ def test_a_page_of_another_origin_can_neither_read_nor_write(cluster: LocalClust
     assert ask(url, "/dashboard/api/overview", {}, Origin=other)[0] == 200
 
 
+def test_a_gateway_knows_the_other_gateways_before_its_first_poll(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("metastore.gateway.server._report_leader", lambda *_: asyncio.sleep(0))
+    overview = partial(ask, path="/dashboard/api/overview", body={})
+    other = cluster.etcd_endpoints[1]
+    eventually("both URLs", lambda: other in overview(cluster.etcd_endpoints[0])[1]["gateways"])
+
+    async def serve() -> int:
+        settings = GatewaySettings(node=cluster.endpoint(1), etcd=("http://127.0.0.1:0",))
+        async with AsyncExitStack() as stack:
+            (url,) = await start_gateway(settings, stack)
+            return (await asyncio.to_thread(overview, url, Origin=other))[0]
+
+    assert asyncio.run(serve()) == 200
+
+
 def test_with_tls_the_page_can_be_opened_by_any_name_of_the_gateway(
     cluster: LocalCluster, tmp_path: Path
 ) -> None:

@@ -4,7 +4,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 
 from metastore.base.tls import TlsFiles
 from metastore.client.connections.client_keys import read_security
@@ -79,6 +79,8 @@ async def start_gateway(settings: GatewaySettings, stack: AsyncExitStack) -> Seq
     if settings.etcd_advertise:
         await link.wait_until_listed(",".join(settings.etcd_advertise))
     await link.read_own_revision()  # so that the first header has a term
+    with suppress(ApiError):  # so that the first requests of a dashboard can fail over
+        rules.learn((await link.status(LEADER_REPLY_S)).get("members", ()))
     options = {"tls": _tls_of(settings), "connections_max": settings.connections_max}
     listener = await web.listen(stack, settings.etcd, grpc, **options)
     if settings.etcd_metrics:  # serves no calls, only metrics and health
