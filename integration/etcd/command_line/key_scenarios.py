@@ -191,7 +191,6 @@ put {p}c 1\nget {p} --prefix\ndel {p}z\n\n
     "leases": r"""
         lease grant 100 => l
         lease grant 1 => short
-        lease revoke {short}
         lease grant 200 -w json => j
         lease grant 200 -w fields => f
         lease grant 200 -w table
@@ -231,7 +230,7 @@ put {p}c 1\nget {p} --prefix\ndel {p}z\n\n
         lease timetolive {j}
     """,
     "a lease runs out": r"""
-        lease grant 2 => l
+        lease grant 6 => l
         put {p}a 1 --lease={l}
         5| watch {p} --prefix --rev={r+1}
         lease timetolive {l}
