@@ -6,6 +6,7 @@ import os
 import signal
 from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
@@ -13,9 +14,10 @@ from typing import Any
 import grpc
 import pytest
 
+from integration.etcd.etcd_starts import post
 from integration.etcd.failover_clients import STATUS_TIMEOUT_S, EtcdChannel
 from integration.etcd.services.compared_systems import stub
-from integration.support.etcd_tools import all_keys, done
+from integration.support.etcd_tools import done
 from integration.support.gateways import GatewayCluster, get_json
 from metastore.etcd.protocol.messages import rpc
 from metastore.testing.waiting import eventually
@@ -31,8 +33,10 @@ def left_alone(ours: GatewayCluster) -> str:
     survivor, other = ours.others(ours.leader())
     url, gateway = ours.urls[survivor], ours.gateway_pid(survivor)
     with closing(EtcdChannel([url])) as channel:
-        channel.put(KEY, b"kept")
-    eventually("the survivor has it", lambda: all_keys(url, "--consistency=s"))
+        revision = channel.put(KEY, b"kept")
+    # A serializable read proves nothing, because the leader serves it while the survivor lags.
+    status = partial(post, url, "/v3/maintenance/status", {})
+    eventually("the survivor has it", lambda: int(status()["header"]["revision"]) >= revision)
     ours.kill(ours.leader(), other)
     os.kill(gateway, signal.SIGKILL)
     eventually("another one runs", lambda: ours.gateway_pid(survivor) not in (0, gateway))
@@ -54,8 +58,9 @@ def test_a_watch_can_start_without_a_majority_and_receives_events_after_a_majori
         assert (first.created, first.canceled, first.cancel_reason) == (True, False, "")
         ours.start(*(node_id for node_id in ours.node_ids if ours.urls[node_id] != url))
         with closing(EtcdChannel([url])) as writer:
-            revision = eventually("writes resume", lambda: writer.put_or_none(KEY, b"new"))
-        assert [event.kv.mod_revision for event in next(answers).events] == [revision]
+            eventually("writes resume", lambda: writer.put_or_none(KEY, b"new"))
+        item = next(answers).events[0].kv  # an attempt that timed out may also have been applied
+        assert (item.value, item.mod_revision) == (b"new", first.header.revision + 1)
         requests.put(None)
 
 

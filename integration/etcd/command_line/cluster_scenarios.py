@@ -86,6 +86,7 @@ CLUSTER = {
         alarm list
         alarm list -w json
         alarm list -w fields
+        UNTIL ALARMED
         @all endpoint status
         @all endpoint health
         put {p}a 1

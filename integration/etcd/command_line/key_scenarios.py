@@ -11,6 +11,7 @@ and `@all` goes to all members, with the leader first.
     &1| lock {p}        keeps running in the background after 1 line of output
     end 2|              stops the oldest background command after 2 lines of output
     POST /v3/x {...}    for requests that etcdctl does not support
+    UNTIL ALARMED       waits until every member reports an alarm, because followers lag
     put {p}a 1  # why   only the exit code is compared, for the given reason
 """
 

@@ -12,6 +12,7 @@ import signal
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -120,6 +121,9 @@ class Run:
             _, path, fields = self._fill(step).split(" ", 2)
             answer = post(self._cluster.members[0].client, path, json.loads(fields))
             yield Outcome(step, 0, self._words.normalize(json.dumps(answer)), "")
+        elif step == "UNTIL ALARMED":
+            statuses = [partial(post, at, "/v3/maintenance/status", {}) for at in self.endpoints]
+            eventually("an alarm everywhere", lambda: all("errors" in ask() for ask in statuses))
         elif words["command"] == "end" or step.startswith("end "):
             lines = int(step[4:].rstrip("|") or 0)
             yield self._beside.pop(0).ended(self._words, lines)
