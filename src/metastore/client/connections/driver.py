@@ -396,6 +396,11 @@ class Driver(ForkAware):
         self._follow_fork()
         self._poll.wake()
 
+    def is_waking(self) -> bool:
+        """Returns whether a signal handler or a finalizer has interrupted `wake` in this thread."""
+        self._follow_fork()
+        return self._poll.is_waking()
+
     def check_open(self) -> None:
         """Raises ClientClosed after close()."""
         self._follow_fork()

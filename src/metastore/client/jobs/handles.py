@@ -129,11 +129,11 @@ class AsyncHandle(BaseHandle[Started], AsyncOnly):
 
 
 def must_close_later(renewer: LeaseRenewer) -> bool:
-    """Returns whether `close` must wait for runs, but cannot do so here: in one of these runs, or
-    in a signal handler that has interrupted the client."""
+    """Returns whether `close` must move to another thread. It cannot wait for runs in one of these
+    runs or in a signal handler that has interrupted the client, and it must keep the lock order."""
     own = [one for one in dispatchers() if one.renewer is renewer]
     is_in_run = any(one.is_calling_here for one in own)
-    return is_in_run or (bool(own) and renewer.is_interrupted())
+    return is_in_run or (bool(own) and renewer.is_interrupted()) or renewer.holds_inner_lock()
 
 
 def finish_runs(renewer: LeaseRenewer, timeout_s: float | None) -> Iterator[float]:

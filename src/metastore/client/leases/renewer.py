@@ -122,9 +122,14 @@ class LeaseRenewer(ForkAware):
     def is_interrupted(self) -> bool:
         """Returns whether a signal handler or a finalizer has interrupted this thread while it
         holds a lock that the background threads need. Waiting for them would then deadlock."""
-        if self.driver.is_interrupted() or is_owned(self.lock):
-            return True
-        return any(is_owned(lease.lock) for lease in [*self._leases, *self._shared.values()])
+        return self.driver.is_interrupted() or is_owned(self.lock) or self.holds_inner_lock()
+
+    def holds_inner_lock(self) -> bool:
+        """Returns whether this thread holds a lock that comes after `lock` in the lock order. It
+        must then not acquire `lock`, whose owner may be waiting for that inner lock."""
+        self._follow_fork()
+        leases = [*self._leases, *self._shared.values()]
+        return self.driver.is_waking() or any(is_owned(lease.lock) for lease in leases)
 
     def start(self, work: Work) -> None:
         """Runs a coroutine in the thread of the renewer. It can await `perform` and `pause`."""

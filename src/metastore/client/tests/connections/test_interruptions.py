@@ -2,6 +2,7 @@
 soft time limit does."""
 
 import sys
+import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
@@ -76,3 +77,48 @@ def test_close_in_a_handler_does_not_wait_for_a_lock_of_the_interrupted_call(
         with lock_of(client):
             client.close(0)
         eventually("the release", lambda: not other.registry("workers").workers())
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("name", ["lease", "wake-up"])
+def test_close_in_a_handler_respects_the_lock_order(name: str) -> None:
+    """Another thread holds the renewer's lock, and waits for the lock of the interrupted call."""
+    with ThreadPoolExecutor(1) as pool, LocalCluster(1) as cluster:
+        client, other = cluster.client(timeout_s=60), cluster.client(timeout_s=60)
+        client.registry("workers").register("a", ttl_s=3600)
+        inner: Any = LOCKS[name](client)
+        has_outer = threading.Event()
+
+        def take_both() -> None:
+            with client._renewer.lock:
+                has_outer.set()
+                assert inner.acquire(timeout=10), "close() has deadlocked"
+                inner.release()
+
+        with inner:
+            taking = pool.submit(take_both)
+            has_outer.wait()
+            client.close()
+        taking.result()
+        eventually("the release", lambda: not other.registry("workers").workers())
+
+
+@pytest.mark.extended
+def test_a_handler_does_not_wait_for_a_run_that_needs_the_lock_of_the_interrupted_call() -> None:
+    with LocalCluster(1) as cluster:
+        client = cluster.client(timeout_s=60)
+        is_running, may_finish, results = threading.Event(), threading.Event(), []
+
+        def run() -> None:
+            is_running.set()
+            may_finish.wait()
+            with client.lock("a"):
+                results.append("finished")
+
+        job = client.every(1, run, name="job")
+        is_running.wait()
+        with client._renewer.lock:
+            may_finish.set()
+            assert not job.stop()
+            client.close()
+        eventually("the run can still use the client", lambda: results)
