@@ -10,7 +10,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -124,11 +124,14 @@ class Writer:
         assert self._process.stdout is not None
         assert self._process.poll() is None, self.last_words()
         self._process.stdin.write(f"{new_url}\n".encode())
-        assert self._process.stdout.readline() == b"written\n", self.last_words()
+        line = self._process.stdout.readline().decode()
+        assert line == "written\n", line + self.last_words()
 
     def last_words(self) -> str:
-        """Waits until the program has failed, and returns its output."""
-        self._process.wait(LIMIT_S)
+        """Returns the remaining output of the program. Kills it if it does not fail by itself."""
+        with suppress(subprocess.TimeoutExpired):
+            self._process.wait(LIMIT_S)
+        self._process.kill()
         assert self._process.stdout is not None
         return self._process.stdout.read().decode()
 

@@ -4,7 +4,7 @@ Discovery sends nothing; pool.py has the connections. Not thread-safe. No method
 are in seconds of the driver's `now()`.
 """
 
-import logging
+import math
 from collections.abc import Callable, Sequence
 
 from metastore.client.errors import MetastoreError, WrongCluster
@@ -18,6 +18,9 @@ BACKOFF_S_MAX = 0.5  # seconds; the backoff doubles up to this value
 NO_LEADER = "the cluster has no leader; check that a majority of the nodes is running"
 QUARANTINED_S = 5.0  # seconds until the client tries a quarantined replica again
 ELECTION_S = 1.0  # seconds in which a new leader is expected after the loss of the old one
+# Seconds for which a node must refuse the client before a warning. Short refusals are normal while
+# a node starts, waits for an election, or changes its key at the end of a rotation.
+REFUSAL_WARNING_S = 2.0
 # Redirects followed in a row before a backoff. Two nodes can redirect to each other for a while.
 REDIRECTS_MAX = 2
 
@@ -77,7 +80,8 @@ class Discovery:
         self._quarantined: dict[
             str, float
         ] = {}  # endpoint -> time until which the client avoids it
-        self._refusing: set[str] = set()  # endpoints that refused this client at the last attempt
+        # Endpoints that refused the last attempt -> when to warn, or infinity after the warning.
+        self._refusing: dict[str, float] = {}
         self._silent_leaders: set[str] = set()  # endpoints of leaders that stopped answering
 
     @property
@@ -223,12 +227,14 @@ class Discovery:
         """Processes the end of a connection or a failed attempt to connect.
 
         is_refusal: the node runs, but refuses this client.
-        backs_off: the client waits before the next attempt to connect.
+        backs_off: the client waits before the next attempt. False if it has another key to try.
         """
-        if is_refusal:
-            self._refusing.add(endpoint)
-        else:
-            self._refusing.discard(endpoint)
+        if not is_refusal:
+            self._refusing.pop(endpoint, None)
+        elif backs_off and now >= self._refusing.setdefault(endpoint, now + REFUSAL_WARNING_S):
+            self._refusing[endpoint] = math.inf
+            text = "node keeps refusing this client: endpoint=%s reason=%s"
+            LOG.warning(text, address_for_client(endpoint), reason)
         # Keep the reason that an operator must fix: a refusal or a missing leader. The reason of a
         # node that is only down must not replace it.
         self._silent_leaders.discard(endpoint)
@@ -240,10 +246,7 @@ class Discovery:
             self.suspect_leader(endpoint, now)
         if backs_off:
             if endpoint not in self._backoffs:  # once for each outage, not for each attempt
-                # A failover is routine, but only a person can end a refusal.
-                level = logging.WARNING if is_refusal else logging.INFO
-                text = "node lost: endpoint=%s reason=%s"
-                LOG.log(level, text, address_for_client(endpoint), reason)
+                LOG.info("node lost: endpoint=%s reason=%s", address_for_client(endpoint), reason)
             self._backoffs.setdefault(endpoint, Backoff()).extend(now)
         if endpoint == self.leader_endpoint_or_none() and not self.is_forwarding:
             self.leader_id = self._logged_leader_id = 0
@@ -252,7 +255,7 @@ class Discovery:
     def on_reached(self, endpoint: str) -> None:
         self._backoffs.pop(endpoint, None)
         self._lost_at.pop(endpoint, None)
-        self._refusing.discard(endpoint)
+        self._refusing.pop(endpoint, None)
 
     def on_silent(self, endpoint: str, reason: str) -> None:
         """Processes the silence of a node. The node may be stopped, and another node may lead by
@@ -316,6 +319,6 @@ class Discovery:
         the application. Keeps `endpoint`, at which the leader has answered, even if the leader
         advertises another address."""
         known = {member.client for member in self.members.values()} | {*self.given, endpoint}
-        for by_endpoint in (self._node_of, self._backoffs, self._lost_at):
+        for by_endpoint in (self._node_of, self._backoffs, self._lost_at, self._refusing):
             for unlisted in by_endpoint.keys() - known:
                 del by_endpoint[unlisted]

@@ -131,6 +131,40 @@ def test_a_refusal_is_no_longer_reported_after_the_node_accepted_the_client() ->
     assert discovery.reason == "n3: connection refused"
 
 
+def test_a_refusal_of_a_removed_member_is_no_longer_reported() -> None:
+    discovery = picture()
+    discovery.on_lost("tcp://n3:7002", "it refused our key", now=1.0, is_refusal=True)
+    discovery.on_welcome("tcp://alias:7002", 5, 1, 1, MEMBERS[:2])
+    discovery.on_lost("tcp://n2:7002", "connection refused", now=2.0)
+    assert discovery.reason == "n2: connection refused"
+
+
+def test_short_refusals_cause_no_warning(caplog: pytest.LogCaptureFixture) -> None:
+    """A node that finishes a rotation between two attempts refuses the new key, then the old."""
+    discovery = picture()
+    for now in (0.0, 60.0):
+        discovery.on_lost("tcp://n2:7002", "new key", now, is_refusal=True, backs_off=False)
+        discovery.on_lost("tcp://n2:7002", "old key", now + 10, is_refusal=True)  # an idle client
+        discovery.on_lost("tcp://n2:7002", "no leader", now + 11, is_refusal=True)
+        discovery.on_reached("tcp://n2:7002")
+    assert [record for record in caplog.records if record.levelname != "INFO"] == []
+
+
+@pytest.mark.parametrize("was_down", [False, True])
+def test_a_lasting_refusal_causes_one_warning(
+    caplog: pytest.LogCaptureFixture, was_down: bool
+) -> None:
+    discovery = picture()
+    if was_down:
+        discovery.on_lost("tcp://n2:7002", "connection refused", now=0.0)
+    for now in range(1, 10):
+        discovery.on_lost("tcp://n2:7002", "new key", now, is_refusal=True, backs_off=False)
+        discovery.on_lost("tcp://n2:7002", "old key", now, is_refusal=True)
+    assert [record.getMessage() for record in caplog.records if record.levelname != "INFO"] == [
+        "node keeps refusing this client: endpoint=n2 reason=old key"
+    ]
+
+
 def test_a_leader_that_stops_answering_is_logged_once_although_followers_still_name_it(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
