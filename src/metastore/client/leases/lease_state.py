@@ -24,6 +24,7 @@ from metastore.transport.protocol.operations import Operation
 
 KEEP_ALIVES_PER_TTL = 3
 ENDED = "it expired or was revoked"
+EXPIRED = "it was not renewed for {} s"
 NEW_TIMELINE = "the store was restored or replaced"
 CLOSED = "the client was closed"
 
@@ -92,7 +93,7 @@ class LeaseState:
             return "it belongs to the parent process"
         with self.lock:
             if not self._lost_reason and self.now() >= self.ends_at:
-                self._lost_reason = f"it was not renewed for {self.ttl_s} s"
+                self._lost_reason = EXPIRED.format(self.ttl_s)
             return self._lost_reason
 
     def confirm(self, ttl_s: int, sent_at: float, revision: int) -> None:
@@ -105,7 +106,11 @@ class LeaseState:
                 self.revision = max(self.revision, revision)
 
     def lose(self, reason: str) -> None:
-        self._lost_reason = self.lost_reason or reason
+        """Marks the lease as lost. Never blocks, because the driver calls it under its own lock,
+        which a signal handler may need after it has interrupted the owner of `lock`."""
+        if self.now() >= self.ends_at:
+            reason = EXPIRED.format(self.ttl_s)
+        self._lost_reason = self._lost_reason or reason
         self.wake()
 
     def remove(self, leased: "LeasedKey") -> None:

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from metastore import Client
+from metastore import Client, LeaseLost
 from metastore.base import decoding
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
@@ -101,6 +101,24 @@ def test_close_in_a_handler_respects_the_lock_order(name: str) -> None:
             client.close()
         taking.result()
         eventually("the release", lambda: not other.registry("workers").workers())
+
+
+@pytest.mark.extended
+def test_a_handler_can_close_a_watch_while_another_thread_detects_a_restore() -> None:
+    with ThreadPoolExecutor(1) as pool, LocalCluster(1) as cluster:
+        client = cluster.client(timeout_s=60)
+        lease, watch = client.lease(3600), client.watch("key")
+
+        def detect_restore() -> None:
+            with client._driver._lock:
+                client._discovery.on_new_timeline()
+
+        with LOCKS["lease"](client):
+            # While this waits for the lease's lock, closing the watch would deadlock.
+            pool.submit(detect_restore).result(timeout=30)
+            watch.close()
+        with pytest.raises(LeaseLost, match="restored"):
+            lease.check()
 
 
 @pytest.mark.extended
