@@ -5,6 +5,7 @@ secret. If no node or the wrong node replies, the next endpoint is tried.
 """
 
 import itertools
+import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple, cast
@@ -125,6 +126,7 @@ class PeerConnection:
         self._has_answered = True
         self.is_connected = False
         self.refusal: PeerRefusal | None = None
+        self.refused_since = math.inf  # the first of the consecutive ticks that saw a refusal
         self._sends_until_check = _SENDS_PER_VERDICT_CHECK
         self.monitor_descriptor = cast("int", monitor.getsockopt(zmq.FD))
         self._read_monitor()  # libzmq signals the descriptor only after it was found empty
@@ -166,6 +168,7 @@ class PeerConnection:
             return
         self._dialing.proceed()
         self.check_state()
+        self.refused_since = min(self.refused_since, now) if self.refusal else math.inf
         is_misplaced = self.refusal in MISPLACED
         is_useless = (is_misplaced and len(self._endpoints) > 1) or (
             self.is_connected and may_ask and not self._is_answering(now)

@@ -44,7 +44,10 @@ UNKNOWN_PEER = "unknown peer"
 # Seconds. A running process asks every second whether its peers accept it (peer_connection.py). The
 # last messages of a process that has exited arrive within a moment.
 DUPLICATE_S_MIN, DUPLICATE_GAP_S_MAX = 2.0, 5.0
-UNKNOWN_NODE_GRACE_S = 5.0  # a new member can send before this node has applied its entry
+# A node refuses a new or replaced member until it has applied that member's entry, which it may
+# have to do again after a restart. Such refusals are reported only if they last longer.
+MEMBER_LIST_GRACE_S = 5.0
+_BY_MEMBER_LIST = (PeerRefusal.UNKNOWN_NODE, PeerRefusal.LOST_DATA)
 _ADVICE = {
     PeerRefusal.OTHER_BOOTSTRAP: (
         "; the two nodes belong to different bootstraps of this cluster. Decide whose data to "
@@ -214,7 +217,7 @@ class PeerTransport:
         self._refused.count(sender, refusal.value)
         if refusal is PeerRefusal.UNKNOWN_NODE:
             self._unknown_since = min(self._unknown_since, self._clock())
-            if self._clock() - self._unknown_since < UNKNOWN_NODE_GRACE_S:
+            if self._clock() - self._unknown_since < MEMBER_LIST_GRACE_S:
                 return
         if (sender, refusal) not in self._logged:
             self._logged.add((sender, refusal))
@@ -366,9 +369,16 @@ class PeerTransport:
 
     @property
     def refusals(self) -> dict[int, str]:
-        """Returns {node id: why this peer refuses this node} for the current connections."""
+        """Returns {node id: why this peer refuses this node} for the current connections. A refusal
+        that an old member list can explain is included only after MEMBER_LIST_GRACE_S."""
         self.check_connections()
-        return {peer: str(link.refusal) for peer, link in self._links.items() if link.refusal}
+        lasting = self._clock() - MEMBER_LIST_GRACE_S
+        return {
+            peer: str(link.refusal)
+            for peer, link in self._links.items()
+            if link.refusal
+            and (link.refusal not in _BY_MEMBER_LIST or link.refused_since <= lasting)
+        }
 
     @property
     def duplicates(self) -> list[int]:

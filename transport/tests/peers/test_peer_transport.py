@@ -14,7 +14,7 @@ from metastore.transport.errors import BadAddress, ListenFailed
 from metastore.transport.peers.peer_connection import NOT_CONNECTED, QUEUE_FULL
 from metastore.transport.peers.peer_handshake import Header, encode_header
 from metastore.transport.peers.peer_transport import (
-    UNKNOWN_NODE_GRACE_S,
+    MEMBER_LIST_GRACE_S,
     UNKNOWN_PEER,
     PeerTransport,
 )
@@ -200,6 +200,7 @@ def test_a_message_from_an_invalid_sender_is_refused_counted_and_answered_with_t
 
 def test_a_refusal_is_reported_to_the_sender_until_the_sender_is_accepted(node: Opener) -> None:
     one = node(1, {})
+    one.set_members({}, {}, [2])
     two = node(2, {1: one.address})
 
     def send_and_drain() -> list[tuple[int, bytes]]:
@@ -207,14 +208,42 @@ def test_a_refusal_is_reported_to_the_sender_until_the_sender_is_accepted(node: 
         return one.drain(10)
 
     eventually("the peer is refused", lambda: send_and_drain() or two.refusals)
-    assert two.refusals == {1: "unknown node"}
+    assert two.refusals == {1: "removed"}
     meet(one, {2: two.address})
     eventually("the refusal ends", lambda: (send_and_drain(), not two.refusals)[1])
     assert two.refusals == {}
 
 
+@pytest.mark.parametrize(("directories", "reason"), [({}, "unknown node"), ({2: 9}, "lost data")])
+def test_a_refusal_by_a_peer_with_an_old_member_list_is_reported_only_if_it_lasts(
+    node: Opener, directories: dict[int, int], reason: str
+) -> None:
+    """A peer that has restarted has an old member list until it has applied its log."""
+    now = 0.0
+    one = node(1, {})
+    two = node(2, {1: one.address}, clock=lambda: now)
+
+    def verdict() -> str | None:
+        two.send(1, b"x")
+        one.drain(1000)
+        two.check_connections()
+        return two._links[1].refusal
+
+    for _ in range(2):
+        one.set_members({}, directories, ())
+        eventually("the peer refuses", verdict)
+        two.tick()
+        assert two.refusals == {}
+        now += MEMBER_LIST_GRACE_S
+        assert two.refusals == {1: reason}
+        meet(one, {2: two.address})
+        eventually("the peer accepts", lambda: not verdict())
+        two.tick()
+
+
 def test_a_refusal_is_cleared_when_its_connection_ends(node: Opener) -> None:
     one = node(1, {})
+    one.set_members({}, {}, [2])
     two = node(2, {1: one.address})
     eventually("the peer is refused", lambda: (two.send(1, b"x"), one.drain(10), two.refusals)[2])
     one.close()
@@ -229,7 +258,7 @@ def test_a_refused_unknown_sender_is_logged_with_the_reason(
     speak(raw, one.address, encode_header(Header(CLUSTER, 3, 77, 1)), b"payload")
     eventually("the peer is refused", lambda: one.drain(10) or one.counters()["refused"])
     assert not caplog.records, "node 3 may be a member that has just joined"
-    now = UNKNOWN_NODE_GRACE_S
+    now = MEMBER_LIST_GRACE_S
     speak(raw, one.address, encode_header(Header(8, 2, 77, 1)), b"payload")
     speak(raw, one.address, encode_header(Header(CLUSTER, 3, 77, 1)), b"payload")
     eventually("the lines are logged", lambda: one.drain(10) or len(caplog.records) == 2)
