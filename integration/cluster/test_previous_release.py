@@ -12,6 +12,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -92,14 +93,16 @@ def roll(cluster: NodeProcesses, client: Client, release: Release, order: Sequen
         cluster.signal(node_id, signal.SIGTERM)
         assert cluster.wait_gone(node_id) == NodeExitCode.OK
         if is_first:
-            last_index = details(cluster, cluster.leader(others))["log"]["last_index"]
+            client.put("stopped", str(node_id))  # commits every entry that the node may have
+            last_index = cluster.status(cluster.leader(others))["commit"]
             write_past_the_log(cluster, client, last_index, others)
         cluster.around[node_id] = release.prefix
         cluster.start(node_id)
         wait_applied(cluster, cluster.status(cluster.leader())["commit"], [node_id])
         assert details(cluster, node_id)["version"] == release.version
         if is_first:
-            assert snapshots_received(cluster, node_id)
+            # The counters in a status are a moment older than its applied index.
+            eventually("the node counts a snapshot", partial(snapshots_received, cluster, node_id))
             cluster.move_leader(client, node_id)
         wait_for_progress(client)
         wait_for_same_hash(cluster, client.put("changed", str(node_id)).revision)
