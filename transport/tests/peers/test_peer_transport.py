@@ -232,9 +232,10 @@ def test_a_refusal_by_a_peer_with_an_old_member_list_is_reported_only_if_it_last
     for _ in range(2):
         one.set_members({}, directories, ())
         eventually("the peer refuses", verdict)
-        two.tick()
-        assert two.refusals == {}
-        now += MEMBER_LIST_GRACE_S
+        for _ in range(2):  # a later tick must not restart the grace period
+            two.tick()
+            assert two.refusals == {}
+            now += MEMBER_LIST_GRACE_S / 2
         assert two.refusals == {1: reason}
         meet(one, {2: two.address})
         eventually("the peer accepts", lambda: not verdict())

@@ -23,6 +23,13 @@ def test_a_lease_that_was_not_confirmed_in_time_is_lost_for_good() -> None:
     assert lease.lost_reason == "it was not renewed for 10 s"
 
 
+def test_an_expired_lease_reports_the_expiry_instead_of_a_later_reason() -> None:
+    lease = LeaseState(7, 10, lambda: 10.0)
+    lease.confirm(10, 0.0, 1)
+    lease.lose("the client was closed")
+    assert lease.lost_reason == "it was not renewed for 10 s"
+
+
 def test_the_ttl_of_a_lease_starts_when_its_request_is_sent() -> None:
     with SimulatedCluster(1, delay_s=(0.2, 0.2)) as slow:
         lease = slow.client().lease(9)
