@@ -103,8 +103,8 @@ def resident_bytes(pid: int) -> int:
 
 
 SEED = int(os.environ.get("METASTORE_HOSTILE_SEED", "1"))
-# The allowed growth of each process in one test. The gateway starts with 80 MiB. The node also
-# keeps 100 MiB of events as history.
+# The allowed growth of each process in one test. With 100 MiB of events, the node needs about
+# 210 MiB, because each value is in both its history and its log.
 GROWTH_BYTES_MAX = 300 * MIB
 
 

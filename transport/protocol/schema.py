@@ -233,6 +233,7 @@ _HEADER_PAIRS = (
 )
 # The shortest encoding of an array header and of a code other than 5, which is Txn.
 _START_OF_NON_TXN = re.compile(rb"[\x91-\x9f][\x00-\x04\x06-\x7f]")
+_TXN_CODE = code_of(Txn)
 _NESTED_TXN_ITEMS = 4  # a nested transaction takes as long as this many other operations
 _TOO_DEEP = f"transactions nested more than {NESTING_MAX} deep"
 
@@ -255,7 +256,7 @@ def decode_client_request(
     """Does the same as `decode_request`, but also accepts one MemberOperation. Refuses a request
     whose transactions together have more than `txn_items_max` comparisons and operations."""
     if len(data) > txn_items_max:  # each item has several bytes
-        _check_txn_items(data, txn_items_max)
+        _TxnItemCounter(data, txn_items_max).check()
     try:
         return decode_request(data)
     except UnknownOperation as error:
@@ -276,45 +277,53 @@ def _skip(reader: msgpack.Unpacker, count: int) -> None:
         reader.skip()
 
 
-def _check_txn_items(data: bytes, count_max: int) -> None:
-    """Counts by the array headers, because decoding too many items would already take too long."""
-    reader = _reader_of(data)
-    count, txn_code = 0, code_of(Txn)
+class _TxnItemCounter:
+    """Counts by the array headers, because decoding too many items would already take too long.
 
-    def read_list_header() -> int:
-        nonlocal count
-        length: int = reader.read_array_header()
-        count += length
-        if count > count_max:
+    A recursive closure would be a reference cycle, and would keep two copies of each large request
+    until the next garbage collection."""
+
+    def __init__(self, data: bytes, count_max: int) -> None:
+        self._data = data
+        self._reader = _reader_of(data)
+        self._count = 0
+        self._count_max = count_max
+
+    def check(self) -> None:
+        """Raises MalformedRequest if the request has too many items or is nested too deeply."""
+        try:
+            self._read_operations(min(self._reader.read_array_header(), OPERATIONS_MAX + 1), 0)
+        except MalformedRequest:
+            raise
+        except DECODE_ERRORS:
+            pass  # the decoder gets no further than this place, and names the problem
+
+    def _read_list_header(self) -> int:
+        length: int = self._reader.read_array_header()
+        self._count += length
+        if self._count > self._count_max:
             raise MalformedRequest(
-                f"the transactions of the request have more than {count_max} comparisons and "
+                f"the transactions of the request have more than {self._count_max} comparisons and "
                 "operations in total; send them in several requests"
             )
         return length
 
-    def read_operations(length: int, depth: int) -> None:
-        nonlocal count
+    def _read_operations(self, length: int, depth: int) -> None:
+        data, reader = self._data, self._reader
         for _ in range(length):
             if _START_OF_NON_TXN.match(data, reader.tell()):
                 reader.skip()  # much faster than the general case
                 continue
             fields_count = reader.read_array_header() - 1
-            if reader.unpack() != txn_code:
+            if reader.unpack() != _TXN_CODE:
                 _skip(reader, fields_count)
                 continue
             if depth == NESTING_MAX:
                 raise MalformedRequest(_TOO_DEEP)
-            count += _NESTED_TXN_ITEMS - 1 if depth else 0
-            _skip(reader, read_list_header())
-            read_operations(read_list_header(), depth + 1)
-            read_operations(read_list_header(), depth + 1)
-
-    try:
-        read_operations(min(reader.read_array_header(), OPERATIONS_MAX + 1), 0)
-    except MalformedRequest:
-        raise
-    except DECODE_ERRORS:
-        pass  # the decoder gets no further than this place, and names the problem
+            self._count += _NESTED_TXN_ITEMS - 1 if depth else 0
+            _skip(reader, self._read_list_header())
+            self._read_operations(self._read_list_header(), depth + 1)
+            self._read_operations(self._read_list_header(), depth + 1)
 
 
 def check_request(operations: Sequence[Operation]) -> None:

@@ -1,8 +1,10 @@
 """Tests the encoding and the validation of operations."""
 
+import gc
 import re
 import tracemalloc
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import get_args
@@ -235,6 +237,23 @@ def test_an_invalid_request_is_explained_without_building_its_values(code: bytes
     finally:
         tracemalloc.stop()
     assert peak_bytes < 4 * len(data)
+
+
+@pytest.mark.parametrize("fields", [[0, 0], ["no lease", 0]], ids=["valid", "invalid"])
+def test_a_large_request_is_freed_without_garbage_collection(fields: list[object]) -> None:
+    """A collection starts after a number of allocations, regardless of their size."""
+    size_bytes = 1 << 20
+    decode_client_request(encode_request(REQUEST))  # compiles the decoders
+    gc.disable()
+    tracemalloc.start()
+    try:
+        with suppress(MalformedRequest):
+            decode_client_request(msgpack.packb([[1, b"k", bytes(size_bytes), *fields]]))
+        kept_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+        gc.enable()
+    assert kept_bytes < size_bytes / 2
 
 
 @pytest.mark.parametrize("rest", [[[], []], [[], [], 0], [None, []], []])
