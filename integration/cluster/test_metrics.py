@@ -77,7 +77,8 @@ def check_measurements(cluster: GatewayCluster, nodes: list[str]) -> None:
     with cluster.client() as client:
         for number in range(20):
             client.put("key", str(number))
-        client.batch([ops.txn([], [ops.get("key")])])
+        # A node executes a write exactly once. It executes a read twice if a follower is slow.
+        client.batch([ops.txn([], [ops.get("key"), ops.delete("key")])])
     url = nodes[leader - 1]
     follower = f"{cluster.others(leader)[0]:x}"
     trips = "etcd_network_peer_round_trip_time_seconds"
