@@ -34,6 +34,7 @@ def freeze_long_lived() -> None:
     versions of keys. Without this function, each full collection examined all objects created since
     the start. Filling a node with 1 GB then took 26 s and stopped the loop for 209 ms. With this
     function, filling takes 15 s and stops the loop for 44 ms. If an excluded reference cycle
-    becomes garbage later, the cycle is never freed. MetaStore has no cycles that exist so long."""
+    becomes garbage later, the cycle is never freed. Code that ends a long-lived object, such as a
+    watch, must therefore break its cycles."""
     gc.collect(1)
     gc.freeze()

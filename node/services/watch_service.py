@@ -333,8 +333,8 @@ class WatchService:
         """Sends one message per client. A watch that gets only a part of its events stays
         behind."""
         by_client: dict[WatchClient, list[WatchFrames]] = {}
-        for pending in all_pending:
-            sending = WatchFrames(pending, budget)
+        # Build all frames first, because `_settle` can detect a disconnect and end other watches.
+        for sending in [WatchFrames(pending, budget) for pending in all_pending]:
             if sending.frames:
                 by_client.setdefault(sending.owned.client, []).append(sending)
             else:
@@ -448,6 +448,7 @@ class WatchService:
 
     def _remove(self, owned: OwnedWatch) -> None:
         self.table.remove(owned.watch)
+        owned.watch.owner = None  # a reference cycle might never be freed; see gc_tuning.py
         self._range_bytes -= sum(map(len, owned.watch.watched_range.watched))
         if not self.count:
             self._store.collect_events(False)

@@ -1,5 +1,8 @@
 """The frames that a client receives for its watches, and how a watch ends."""
 
+import gc
+import tracemalloc
+
 import pytest
 
 from metastore.engines import watches
@@ -83,6 +86,39 @@ def test_events_contain_the_previous_version_only_if_requested(bench: Bench) -> 
 
 
 # Ends
+
+
+@pytest.mark.parametrize("has_disconnected", [False, True])
+def test_an_ended_watch_is_freed_without_garbage_collection(
+    bench: Bench, has_disconnected: bool
+) -> None:
+    """The collector never examines a watch that was open during a snapshot."""
+    size_bytes = 1 << 20
+    bench.watch(1)  # compiles the decoders
+    gc.disable()
+    tracemalloc.start()
+    try:
+        bench.watch(2, bytes(size_bytes))
+        if has_disconnected:
+            bench.wire.gone.add(b"A")
+            bench.ask_progress(2)
+        else:
+            bench.cancel(2)
+        kept_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+        gc.enable()
+    assert kept_bytes < size_bytes / 2
+
+
+def test_a_disconnect_ends_the_other_watches_of_a_slice(bench: Bench) -> None:
+    bench.commit(put(b"k", b"a"))
+    bench.watch(1, b"quiet", start=2)
+    bench.watch(2, start=2)
+    bench.ask_progress(1)  # this reply is the first send, and detects the disconnect
+    bench.wire.gone.add(b"A")
+    bench.flush()
+    assert bench.watching.counters() == {"watches": 0, "clients": 0, "catching_up": 0}
 
 
 def test_a_watch_from_a_compacted_revision_is_confirmed_and_then_canceled(bench: Bench) -> None:
