@@ -88,7 +88,7 @@ class Attachment(ForkAware):
         self._link: socket.socket | None = None
         self._leases: WeakSet[LeaseState] = WeakSet()  # they would keep the client in memory
         self._problem = ""
-        self._failure = ""  # that the previous node reported when it exited
+        self._failure = ""  # why the previous node exited or did not start
         self._attached_at = 0.0
         self.is_refused = False  # by the cluster, for good
         self._has_tried = threading.Event()  # to attach this process
@@ -267,14 +267,19 @@ class Attachment(ForkAware):
             try:
                 link = self._attach({}) if continues() else None
             except MetastoreError as error:
-                if self._problem != str(error) and continues():
-                    LOG.error("%s", error)
-                self._problem = str(error)
+                if continues():
+                    self._log_failure(str(error))
+                self._problem = self._failure = str(error)
                 self._has_tried.set()
                 while self.is_refused and continues() and self._is_refusal_stored():
                     time.sleep(RESTART_S_MIN)
                 self._is_needed.wait(0 if self.is_refused else RESTART_S_MAX)
                 self._is_needed.clear()
+
+    def _log_failure(self, failure: str) -> None:
+        """Logs a failure only once, even if each restart fails again."""
+        if failure not in self.failure():
+            LOG.error("%s", failure)
 
     def _is_refusal_stored(self) -> bool:
         return os.path.exists(self.folder / files.REFUSAL)
@@ -285,8 +290,7 @@ class Attachment(ForkAware):
         with suppress(OSError, ValueError, KeyError, TypeError):
             for message in files.messages_of(link, "failed"):
                 failure = str(self._failed(message))
-                if failure not in self.failure():  # once, although each restart fails again
-                    LOG.error("%s", failure)
+                self._log_failure(failure)
                 self._problem = failure
         self._failure = failure
         return failure or f"the node for {self.folder} exited and is being restarted"
