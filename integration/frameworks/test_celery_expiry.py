@@ -125,9 +125,49 @@ def test_a_queue_with_many_bindings_expires(connect: Connect, store: Client) -> 
     assert keys_of(store) == []
 
 
-def test_a_queue_that_already_has_messages_gets_no_expiry(connect: Connect, store: Client) -> None:
-    store.queue("server").put("not for Celery")
+def test_a_queue_with_messages_gets_an_expiry_and_keeps_receiving(
+    connect: Connect, store: Client
+) -> None:
+    declare(connect)
+    broadcast(connect)
     declare(connect, expires=600)
+    broadcast(connect)
+    assert store.queue("server").count() == 2
     store.delete(USED)
     broadcast(connect)
+    assert keys_of(store) == []
+
+
+def test_a_queue_with_a_large_backlog_is_renewed(connect: Connect, store: Client) -> None:
+    name = "w" * 4000  # so that few messages have more bytes of keys than a request may read
+    declare(connect, name, expires=600)
+    for _ in range(36):
+        store.txn([], [ops.enqueue(name, "")] * 125, timeout_s=WAIT_S)
+    store.delete(used := USED.replace("server", name))
+    declare(connect, name, expires=600)
+    assert store.get(used) is not None
+
+
+@pytest.mark.parametrize("is_racing", [False, True])
+def test_the_bindings_of_an_expired_queue_do_not_affect_a_permanent_successor(
+    connect: Connect, store: Client, monkeypatch: pytest.MonkeyPatch, is_racing: bool
+) -> None:
+    topics, unused = kombu.Exchange("topics", type="direct"), expiring.unused
+    with connect() as connection:
+        kombu.Queue("server", topics, "old", expires=600)(connection).declare()
+    store.delete(USED)
+    assert expiring.delete_if_expired(store, "server")  # as by a sweep, which leaves the binding
+
+    def declare_successor() -> None:
+        with connect() as connection:
+            kombu.Queue("server", topics, "new")(connection).declare()
+
+    with connect() as connection:
+        if is_racing:  # between a sender's read of the bindings and its cleanup
+            monkeypatch.setattr(expiring, "unused", lambda *a: declare_successor() or unused(*a))
+            connection.Producer(exchange=topics).publish("", routing_key="other")
+            monkeypatch.undo()
+        else:
+            declare_successor()
+        connection.Producer(exchange=topics).publish("", routing_key="new")
     assert store.queue("server").count() == 1

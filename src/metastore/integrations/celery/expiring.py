@@ -6,9 +6,7 @@
 
 A sender deletes an expired queue instead of routing a message to it. Processes that use expiring
 queues also sweep the index, to find queues that receive no more messages.
-The mark lies among the keys of its queue, so a forged binding cannot get a queue deleted. A control
-command can make a worker declare any queue with an expiry, so a queue that already has messages is
-not marked.
+The mark lies among the keys of its queue, so a forged binding cannot get a queue deleted.
 """
 
 import math
@@ -22,7 +20,7 @@ from metastore.activity.queues import CONSUMERS
 from metastore.client import ops
 from metastore.client.arguments import TTL_MAX_S, prefix_range, to_name, to_queue_prefix
 from metastore.client.client import Client
-from metastore.client.comparisons import lease_of, version
+from metastore.client.comparisons import lease_of, mod_revision, version
 from metastore.client.errors import (
     ClientClosed,
     InvalidRequest,
@@ -34,7 +32,6 @@ from metastore.client.recipes.holder import with_headroom
 from metastore.client.results import RangeResult
 from metastore.integrations.celery.outages import LOG
 from metastore.integrations.celery.stores import KEYS
-from metastore.transport.protocol.queue_keys import BODIES
 
 INDEX = f"{KEYS}expiring/".encode()
 TICK_S = 1.0
@@ -65,17 +62,17 @@ def expiry_s_of(arguments: dict[str, object]) -> float | None:
     raise InvalidRequest(f"x-expires must be a positive number of milliseconds, not {given!r:.60}")
 
 
-def delete_if_expired(store: Client, queue: str, bindings: str = "") -> bool:
-    """Deletes an unused queue with its messages, and the keys with the prefix `bindings`. Returns
-    whether the queue was unused."""
+def delete_if_expired(store: Client, queue: str, bindings: str = "", revision: int = 0) -> bool:
+    """Deletes an unused queue with its messages, and the keys with the prefix `bindings`. A binding
+    that was written after `revision` counts as a use. Returns whether the queue was unused."""
     own = _keys_of(queue)
     # A consumer that is late with its renewal still has its key under the lease of its messages.
     is_unused = [version(own.used) == 0, version(*prefix_range(own.prefix + CONSUMERS)) == 0]
     messages = ops.txn(version(own.mark) > 0, [ops.delete(own.prefix, prefix=True)])
-    deletions = [
-        ops.delete(own.in_index),
-        *([ops.delete(bindings, prefix=True)] if bindings else []),
-    ]
+    deletions = [ops.delete(own.in_index)]
+    if bindings:
+        is_unused.append(mod_revision(*prefix_range(bindings)) <= revision)
+        deletions.append(ops.delete(bindings, prefix=True))
     with suppress(RequestRefused):  # a failed cleanup must not fail the sender of a message
         return store.txn(is_unused, [messages, *deletions]).succeeded
     return False
@@ -158,9 +155,7 @@ class ExpiringQueues:
             ops.put(keys.in_index, ""),
         ]
         is_kept_forever = [version(keys.used) > 0, lease_of(keys.used) == 0]
-        marking = [with_headroom(put) for put in puts]
-        if_empty = ops.txn(version(*prefix_range(keys.prefix + BODIES)) == 0, marking)
-        store.txn(is_kept_forever, [], [ops.txn(version(keys.mark) > 0, marking, [if_empty])])
+        store.txn(is_kept_forever, [], [with_headroom(put) for put in puts])
         self._bind_again(queue)
         self._renew_at[queue] = now + pause_s
 

@@ -103,16 +103,19 @@ class Exchange:
         items = self.store.range(f"{self.name}/", prefix=True)
         bindings = list(filter(None, map(_binding_or_none, items)))
         queues = {one.queue for one in bindings if _matches(one.pattern, routing_key)}
-        queues.difference_update(self._delete_expired(bindings))
+        queues.difference_update(self._delete_expired(bindings, items.revision))
         return sorted(filter(None, queues)), None in queues
 
-    def _delete_expired(self, bindings: list[Binding]) -> list[str]:
+    def _delete_expired(self, bindings: list[Binding], revision: int) -> list[str]:
         """Deletes the expired queues with their bindings, and returns their names."""
-        queues = {
-            one.queue: self._key(one.queue, "") for one in bindings if one.queue and one.expires
-        }
-        unused = expiring.unused(self.store, list(queues))
-        return [one for one in unused if expiring.delete_if_expired(self.store, one, queues[one])]
+        # An expired queue can leave bindings behind, and then be declared again without an expiry.
+        permanent = {one.queue for one in bindings if not one.expires}
+        queues = sorted({one.queue for one in bindings if one.queue} - permanent)
+        return [
+            queue
+            for queue in expiring.unused(self.store, queues)
+            if expiring.delete_if_expired(self.store, queue, self._key(queue, ""), revision)
+        ]
 
     def broadcast(self, routing_key: str, message: bytes) -> None:
         key = f"{self.broadcasts}.{quote(routing_key, safe='')}"
