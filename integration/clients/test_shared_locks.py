@@ -4,14 +4,16 @@ import asyncio
 import gc
 import threading
 import weakref
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from typing import Any
 
 import pytest
 
-from metastore import Client, ClientMisused, aio
+from metastore import Acquisition, Client, ClientMisused, LeaseLost, Lock, aio
 from metastore.testing import LocalCluster
+from metastore.testing.waiting import eventually
 
 WAIT_S = 30
 
@@ -57,6 +59,62 @@ def test_two_exit_stacks_of_one_thread_release_their_own_acquisitions(store: Loc
         held = [stack.enter_context(shared) for stack in (first, second, first)]
         first.close()
         assert [one.is_held for one in held] == [False, True, False]
+
+
+class Wrapper:
+    """An application's own context manager around a lock."""
+
+    def __init__(self, lock: "Lock | Wrapper") -> None:
+        self._lock = lock
+
+    def __enter__(self) -> Acquisition:
+        return self._lock.__enter__()
+
+    def __exit__(self, *error: Any) -> None:
+        self._lock.__exit__(*error)
+
+
+@pytest.mark.smoke
+def test_a_thread_that_has_lost_its_lock_leaves_the_next_holder_of_a_wrapper_alone(
+    store: LocalCluster,
+) -> None:
+    client = store.client()
+    wrapper = Wrapper(client.lock("wrapped", ttl_s=3))
+    with ThreadPoolExecutor(1) as pool, ExitStack() as mine, ExitStack() as theirs:
+        lost = mine.enter_context(wrapper)
+        client.admin.revoke(client.get(lost.key).lease)
+        eventually("the loss is noticed", lambda: not lost.is_held, WAIT_S)
+        held = pool.submit(theirs.enter_context, wrapper).result()
+        with pytest.raises(LeaseLost):
+            mine.close()
+        assert held.is_held
+
+
+def test_generators_that_share_a_wrapper_end_their_own_blocks_in_any_thread(
+    store: LocalCluster,
+) -> None:
+    wrapper = Wrapper(Wrapper(store.client().semaphore("dependencies", 2)))
+
+    def dependency() -> Generator[Acquisition, None, None]:
+        with wrapper as held:
+            yield held
+
+    first, second = dependency(), dependency()
+    with ThreadPoolExecutor(1) as pool:
+        older, newer = pool.submit(next, first).result(), next(second)
+    first.close()
+    assert (older.is_held, newer.is_held) == (False, True)
+    second.close()
+
+
+def test_a_wrapper_with_the_blocks_of_other_threads_releases_nothing(store: LocalCluster) -> None:
+    shared = store.client().semaphore("others", 3)
+    wrapper = Wrapper(shared)
+    with ThreadPoolExecutor(1) as pool, shared as direct:
+        held = [pool.submit(wrapper.__enter__).result() for _ in range(2)]
+        with pytest.raises(ClientMisused, match="cannot tell"):
+            wrapper.__exit__(None)
+        assert all(one.is_held for one in (*held, direct))
 
 
 def test_a_block_that_cannot_be_identified_releases_nothing(store: LocalCluster) -> None:

@@ -25,7 +25,12 @@ class _Block(NamedTuple):
 
     acquisition: BaseAcquisition
     frame: FrameType  # the function call that has called `__enter__`
+    statement: FrameType  # the same, or the call with the `with` statement of a wrapper
     caller: object  # the thread or task that has called `__enter__`
+
+    @property
+    def wrapper(self) -> object:
+        return self.frame.f_locals.get("self")
 
 
 class BaseLock(ProcessBound, Generic[Held]):
@@ -84,7 +89,7 @@ class BaseLock(ProcessBound, Generic[Held]):
 
     async def _begin_block(self, frame: FrameType) -> Held:
         acquisition = self._new_acquisition(self._timeout_s)
-        block = _Block(acquisition, frame, self._caller())
+        block = _Block(acquisition, frame, _statement_of(frame), self._caller())
         try:
             await acquisition._begin_block(b"")
             self._blocks.append(block)
@@ -110,16 +115,20 @@ class BaseLock(ProcessBound, Generic[Held]):
         A `with` statement calls both methods from one frame, and the blocks of a frame end in
         reverse order. This also holds for a generator that moves between threads, as the
         dependencies of FastAPI do. Wrappers such as ExitStack call the two methods from different
-        frames, so their blocks are identified by the wrapper object. As a last resort, the block is
-        the only one of this thread or task, or of the lock.
+        frames, so their blocks are identified by the wrapper object. Threads can share a wrapper,
+        so its block must also belong to this `with` statement, or else to this thread or task. As a
+        last resort, the block is the only one of the wrapper, of this caller, or of the lock.
         """
-        blocks, caller = self._blocks.copy(), self._caller()
-        own = [one for one in blocks if one.frame is frame]
-        if not own and (wrapper := frame.f_locals.get("self")) is not None:
-            own = [one for one in blocks if one.frame.f_locals.get("self") is wrapper]
-        if own:
+        blocks = self._blocks.copy()
+        if direct := [one for one in blocks if one.frame is frame]:
+            return direct[-1]
+        wrapper, statement = frame.f_locals.get("self"), _statement_of(frame)
+        wrapped = [] if wrapper is None else [one for one in blocks if one.wrapper is wrapper]
+        caller = self._caller()
+        own = [one for one in wrapped if one.statement is statement]
+        if own := own or [one for one in wrapped if one.caller == caller]:
             return own[-1]
-        candidates = [one for one in blocks if one.caller == caller] or blocks
+        candidates = wrapped or [one for one in blocks if one.caller == caller] or blocks
         if len(candidates) != 1:
             raise ClientMisused(
                 f"cannot tell which `with` block is exiting, because {self!r} has "
@@ -130,6 +139,14 @@ class BaseLock(ProcessBound, Generic[Held]):
 
     def _caller(self) -> object:
         return self._client._make_backend().caller()
+
+
+def _statement_of(frame: FrameType) -> FrameType:
+    """Skips the methods of context managers that delegate to a lock."""
+    methods = ("__enter__", "__exit__", "__aenter__", "__aexit__")
+    while frame.f_code.co_name in methods and frame.f_back is not None:
+        frame = frame.f_back
+    return frame
 
 
 def _wait_limit(blocking: bool, timeout_s: float | None) -> float | None:
