@@ -385,6 +385,16 @@ def _check_header(operations: Sequence[Operation], position: int) -> None:
 def _explain(
     error: ValidationError, data: bytes, kinds: dict[int, type[Operation]]
 ) -> MalformedRequest:
+    """Returns the refusal for an invalid request. An explanation must never stop a node."""
+    try:
+        return _name_problem(error, data, kinds)
+    except (*DECODE_ERRORS, LookupError):  # msgspec can decode deeper nesting than msgpack can skip
+        return MalformedRequest(describe(error))
+
+
+def _name_problem(
+    error: ValidationError, data: bytes, kinds: dict[int, type[Operation]]
+) -> MalformedRequest:
     """Returns an error that names the operation and its field. The message of msgspec only ends
     with positions, such as " - at `$[0][2][1]`"."""
     reader = _reader_of(data)
@@ -422,8 +432,8 @@ def _field_at(kind: type[Operation], position: int) -> str:
 def _read_head(reader: msgpack.Unpacker, position: int) -> tuple[int | None, int]:
     """Skips to the operation at this position of an array. Returns its code, or None if it has
     none, and the number of its fields."""
+    _skip(reader, position)
     try:
-        _skip(reader, position)
         length = reader.read_array_header()
         code = reader.unpack() if length else None
     except DECODE_ERRORS:

@@ -8,12 +8,14 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import get_args
+from unittest.mock import Mock
 
 import msgpack
 import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgpack import StackError
 
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import (
@@ -182,6 +184,26 @@ def test_nesting_beyond_the_recursion_limit_is_refused() -> None:
     data = b"\x91" + b"\x94\x05\x90\x90\x91" * 500 + b"\x94\x05\x90\x90\x90"
     with pytest.raises(MalformedRequest, match="nested more than"):
         decode_request(data)
+
+
+@pytest.mark.parametrize("depth", [100, 600, 2000, 100_000])
+@pytest.mark.parametrize("decode", [decode_request, decode_client_request])
+def test_a_problem_after_very_deep_nesting_is_refused(
+    decode: Callable[[bytes], object], depth: int
+) -> None:
+    """From Python 3.12 on, msgspec gets past the nesting, but the explanation does not."""
+    chain = b"\x94\x05\x90\x91" * depth + b"\x94\x05\x90\x90\x90" + b"\x90" * depth
+    for data in (b"\x91\x94\x05\x90\x91" + chain + b"\x91\xc0", b"\x92" + chain + b"\xc0"):
+        with pytest.raises(MalformedRequest):
+            decode(data)
+
+
+def test_a_request_is_refused_if_its_explanation_fails(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("metastore.transport.protocol.schema._skip", Mock(side_effect=StackError))
+    with pytest.raises(MalformedRequest, match="expected array"):
+        decode_request(encode_request([txn([], [None])]))
 
 
 def array_header(length: int) -> bytes:
