@@ -1,4 +1,4 @@
-"""Fuzz targets for the input from etcd clients: HTTP/2, its header fields, and gRPC messages."""
+"""Fuzz targets for the input from etcd clients: HTTP/2, its header fields, gRPC and JSON."""
 
 import gzip
 from collections.abc import Sequence
@@ -14,6 +14,8 @@ from metastore.etcd.http2.fields import FieldsInvalid, HpackDecoder, write_field
 from metastore.etcd.http2.frames import HEADER_BYTES, PREFACE, FrameType, encode_frame, read_header
 from metastore.etcd.http2.requests import RequestMalformed
 from metastore.etcd.limits import METADATA_BYTES_MAX, message_bytes_max
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.web.json_messages import JsonInvalid, JsonStream, to_message
 
 FIELDS = (
     (b":method", b"POST"),
@@ -27,6 +29,10 @@ FIELDS = (
 # ":path: /etcd" and "x: yes" as other encoders write them.
 _HUFFMAN = bytes.fromhex("448460a9249f4081f383f4547f")
 _SIZE_OF_TABLE = b"\x3f\xe1\x1f"
+_JSON_TXN = (
+    b'{"compare": [{"key": "aw==", "target": "MOD", "mod_revision": "3"}], "success": [{'
+    b'"request_txn": {"failure": [{"request_put": {"key": [107], "lease": 7, "prev_kv": true}}]}}]}'
+)
 _BLOCK = write_fields(FIELDS)
 _END_STREAM, _END_HEADERS = 1, 4
 _REQUEST = framed(b"\x0a\x01k\x12\x01v")
@@ -61,6 +67,7 @@ def targets() -> Sequence[Target]:
             _read_messages,
             (ApiError,),
         ),
+        Target("json request", each(_JSON_TXN), _read_json, (JsonInvalid,)),
     )
 
 
@@ -128,3 +135,11 @@ def _read_messages(parts: Parts) -> None:
         reader.take(part)
         if reader.missing_bytes < 0:
             raise AssertionError("it misses less than nothing")
+
+
+def _read_json(parts: Parts) -> None:
+    stream = JsonStream()
+    for part in parts:
+        for value in stream.add(part.decode(errors="replace")):
+            to_message(rpc.TxnRequest, value)
+    stream.finish()

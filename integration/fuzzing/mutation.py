@@ -7,8 +7,9 @@ decoder usually rejects changes of raw bytes at its first check.
 """
 
 import random
+import re
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeAlias
 
 import msgpack
@@ -84,6 +85,10 @@ _WORDS = (
 # Does not contain "a.", because tomllib needs quadratic time for dotted keys. Only operators write
 # such files.
 _NESTS = (b"\x91", b"\x81\xa1a", b"[", b'{"a":', b"a = [")
+# Around the limits of msgpack (1,024 levels) and of Python, whose limit depends on its version.
+_DEPTHS = (17, 300, 510, 600, 1000, 1100, 2000, 5000, 20_000, 150_000)
+_HOLE = msgpack.ExtType(99, b"hole")  # marks the position at which a value is inserted
+_JSON_VALUE = re.compile(rb'"[^"]*"(?!\s*:)|-?\d+|null|true|false|\[\]|\{\}')
 
 
 class Mutator:
@@ -109,11 +114,15 @@ class Mutator:
         unchanged.
         """
         made = list(parts) or [b""]
-        for _ in range(1 + int(self._rng.expovariate(0.7))):
+        is_deep = self._rng.random() < 0.15  # with few other changes, so that a decoder gets there
+        for _ in range((not is_deep) + int(self._rng.expovariate(1.5 if is_deep else 0.7))):
             if self._rng.random() < 0.06:
                 made = self._rearranged(made)
             place = self._rng.randrange(len(made))
             made[place] = self._mutated(made[place])
+        if is_deep:  # last, because msgpack cannot change the result any further
+            place = self._rng.randrange(len(made))
+            made[place] = self._deepened(made[place])
         size = 0
         for place, part in enumerate(made):
             made[place] = part[: max(0, INPUT_BYTES_MAX - size)]
@@ -208,6 +217,32 @@ class Mutator:
         size = 1 << self._rng.randrange(1, 16 if self._rng.random() < 0.98 else 21)
         return data + bytes((self._rng.choice((0, 0x91, 0xC0, 0xFF)),)) * size
 
+    # --- well-formed deep nesting, which a decoder can get past
+
+    def _deepened(self, data: bytes) -> bytes:
+        rng, depth = self._rng, self._rng.choice(_DEPTHS)
+        try:
+            value = msgpack.unpackb(data, use_list=False, strict_map_key=False)
+            holes = list(_holes(value))
+            records = [one for one in holes if _levels(one[1])]
+            outside, inner = rng.choice(records if records and rng.random() < 0.6 else holes)
+            head, tail = msgpack.packb(outside).split(msgpack.packb(_HOLE))
+            if isinstance(inner, bytes) and rng.random() < 0.7:  # such as the request in a frame
+                return bytes(head + msgpack.packb(self._deepened(inner)) + tail)
+            level = rng.choice(((_HOLE,), {"a": _HOLE}, *_levels(inner)))
+            opening, closing = msgpack.packb(level).split(msgpack.packb(_HOLE))
+            middle = msgpack.packb(inner)
+        except Exception:  # the data is not msgpack, so it may be JSON
+            if not (values := list(_JSON_VALUE.finditer(data, 0, 10_000))):
+                return data
+            found = rng.choice(values)
+            head, middle, tail = data[: found.start()], found[0], data[found.end() :]
+            opening, closing = rng.choice(((b"[", b"]"), (b'{"a":', b"}")))
+        depth = min(depth, INPUT_BYTES_MAX // 2 // (len(opening + closing) or 1))
+        made = bytes(head + opening * depth + middle + closing * depth + tail)
+        # An error after the nesting makes a decoder explain what it has already passed.
+        return made if rng.random() < 0.5 else made[:-1] + b"\xc0"
+
     # --- values inside msgpack
 
     def _with_other_values(self, data: bytes) -> bytes | None:
@@ -269,3 +304,29 @@ class Mutator:
         else:
             made[self._rng.choice(("", "x", b"x", 1, None))] = made[name]
         return made
+
+
+def _holes(value: Any, depth: int = 0) -> Iterator[tuple[Any, Any]]:
+    """Yields for each part of a value: the value with _HOLE in place of that part, and the part."""
+    yield _HOLE, value
+    if depth == _DEPTH_MAX:
+        return
+    if isinstance(value, tuple):
+        for place, item in enumerate(value[:8]):
+            for outside, inner in _holes(item, depth + 1):
+                yield (*value[:place], outside, *value[place + 1 :]), inner
+    elif isinstance(value, dict):
+        for name, item in value.items():
+            for outside, inner in _holes(item, depth + 1):
+                yield value | {name: outside}, inner
+
+
+def _levels(value: Any) -> list[Any]:
+    """Returns the ways in which a record can contain itself in place of another record. Such
+    nesting can have valid types, as a transaction in a transaction does."""
+    records = [outside for outside, inner in _holes(value) if _is_record(inner)]
+    return records[1:] if _is_record(value) else []
+
+
+def _is_record(value: Any) -> bool:
+    return isinstance(value, tuple) and bool(value) and type(value[0]) is int
