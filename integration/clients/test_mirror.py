@@ -15,10 +15,14 @@ from metastore import (
     Client,
     ClientMisused,
     InvalidRequest,
+    TimedOut,
     aio,
     ops,
 )
+from metastore.client.log import LOG
 from metastore.client.recipes.mirror import UPDATE_S_MAX
+from metastore.testing import LocalCluster
+from metastore.testing.waiting import eventually
 
 
 @pytest.fixture
@@ -238,3 +242,57 @@ def test_an_asyncio_mirror_follows_the_cluster_for_any_number_of_coroutines(
         with pytest.raises(ClientMisused, match="not open"):
             len(mirror)
         asyncio.run(loop())
+
+
+def test_an_asyncio_mirror_opens_again_in_each_lifespan(shared_cluster: SharedCluster) -> None:
+    client = aio.Client(shared_cluster.endpoints)
+    mirror = client.mirror("recipes/lifespans/")
+
+    async def lifespan(text: str) -> None:
+        await client.put("recipes/lifespans/a", text)
+        async with mirror:
+            assert mirror["a"].text == text
+            await client.put("recipes/lifespans/a", "changed")
+            assert (await anext(mirror.changes(30))).item.text == "changed"
+        with pytest.raises(ClientMisused, match="closed"):
+            len(mirror)
+
+    for text in ("first", "second"):
+        asyncio.run(lifespan(text))
+    asyncio.run(client.close())
+
+
+@pytest.mark.parametrize("simulated", [3], indirect=True)
+def test_a_mirror_waits_for_a_quorum_when_it_is_opened(
+    simulated: SimulatedCluster, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = simulated.client(timeout_s=1)
+    client.put("config/port", "80")
+    simulated.partition([1], [2], [3])
+    simulated.run_for(10)  # until the leader has stepped down
+    began = simulated.now
+    with pytest.raises(TimedOut, match="'config/' were not read within 20 s"):
+        client.mirror("config/", timeout_s=20)
+    assert 20 <= simulated.now - began < 22
+    assert caplog.text.count("mirror is waiting for the cluster") == 1
+
+    monkeypatch.setattr(LOG, "warning", lambda text, *_: "mirror" in text and simulated.heal())
+    assert client.mirror("config/")["port"].text == "80"
+
+
+def test_an_asyncio_mirror_waits_for_a_quorum(caplog: pytest.LogCaptureFixture) -> None:
+    async def main(cluster: LocalCluster) -> None:
+        async with aio.Client(cluster.endpoints, timeout_s=0.5) as client:
+            with pytest.raises(TimedOut):
+                await client.mirror("config/", timeout_s=0).update()
+            mirror = client.mirror("config/")
+            opening = asyncio.create_task(mirror.update())
+            await asyncio.to_thread(eventually, "it waits", lambda: "mirror is wait" in caplog.text)
+            await asyncio.to_thread(cluster.start, 1)
+            await opening
+            assert mirror["port"].text == "80"
+
+    with LocalCluster(1) as cluster:
+        cluster.client().put("config/port", "80")
+        cluster.kill(1)
+        asyncio.run(asyncio.wait_for(main(cluster), 60))

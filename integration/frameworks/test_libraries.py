@@ -272,7 +272,7 @@ def test_settings_wait_for_a_quorum_at_startup(caplog: pytest.LogCaptureFixture)
             source = threads.submit(StoreSource, Settings, store, "config/")
             with pytest.raises(TimedOut, match="config/"):
                 LiveSettings(Settings, store, "config/", timeout_s=0)
-            eventually("both wait", lambda: caplog.text.count("settings are waiting") == 2)
+            eventually("both wait", lambda: caplog.text.count("mirror is waiting") == 2)
             cluster.start(1)
             assert live.result(WAIT_S).current.port == 80
             assert source.result(WAIT_S)() == {"port": "80"}

@@ -1023,9 +1023,20 @@ class Client(BaseClient):
         """
         return ReplicatedMachine(self, name, machine)
 
-    def mirror(self, prefix: str | bytes) -> Mirror:
-        """Returns a live, read-only mapping of the keys under `prefix`, with the prefix removed."""
-        return Mirror(self, prefix)
+    def mirror(self, prefix: str | bytes, *, timeout_s: float | None = None) -> Mirror:
+        """Returns a live, read-only mapping of the keys under `prefix`, with the prefix removed.
+
+        Waits until the store has a quorum, so that an application can start before the other nodes.
+
+        Args:
+            prefix: The beginning of the keys.
+            timeout_s: Stops retrying after this many seconds. If None, it waits indefinitely.
+
+        Raises:
+            TimedOut: The store had no quorum within `timeout_s`.
+            PermissionDenied: The token is refused, or may not read the keys.
+        """
+        return Mirror(self, prefix, timeout_s)
 
     def close(self, timeout_s: float | None = None) -> None:
         """Releases everything that this client holds, and closes its connections.

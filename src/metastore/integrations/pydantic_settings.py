@@ -2,14 +2,12 @@
 
 import logging
 import threading
-import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Generic, Self, TypeVar
 
-from metastore.client.arguments import check_timeout
 from metastore.client.client import Client
-from metastore.client.errors import InvalidRequest, OperationalError, TimedOut, Unavailable
+from metastore.client.errors import InvalidRequest, OperationalError
 from metastore.client.process_bound import ForkAware, ProcessBound
 from metastore.client.results import KeyValue
 
@@ -23,9 +21,7 @@ except ModuleNotFoundError as error:
     ) from error
 
 LOG = logging.getLogger("metastore.settings")
-RETRY_S = 0.5
 
-T = TypeVar("T")
 Settings = TypeVar("Settings", bound=BaseSettings)
 
 
@@ -54,7 +50,7 @@ class StoreSource(_KeySource):
 
     Raises:
         TimedOut: The store had no quorum within `timeout_s`.
-        MetastoreError: Another error of `Client.scan`, such as PermissionDenied.
+        MetastoreError: Another error of `Client.mirror`, such as PermissionDenied.
     """
 
     def __init__(
@@ -66,8 +62,8 @@ class StoreSource(_KeySource):
         timeout_s: float | None = None,
     ) -> None:
         _check_arguments(store, prefix)
-        items = _wait_for_quorum(lambda: list(store.scan(prefix, prefix=True)), prefix, timeout_s)
-        super().__init__(settings_cls, items, prefix)
+        with store.mirror(prefix, timeout_s=timeout_s) as mirror:
+            super().__init__(settings_cls, mirror.values(), prefix)
 
 
 class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
@@ -97,7 +93,7 @@ class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
         _check_arguments(store, prefix)
         super().__init__()
         self._class, self._prefix, self._lock = settings_cls, prefix, threading.RLock()
-        self._mirror = _wait_for_quorum(lambda: store.mirror(prefix), prefix, timeout_s)
+        self._mirror = store.mirror(prefix, timeout_s=timeout_s)
         try:
             self._items = list(self._mirror.values())
             self._current = self._parse(self._items)
@@ -144,25 +140,6 @@ class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
 
     def _parse(self, items: list[KeyValue]) -> Settings:
         return self._class(**_KeySource(self._class, items, self._prefix)())
-
-
-def _wait_for_quorum(read: Callable[[], T], prefix: str, timeout_s: float | None) -> T:
-    """Settings are loaded during an import, where an exception would end gunicorn's master."""
-    check_timeout(timeout_s)
-    began, has_warned = time.monotonic(), False
-    while True:
-        try:
-            return read()
-        except Unavailable as error:
-            if timeout_s is not None and time.monotonic() - began >= timeout_s:
-                text = f"the settings {prefix!r} were not read within {timeout_s:g} s: {error}"
-                raise TimedOut(text) from error
-            if not has_warned:
-                has_warned = True
-                LOG.warning(
-                    "settings are waiting for the cluster: prefix=%r error=%s", prefix, error
-                )
-            time.sleep(RETRY_S)
 
 
 def _check_arguments(store: Client, prefix: str) -> None:

@@ -635,12 +635,13 @@ class Client(BaseClient, AsyncOnly):
         """
         return AsyncReplicatedMachine(self, name, machine)
 
-    def mirror(self, prefix: str | bytes) -> AsyncMirror:
+    def mirror(self, prefix: str | bytes, *, timeout_s: float | None = None) -> AsyncMirror:
         """Returns a live, read-only mapping of the keys under `prefix`, with the prefix removed.
 
-        Open it with `async with`.
+        Open it with `async with`, which waits for a quorum.
+        See `metastore.Client.mirror` for details.
         """
-        return AsyncMirror(self, prefix)
+        return AsyncMirror(self, prefix, timeout_s)
 
     async def close(self, timeout_s: float | None = None) -> None:
         """Releases everything that this client holds, and closes its connections.

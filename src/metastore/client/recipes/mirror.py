@@ -12,6 +12,7 @@ import threading
 from abc import abstractmethod
 from collections.abc import (
     AsyncGenerator,
+    Awaitable,
     Callable,
     ItemsView,
     Iterable,
@@ -31,8 +32,10 @@ from metastore.client.errors import (
     Compacted,
     InvalidRequest,
     MetastoreError,
+    TimedOut,
     Unavailable,
 )
+from metastore.client.log import LOG
 from metastore.client.paging import read_all
 from metastore.client.process_bound import AsyncOnly, ForkAware, ProcessBound, abandon
 from metastore.client.recipes.backend import HasBackend
@@ -44,6 +47,7 @@ SETTLE_S = 0.01  # until the next message of the node, if there is one
 # waiting at the node.
 IN_ADVANCE_MIN = CREDIT_FRAMES // 2
 UPDATE_S_MAX = 1.0  # ends an update if the keys change too fast, or the watch finds no node
+RETRY_S = 0.5  # between two attempts to open a mirror
 UNSEEN_MAX = 1000  # applied changes that a mirror keeps for an iteration that has not begun
 
 T = TypeVar("T")
@@ -69,8 +73,10 @@ class _Position:
 class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
     """The part that the threaded and the asyncio mirror share."""
 
-    def __init__(self, client: HasBackend, prefix: str | bytes) -> None:
+    def __init__(self, client: HasBackend, prefix: str | bytes, timeout_s: float | None) -> None:
+        check_timeout(timeout_s)
         super().__init__()
+        self._timeout_s = math.inf if timeout_s is None else timeout_s
         self._backend = client._make_backend()
         self._prefix = to_bytes(prefix, "prefix")
         self._namespace = self._backend.namespace
@@ -118,6 +124,25 @@ class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
     @abstractmethod
     async def _update(self) -> None:
         """Calls `_catch_up`, in one thread or coroutine at a time."""
+
+    async def _wait_for_quorum(self, update: Callable[[], Awaitable[None]]) -> None:
+        """Repeats the first update until it succeeds. An exception at startup would end the
+        application and, in a container, its node, so a new cluster might never get a quorum."""
+        began, has_warned = self._backend.now(), False
+        prefix = self._prefix.decode(errors="replace")
+        while True:
+            try:
+                return await update()
+            except Unavailable as error:
+                if self._backend.now() - began >= self._timeout_s:
+                    text = f"the keys under {prefix!r} were not read within {self._timeout_s:g} s"
+                    raise TimedOut(f"{text}: {error}") from error
+                if not has_warned:
+                    has_warned = True
+                    LOG.warning(
+                        "mirror is waiting for the cluster: prefix=%r error=%s", prefix, error
+                    )
+            await self._backend.sleep(RETRY_S)
 
     def _read(self, read: Callable[[Items], T]) -> T:
         if self._is_closed:
@@ -236,11 +261,11 @@ class Mirror(_Copy):
     copy.
     """
 
-    def __init__(self, client: HasBackend, prefix: str | bytes) -> None:
-        super().__init__(client, prefix)
+    def __init__(self, client: HasBackend, prefix: str | bytes, timeout_s: float | None) -> None:
+        super().__init__(client, prefix, timeout_s)
         self._lock = threading.RLock()
         self._is_updating = False
-        self.update()
+        run(self._wait_for_quorum(self._update))
 
     @property
     def is_current(self) -> bool:
@@ -323,11 +348,12 @@ class AsyncMirror(_Copy, AsyncOnly):
             print(config["port"].text)
             async for event in config.changes(): ...
 
-    In another event loop or a forked process, `async with` or `update` opens the mirror again.
+    After `close`, in another event loop or in a forked process, `async with` or `update` opens the
+    mirror again.
     """
 
-    def __init__(self, client: HasBackend, prefix: str | bytes) -> None:
-        super().__init__(client, prefix)
+    def __init__(self, client: HasBackend, prefix: str | bytes, timeout_s: float | None) -> None:
+        super().__init__(client, prefix, timeout_s)
         self._lock = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None  # None while the mirror is not open
         self._error: MetastoreError | None = None  # why the task has ended
@@ -342,7 +368,12 @@ class AsyncMirror(_Copy, AsyncOnly):
         return self._task is not None and self._feed is not None and self._feed.is_current
 
     async def update(self) -> None:
-        """Opens the mirror if necessary, and applies the changes that have arrived."""
+        """Opens the mirror if necessary, and applies the changes that have arrived.
+
+        Raises:
+            TimedOut: The mirror was not open, and the store had no quorum within `timeout_s`.
+        """
+        self._is_closed = False
         await self._update()
         self._access(len)
 
@@ -382,11 +413,17 @@ class AsyncMirror(_Copy, AsyncOnly):
 
     async def _update(self) -> None:
         self._follow_fork()
-        async with self._lock:
-            await self._catch_up()
+        if self._task is None:
+            await self._wait_for_quorum(self._catch_up_alone)
+        else:
+            await self._catch_up_alone()
         if self._task is None and not self._is_closed:
             self._task, self._error = asyncio.create_task(self._follow()), None
             self._task.add_done_callback(self._on_task_ended)
+
+    async def _catch_up_alone(self) -> None:
+        async with self._lock:
+            await self._catch_up()
 
     async def _follow(self) -> None:
         while not (self._is_closed or self._error):
