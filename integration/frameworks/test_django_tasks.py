@@ -182,6 +182,19 @@ class CommitTests(TransactionTestCase):
             add.enqueue(1, second=2)
         assert waiting() == 1
 
+    def test_a_database_without_autocommit_does_not_hold_a_task(self):
+        transaction.set_autocommit(False)
+        self.addCleanup(transaction.set_autocommit, True)
+        self.addCleanup(transaction.rollback)
+        add.enqueue(1, second=2)
+        with transaction.atomic(), transaction.atomic():
+            add.enqueue(1, second=2)
+            assert waiting() == 2
+        with transaction.atomic("other"), transaction.atomic():
+            add.enqueue(1, second=2)
+            assert waiting() == 2
+        assert waiting() == 3
+
     def test_an_option_sends_a_task_at_once(self):
         with mock.patch.dict(add.get_backend()._options, enqueue_on_commit=False):
             with transaction.atomic():
@@ -241,7 +254,7 @@ def project(programs: Programs) -> Iterator[Project]:
 
 
 def test_tasks_run_in_the_tests_of_a_project(project: Project) -> None:
-    assert "Ran 15 tests" in project.run("manage.py", "test")
+    assert "Ran 16 tests" in project.run("manage.py", "test")
     assert not (project.root / "shop-store").exists()
 
 

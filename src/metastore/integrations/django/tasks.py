@@ -146,7 +146,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
       and started again. By default, there is no limit.
     * `enqueue_on_commit`: If True (the default), a task that is enqueued inside a database
       transaction is sent when the transaction commits, and is dropped on rollback. If False, it is
-      sent immediately.
+      sent immediately. A database with autocommit turned off never delays a task.
     """
 
     supports_defer = True
@@ -379,12 +379,16 @@ def _record_of(value: bytes) -> Record:
 
 
 def _open_transactions() -> list[Any]:
-    """Returns the database connections of this thread that are inside `atomic`. The transaction of
-    a TestCase never commits, so it does not count, and neither do the savepoints within it."""
+    """Returns the database connections of this thread whose outermost `atomic` block will commit.
+
+    The block of a TestCase never commits. With autocommit off, a block is only a savepoint, and
+    Django runs no commit hooks after a manual commit."""
     return [
         connection
         for connection in connections.all(initialized_only=True)
-        if connection.atomic_blocks and not connection.atomic_blocks[0]._from_testcase
+        if connection.atomic_blocks
+        and connection.commit_on_exit
+        and not connection.atomic_blocks[0]._from_testcase
     ]
 
 
