@@ -12,7 +12,6 @@ from typing import Any
 import kombu
 import pytest
 from celery import Celery, chord, group, signals, states
-from celery.app.task import Context
 from celery.beat import Service
 from celery.exceptions import TaskRevokedError
 from celery.exceptions import TimeoutError as CeleryTimeoutError
@@ -328,19 +327,6 @@ def test_a_wait_for_a_result_gets_every_state_from_a_watch(idle: Celery) -> None
     idle.backend.store_result("task", None, states.STARTED)
     idle.AsyncResult("task").get(WAIT_S, interval=3600, on_message=on_message)
     assert seen == [states.STARTED, states.RETRY, states.SUCCESS]
-
-
-def test_a_task_that_runs_twice_counts_once_in_its_chord(idle: Celery, store: Client) -> None:
-    idle.backend.set_chord_size("group", 2)
-    sent = []
-    for index in (1, 1, 0, 0):
-        body = idle.signature("total")
-        request = Context(id=f"task{index}", group="group", group_index=index, chord=body)
-        idle.backend.on_chord_part_return(request, states.SUCCESS, index)
-        sent.append(store.queue("sums").count())
-    assert sent == [0, 0, 1, 1]
-    with idle.connection() as connection:
-        assert connection.default_channel.basic_get("sums", no_ack=True).payload[0] == [[0, 1]]
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,8 @@
     outages     who waits for the cluster, and who gets an error
     inbox       hands received messages to Celery's event loop
     malformed   recognizes malformed messages, which become dead letters
-    results     the result backend, with chords
+    results     the result backend
+    chords      counts the finished tasks of a chord, and keeps their results
     beat        a scheduler with which `celery beat` can run on every machine
 
 client/queues/prefetcher.py takes and acknowledges the tasks of a worker.

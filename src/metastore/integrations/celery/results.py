@@ -1,13 +1,10 @@
 """The result backend of Celery.
 
-    _celery/results/<task>                the state and the result of a task
-    _celery/groups/<group>                a saved group
-    _celery/chords/<group>/size           the number of tasks in the header of a chord
-    _celery/chords/<group>/added/<task>   a task that was added to the header later
-    _celery/chords/<group>/parts/<task>   the result of a task of the header
+    _celery/results/<task>     the state and the result of a task
+    _celery/groups/<group>     a saved group
+    _celery/chords/<group>/    the progress of a chord; see chords.py
 
-A chord counts keys instead of task completions, so a task that runs twice cannot start the body too
-early.
+Each key expires with a lease that it shares with other keys; see ../expiry.py.
 """
 
 import math
@@ -35,11 +32,12 @@ from metastore.client.errors import (
     ResponseTooLarge,
     Unavailable,
 )
-from metastore.client.results import KeyValue
+from metastore.integrations.celery.chords import Chord, Counts
 from metastore.integrations.celery.outages import (
     LOG,
     RETRY_S,
     through_outage,
+    through_outage_in_task,
     through_outage_in_worker,
 )
 from metastore.integrations.celery.stores import KEYS, check, inherit, shown, store_of
@@ -222,56 +220,54 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
             return float(self.prepare_expires(given))
         return max(self.expires, CHORD_S_MIN) if self.expires else None
 
-    def _put_for_chord(self, key: bytes, value: str | bytes) -> None:
-        self._write(self._chord_s, lambda lease: self.store.put(key, value, lease=lease))
+    def _chord(self, group_id: str) -> Chord:
+        return Chord(self.store, self.get_key_for_chord(group_id, "/"))
+
+    def _write_for_chord(self, write: Callable[[int], object]) -> None:
+        through_outage_in_task("write a chord", lambda: self._write(self._chord_s, write))
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
-        self._put_for_chord(self.get_key_for_chord(group_id, "/size"), str(chord_size))
+        self._write_for_chord(lambda lease: self._chord(group_id).set_size(chord_size, lease))
 
     def add_to_chord(self, group_id: str, result: Any) -> None:
-        self._put_for_chord(self.get_key_for_chord(group_id, f"/added/{result.id}"), "")
+        self._write_for_chord(lambda lease: self._chord(group_id).add_task(result.id, lease))
 
     def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
         # The parts are a flat list, so a header with groups in it needs its structure. A header
         # from a generator is a subclass of list, and must not be read yet.
         group_id, results = header_result_args
         if type(results) in (list, tuple) and any(isinstance(one, GroupResult) for one in results):
-            header = self.app.GroupResult(group_id, results).as_tuple()
-            self._put_for_chord(self.get_key_for_group(group_id), self.encode({"result": header}))
+            key = self.get_key_for_group(group_id)
+            header = self.encode({"result": self.app.GroupResult(group_id, results).as_tuple()})
+            self._write_for_chord(lambda lease: self.store.put(key, header, lease=lease))
+            self._write_for_chord(lambda lease: self._chord(group_id).set_nested(lease))
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
         if not request.group or not request.id:
             return
-        chord = self.get_key_for_chord(request.group, "/")
         part = self.encode(
             [request.group_index, request.id, state, self.encode_result(result, state)]
         )
 
-        def add_part(lease: int) -> Any:
-            put = ops.put(chord + f"parts/{request.id}".encode(), part, lease=lease)
-            kinds = (b"parts/", b"added/")
-            counts = [ops.range(chord + kind, prefix=True, count_only=True) for kind in kinds]
-            return self.store.txn([], [put, ops.get(chord + b"size"), *counts]).results[1:]
+        def add_part(lease: int) -> Counts:
+            return self._chord(request.group).add_part(request.id, part, lease)
 
         try:
-            size, parts, added = through_outage(
+            counts = through_outage(
                 "count a task of a chord", lambda: self._write(self._chord_s, add_part)
             )
-            is_complete = size.items and parts.count == int(size.items[0].value) + added.count
         except (RequestRefused, ValueError) as error:
             LOG.error("chord body will not run: group=%s error=%s", request.group, error)
             return
-        if is_complete:
-            self._finish_chord(request, chord)
+        if counts.is_complete:
+            self._finish_chord(request)
             # Only now, so that a second run of this task starts the body if this process is killed.
-            through_outage("delete a chord", lambda: self.store.delete(chord, prefix=True))
+            through_outage("delete a chord", lambda: self._chord(request.group).delete())
 
-    def _finish_chord(self, request: Any, chord: bytes) -> None:
+    def _finish_chord(self, request: Any) -> None:
         body = maybe_signature(request.chord, app=self.app)
         try:
-            values = through_outage(
-                "read a chord", lambda: self._header_values(request.group, chord)
-            )
+            values = through_outage("read a chord", lambda: self._header_values(request.group))
             if values is not None:
                 body.delay(values)
         except ChordError as error:
@@ -281,25 +277,28 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
             LOG.exception("chord failed: group=%s error=%r", request.group, error)
             self.chord_error_from_stack(body, _chord_error(f"Join error: {error!r}", error))
 
-    def _header_values(self, group_id: str, chord: bytes) -> list[Any] | None:
+    def _header_values(self, group_id: str) -> list[Any] | None:
         """Returns None if a second run of a task has finished the chord in the meantime."""
-        if (header := GroupResult.restore(group_id, backend=self, app=self.app)) is not None:
+        counts, parts = self._chord(group_id).read()
+        if not counts.is_complete:
+            return None
+        header = GroupResult.restore(group_id, backend=self, app=self.app)
+        if len(parts) < counts.finished or (counts.nested and header is None):
+            raise ChordError(
+                f"the chord took longer than {self._chord_s} s, so some of its results have "
+                "expired; increase result_chord_expires"
+            )
+        if header is not None:
             with allow_join_result():
                 return list(header.join_native(timeout=self.app.conf.result_chord_join_timeout))
-        items = sorted(self.store.scan(chord + b"parts/", prefix=True), key=_by_age)
-        parts = [self.decode(item.value) for item in items]
         values = []
-        for _, task_id, state, value in sorted(parts, key=_by_position):
+        for _, task_id, state, value in sorted(map(self.decode, parts), key=_by_position):
             if state in states.EXCEPTION_STATES:
                 value = self.exception_to_python(value)
             if state in states.PROPAGATE_STATES:
                 raise _chord_error(f"Dependency {task_id} raised {value!r}", value)
             values.append(value)
-        return values or None
-
-
-def _by_age(item: KeyValue) -> int:
-    return item.create_revision
+        return values
 
 
 def _by_position(part: Sequence[Any]) -> float:
