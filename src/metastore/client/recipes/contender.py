@@ -223,15 +223,19 @@ class Contender(Holder):
         deadline."""
         queue = self._queue
 
-        def is_departure(event: Event) -> bool:
-            return not queue.is_participant(event.item)
+        def is_departure(awaited: set[bytes], event: Event) -> bool:
+            return event.item.key in awaited and not queue.is_participant(event.item)
 
         while True:
             before = view.before(leased.key, leased.revision, leased.lease.id)
             if len(before) < self._holders_max:
                 return True
             keys = (before[-1].key, b"") if self._holders_max == 1 else (queue.start, queue.end)
-            if not await self._watch(leased, keys, view.revision, is_departure, deadline):
+            # This participant waits for as long as its nearest predecessors stay. If it reacted to
+            # other departures, each release of a semaphore would make all waiters read the queue.
+            awaited = {leased.key, *(one.key for one in before[-self._holders_max :])}
+            is_awaited = partial(is_departure, awaited)
+            if not await self._watch(leased, keys, view.revision, is_awaited, deadline):
                 return False
             view = await self._read(leased)
 

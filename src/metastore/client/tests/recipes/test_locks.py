@@ -246,6 +246,21 @@ def test_a_waiter_does_not_read_a_long_queue_page_by_page(
     client.close()
 
 
+@pytest.mark.parametrize("last_to_leave", [47, 48, 49])
+def test_a_waiter_of_a_semaphore_reads_the_queue_only_when_its_predecessors_leave(
+    simulated: SimulatedCluster, client: Client, last_to_leave: int
+) -> None:
+    keys = [f"_semaphores/jobs/7-{n}" for n in range(50)]
+    client.batch([ops.lease_grant(600, 7), *(ops.put(key, "", lease=7) for key in keys)])
+    for n, key in enumerate([*keys[:47], keys[last_to_leave]], 1):
+        later(simulated, n / 10, ops.delete(key))
+    semaphore, requests, began = client.semaphore("jobs", 3), count_requests(client), simulated.now
+    assert semaphore.acquire(timeout_s=60)
+    assert 4.8 <= simulated.now - began < 5
+    assert requests() < 10
+    client.close()
+
+
 @pytest.mark.parametrize("kind", ["lock", "semaphore"])
 def test_a_lock_that_does_not_block_returns_at_once_and_never_runs_its_block(
     simulated: SimulatedCluster, kind: str
