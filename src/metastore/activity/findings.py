@@ -23,6 +23,12 @@ ATTEMPTS_USUAL = 11  # a message with the default limit is a dead letter by then
 ERROR_CHARACTERS_MAX = 200
 NAME_BYTES_MAX = 500  # in the text of a finding
 
+# A process that cannot run a job withdraws from it, and then looks like one that has exited.
+_NO_PROCESS = (
+    "if its application is running, check its log for a blocked event loop or hung runs, and "
+    "otherwise start it"
+)
+
 Subject: TypeAlias = Literal["job", "queue", "lock"]
 Rule: TypeAlias = Literal[
     "job_failing",
@@ -119,10 +125,10 @@ def _job_problems(job: JobInfo, now: datetime) -> Iterator[tuple[Rule, str, str]
                 advice = "look for its stack trace in that process's log, and set time_limit_s"
             yield "job_hanging", f"{text} and is probably hung", advice
     elif job.leader is None and job.kind == "every":
-        advice = "start its application, or remove the job if it is no longer needed"
+        advice = f"{_NO_PROCESS}; remove the job if it is no longer needed"
         yield "job_without_process", "has no process", advice
     elif job.leader is None and last is not None and last.outcome == INTERRUPTED:
-        yield "job_without_process", "was interrupted and has no process", "start its application"
+        yield "job_without_process", "was interrupted and has no process", _NO_PROCESS
     elif job.leader is not None and job.next_tick is not None:
         late_s = (now - job.next_tick).total_seconds()
         if late_s > OVERDUE_S:
@@ -140,7 +146,8 @@ def _queue_problems(queue: QueueInfo, now: datetime) -> Iterator[tuple[Rule, str
     waited_s = (now - queue.waiting_since).total_seconds() if queue.waiting_since else 0
     if waited_s > BACKLOG_S:
         text = f"has a message that has waited for {duration(waited_s)}"
-        advice = "add consumers" if queue.taken_count else "start a consumer"
+        advice = "start a consumer, or check the log of a running one for a blocked event loop"
+        advice = "add consumers" if queue.taken_count else advice
         yield "queue_backlog", text, advice
     if claim := queue.oldest_claim:
         # What is usual for one consumer is also right for another one that has just started.

@@ -125,6 +125,15 @@ def test_a_job_that_has_crashed_leads_to_the_log_of_its_process(
     assert "traceback" in raised
 
 
+def test_the_advice_for_a_job_without_a_process_allows_for_a_blocked_event_loop(
+    simulated: SimulatedCluster,
+) -> None:
+    client = simulated.client()
+    put_job(client, "_jobs/every/given up", has_process=False)
+    (finding,) = Counting(client).activity().findings
+    assert (finding.rule, "blocked event loop" in finding.advice) == ("job_without_process", True)
+
+
 def test_a_taken_message_hangs_only_after_the_limit_of_its_consumer(
     simulated: SimulatedCluster,
 ) -> None:
