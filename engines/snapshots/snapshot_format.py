@@ -32,6 +32,7 @@ import msgpack
 from msgspec import Struct
 
 from metastore.base.decoding import unpack
+from metastore.base.trusted_paths import open_to_read
 from metastore.engines.contract import FromLaterRelease, SnapshotMeta, StorageDamaged, check_format
 from metastore.engines.files import Files
 from metastore.engines.meta_rows import MetaRow
@@ -223,7 +224,7 @@ def write_snapshot(
 
 def is_snapshot(path: Path) -> bool:
     """Returns whether the file begins like a snapshot, even a damaged one. Raises OSError."""
-    with path.open("rb") as file:
+    with open_to_read(path) as file:
         return file.read(len(_MAGIC)) == _MAGIC
 
 

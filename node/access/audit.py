@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from metastore.base.private_files import opener
 from metastore.node.logs import Logger
 from metastore.node.replies import DecodedRequest, Replies
 from metastore.transport.client_socket import FOLDER_USER, OWN_GATEWAY
@@ -115,7 +116,7 @@ def leave_note(data_dir: Path, action: str, **fields: str) -> None:
     if sudo_user := os.environ.get("SUDO_USER"):
         fields["sudo_user"] = sudo_user
     note = {"action": action, "who": who, "via": "command", "outcome": "done", "at": at, **fields}
-    with open(data_dir / NOTE_FILE, "a", opener=partial(os.open, mode=0o600)) as file:
+    with open(data_dir / NOTE_FILE, "a", opener=opener) as file:
         file.write(json.dumps(note) + "\n")
 
 

@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import Any
 
 from metastore.base.certificates import end_of_certificate
+from metastore.base.trusted_paths import read_bytes
 from metastore.engines.contract import RaftStatus
 from metastore.health.releases import own_release
 from metastore.node.settings.schema import Settings
@@ -53,7 +54,7 @@ def process_facts(settings: Settings) -> dict[str, Any]:
     for name in ("etcd_cert_file", "metrics_cert_file"):
         if (file := getattr(settings, name)) is not None:
             with suppress(OSError, ValueError):  # the file is just being replaced
-                certificates[name] = end_of_certificate(file.read_bytes()).timestamp()
+                certificates[name] = end_of_certificate(read_bytes(file)).timestamp()
     try:
         open_count = len(os.listdir("/dev/fd")) - 1  # without the one that reads the folder
     except OSError:

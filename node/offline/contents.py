@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple, Protocol, TypeAlias
 
+from metastore.base.trusted_paths import open_from_start
 from metastore.engines.contract import RecoveredLog, SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
 from metastore.engines.memory.recovery import read_segments
@@ -119,7 +120,7 @@ class _ProgressFile(io.FileIO):
     """A file that reports how much of it has been read."""
 
     def __init__(self, path: Path, progress: Progress) -> None:
-        super().__init__(path, "rb")
+        super().__init__(path, "rb", opener=open_from_start)
         self._file_name = path.name
         self._size_bytes = os.fstat(self.fileno()).st_size
         self._progress = progress

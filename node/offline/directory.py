@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 
 from metastore.base import file_locks
+from metastore.base.trusted_paths import open_path
 from metastore.engines.contract import FromLaterRelease, StorageDamaged, StorageFailed
 from metastore.engines.rocksdb.binding import EngineMissing
 from metastore.node.offline.contents import Contents, MemoryContents, Progress
@@ -88,7 +89,7 @@ def identity_of(path: Path) -> Identity:
 def _open_lock_or_none(path: Path, *, create: bool) -> int | None:
     flags = (os.O_CREAT if create else 0) | os.O_RDONLY | os.O_CLOEXEC
     try:
-        return os.open(path / LOCK_FILE, flags, 0o600)
+        return open_path(path / LOCK_FILE, flags, 0o600)
     except FileNotFoundError:
         return None
     except OSError as error:

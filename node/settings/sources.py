@@ -16,6 +16,7 @@ from typing import Any, get_args
 
 import click
 
+from metastore.base.trusted_paths import open_to_read
 from metastore.node.command_line import flag_name
 from metastore.node.settings.checks import complete
 from metastore.node.settings.schema import NodeSettingsInvalid, Origins, Settings, schema
@@ -127,7 +128,7 @@ def parse_flags(argv: Sequence[str]) -> dict[str, Any]:
 def read_file(path: Path) -> dict[str, Any]:
     """Returns the raw values of a TOML file. Raises NodeSettingsInvalid."""
     try:
-        with path.open("rb") as file:
+        with open_to_read(path) as file:
             return tomllib.load(file)
     except OSError as error:
         reason = error.strerror or str(error)

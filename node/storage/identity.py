@@ -25,6 +25,7 @@ from msgspec.structs import asdict, astuple, replace
 from metastore.base import file_locks, system
 from metastore.base.decoding import checked
 from metastore.base.private_files import data_file_mode, keep_mode
+from metastore.base.trusted_paths import make_directories, open_path
 from metastore.engines.contract import FromLaterRelease, check_format
 from metastore.node.settings.values import DEFAULT_CLUSTER, parse_cluster_id
 from metastore.transport.peers.peer_handshake import BootstrapId
@@ -323,14 +324,14 @@ def _create(path: Path) -> None:
     missing = [p for p in (path, *path.parents) if not p.exists()]
     if not missing and not path.is_dir():
         raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR))
-    path.mkdir(parents=True, exist_ok=True)
+    make_directories(path)
     for directory in missing:
         system.sync_path(directory.parent)
 
 
 def _lock(path: Path) -> int:
     # The kernel releases this lock when the process ends, so a crash leaves nothing to clean up.
-    descriptor = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, data_file_mode())
+    descriptor = open_path(path / LOCK_FILE, os.O_RDWR | os.O_CREAT, data_file_mode())
     try:
         _lock_after_readers(descriptor, path)
         os.ftruncate(descriptor, 0)

@@ -14,11 +14,11 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
-from typing import TypeAlias
 
 from metastore.base import system
-from metastore.base.atomic_files import atomic_write, behind_link
-from metastore.base.private_files import opener
+from metastore.base.atomic_files import atomic_write
+from metastore.base.private_files import FILE_MODE
+from metastore.base.trusted_paths import FilePath, behind_link, entry_of, open_path
 from metastore.transport.encryption.curve_keys import (
     KEY_BYTES,
     CurveClient,
@@ -34,8 +34,6 @@ _SALT = b"metastore cluster secret"
 _SECRET = re.compile(rb"[0-9a-fA-F]{64}")
 _HEADING = "# The secret of a MetaStore cluster. It gives all rights. Protect it like the data.\n"
 _NEXT = "# The next secret. `metastore secret finish` removes the one above.\n"
-
-FilePath: TypeAlias = str | os.PathLike[str]
 
 
 def hkdf_sha256(key: bytes, salt: bytes, info: bytes, length: int) -> bytes:
@@ -129,15 +127,17 @@ def create_secret_file(path: FilePath) -> Secret:
     the file exists or cannot be written."""
     path, secret = Path(path), new_secret()
     try:
-        with open(path, "xb", opener=opener) as file:
-            try:
-                file.write(file_content([secret]))
-                file.flush()
-                system.sync_file(file.fileno())
-            except OSError:
-                path.unlink()  # this call created the file, and the file is incomplete
-                raise
-        system.sync_path(path.absolute().parent)
+        with entry_of(path, follows_link=False) as (directory, name):
+            flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
+            with open(os.open(name, flags, FILE_MODE, dir_fd=directory), "wb") as file:
+                try:
+                    file.write(file_content([secret]))
+                    file.flush()
+                    system.sync_file(file.fileno())
+                except OSError:
+                    os.unlink(name, dir_fd=directory)  # this call created the incomplete file
+                    raise
+            system.sync_file(directory)
     except FileExistsError:
         reason = (
             "it already exists; use `metastore secret rotate` to replace the secret of a cluster"
@@ -180,7 +180,7 @@ def _replace(path: Path, content: Sequence[Secret]) -> None:
         # The kernel can resolve a link through /proc/PID/root in another mount namespace.
         if not os.path.samestat(status, target.lstat()):
             raise SecretFileInvalid(path, "it links into another container; run the command there")
-        with atomic_write(target) as file:
+        with atomic_write(path) as file:
             # Root often changes the file of the user that runs the node.
             with suppress(PermissionError):
                 os.fchown(file.fileno(), status.st_uid, -1)
@@ -192,7 +192,7 @@ def _replace(path: Path, content: Sequence[Secret]) -> None:
 def _read(path: Path) -> bytes:
     try:
         # Without O_NONBLOCK, opening a named pipe would block the process.
-        descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+        descriptor = open_path(path, os.O_RDONLY | os.O_NONBLOCK)
         try:
             _check_access(path, os.fstat(descriptor))  # `path` may name another file by now
             return os.read(descriptor, FILE_BYTES_MAX)

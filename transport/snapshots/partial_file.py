@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from metastore.base import system
+from metastore.base.trusted_paths import open_to_read
 
 _READ_BYTES = 1 << 20
 _PARTIAL = "partial-"
@@ -32,7 +33,7 @@ def digest_of(path: Path, is_stopping: Callable[[], bool]) -> tuple[int, bytes]:
     Raises InterruptedError if `is_stopping()` returns True."""
     digest = hashlib.sha256()
     size = 0
-    with path.open("rb") as file:
+    with open_to_read(path) as file:
         while block := file.read(_READ_BYTES):
             if is_stopping():
                 raise InterruptedError("stopped")

@@ -26,6 +26,7 @@ from struct import Struct
 from typing import BinaryIO, NamedTuple, Self, cast
 
 from metastore.base.atomic_files import Target, atomic_write
+from metastore.base.trusted_paths import open_path, open_to_read
 from metastore.engines.contract import StorageDamaged
 from metastore.node.offline.contents import Progress
 
@@ -122,7 +123,7 @@ class BoltReader:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        self._descriptor = open_path(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             self._size_bytes = os.fstat(self._descriptor).st_size
             self._meta = self._find_meta()
@@ -444,7 +445,7 @@ _READ_BYTES = 1 << 20
 def is_etcd_snapshot(path: Path) -> bool:
     """Returns whether the file begins like a bbolt database, with a valid first or second meta
     page. Does not check the rest of the file. Raises OSError if the file cannot be read."""
-    with path.open("rb") as file:
+    with open_to_read(path) as file:
         start = file.read(PAGE_BYTES_MAX + META_BYTES)
     offsets = (0, *PAGE_SIZES)
     return any(decode_meta_or_none(start[offset : offset + META_BYTES]) for offset in offsets)
@@ -461,7 +462,7 @@ def check_hash(path: Path, progress: Progress) -> None:
             "directory (use --skip-hash-check to accept it)"
         )
     digest, hashed_bytes, total_bytes = hashlib.sha256(), 0, size_bytes - HASH_BYTES
-    with path.open("rb", buffering=0) as file:
+    with open_to_read(path, buffering=0) as file:
         while hashed_bytes < total_bytes:
             piece = file.read(min(_READ_BYTES, total_bytes - hashed_bytes))
             if not piece:

@@ -2,6 +2,7 @@
 
 system             the calls that differ between Linux and macOS
 clock              the clocks
+trusted_paths      opens paths without letting root follow the symbolic links of other users
 private_files      creates files that only their owner can read
 atomic_files       gives a file its final name only when the file is complete
 file_locks         locks files and directories against other processes

@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import BinaryIO, TypeAlias
 
 from metastore.base import file_locks, system
-from metastore.base.private_files import keep_mode, opener
+from metastore.base.private_files import FILE_MODE, keep_mode
+from metastore.base.trusted_paths import behind_link, entry_of
 
 UNFINISHED = ".unfinished"  # a temporary file is named TARGET.xxxxxxxx.unfinished (8 hex digits)
 _TEMPORARY_SUFFIX = re.compile(r"\.[0-9a-f]{8}" + re.escape(UNFINISHED) + r"\Z")
@@ -54,9 +55,9 @@ def atomic_write(
     Also removes temporary files that a killed process has left beside `target`. Raises OSError if
     the file cannot be written.
 
-    If `target` is a symbolic link, the file that it names is replaced. Without `follows_link`, the
-    link itself is replaced and the new file is private, which is safe in a directory that other
-    users can write.
+    If `target` is a symbolic link, the file that it names is replaced, within the rules of
+    trusted_paths.py. Without `follows_link`, the link itself is replaced and the new file is
+    private, which is safe in a directory that other users can write.
 
     A NamelessFile is emptied and written in place, because nobody else can see it.
     """
@@ -68,28 +69,27 @@ def atomic_write(
         target.file.seek(0)  # on macOS, the path shares this position
         check(Path(f"/dev/fd/{target.file.fileno()}"))
         return
-    if follows_link:
-        target = behind_link(target)
-    _remove_left_over(target)
-    path, file = _new_file(target)
-    try:
-        with file:
-            if follows_link:
-                keep_mode(file.fileno(), target)
-            yield file
-            file.flush()
-            system.sync_file(file.fileno())
-            check(path)
-            path.replace(target)
-    finally:
-        path.unlink(missing_ok=True)
-    system.sync_path(target.parent)
-
-
-def behind_link(path: Path) -> Path:
-    """Returns the file that a symbolic link names. Any other path stays as it is, because a process
-    may be unable to reach its working directory by the absolute path."""
-    return Path(os.path.realpath(path)) if path.is_symlink() else path
+    with entry_of(target, follows_link=follows_link) as (directory, name):
+        _remove_left_over(directory, name)
+        path = behind_link(target) if follows_link else target
+        try:
+            temporary, file = _new_file(directory, name)
+        except OSError as error:
+            error.filename = str(path)
+            raise
+        try:
+            with file:
+                if follows_link:
+                    keep_mode(file.fileno(), path)
+                yield file
+                file.flush()
+                system.sync_file(file.fileno())
+                check(path.with_name(temporary))
+                os.replace(temporary, name, src_dir_fd=directory, dst_dir_fd=directory)
+        finally:
+            with suppress(FileNotFoundError):
+                os.unlink(temporary, dir_fd=directory)
+        system.sync_file(directory)
 
 
 def final_name(name: str) -> str:
@@ -98,23 +98,30 @@ def final_name(name: str) -> str:
     return _TEMPORARY_SUFFIX.sub("", name)
 
 
-def _new_file(target: Path) -> tuple[Path, BinaryIO]:
+def _new_file(directory: int, name: str) -> tuple[str, BinaryIO]:
     """Creates and locks a temporary file. The lock marks the file as in use."""
     while True:
-        path = target.with_name(f"{target.name}.{secrets.token_hex(4)}{UNFINISHED}")
-        file = open(path, "xb+", opener=opener)  # noqa: SIM115
+        temporary = f"{name}.{secrets.token_hex(4)}{UNFINISHED}"
+        file = _open_in(directory, temporary, os.O_CREAT | os.O_EXCL)
         with suppress(OSError):  # without locks in the file system, no process removes such files
             file_locks.lock(file.fileno())
-        if path.exists():
-            return path, file
+        if os.access(temporary, os.F_OK, dir_fd=directory, effective_ids=True):
+            return temporary, file
         file.close()  # another process removed the file before the lock was set
 
 
-def _remove_left_over(target: Path) -> None:
-    for path in target.parent.iterdir():
-        if path.name != target.name == final_name(path.name):
+def _remove_left_over(directory: int, name: str) -> None:
+    for other in os.listdir(directory):
+        if other != name == final_name(other):
             # An OSError means that another process has just renamed the file, or that the file
             # system has no locks.
-            with suppress(OSError), path.open("rb+") as file:
+            with suppress(OSError), _open_in(directory, other, os.O_NOFOLLOW) as file:
                 if file_locks.try_lock(file.fileno()):
-                    path.unlink()
+                    os.unlink(other, dir_fd=directory)
+
+
+def _open_in(directory: int, name: str, flags: int) -> BinaryIO:
+    def opener(_: str, usual_flags: int) -> int:
+        return os.open(name, usual_flags | flags, FILE_MODE, dir_fd=directory)
+
+    return open(name, "rb+", opener=opener)

@@ -14,7 +14,7 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
-from metastore.base import system
+from metastore.base import system, trusted_paths
 
 DIRECTORY_MODE = 0o700
 FILE_MODE = 0o600
@@ -65,7 +65,7 @@ def inherited_umask() -> int:
 def opener(path: str, flags: int) -> int:
     """Opens a file and returns its descriptor. A new file is readable only by its owner.
     Pass this function as `opener` to open()."""
-    return os.open(path, flags, FILE_MODE)
+    return trusted_paths.open_path(path, flags, FILE_MODE)
 
 
 def keep_mode(descriptor: int, replaced: Path) -> None:
@@ -76,7 +76,7 @@ def keep_mode(descriptor: int, replaced: Path) -> None:
         status = replaced.stat()
     except FileNotFoundError:
         return
-    mode = stat.S_IMODE(status.st_mode)
+    mode = status.st_mode & 0o777  # never set-user-ID, because the file can get another owner
     with suppress(OSError):  # before the mode, or another group could open the file meanwhile
         os.fchown(descriptor, -1, status.st_gid)
     if os.fstat(descriptor).st_gid == status.st_gid:

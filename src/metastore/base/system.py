@@ -22,7 +22,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 # macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC continues during a suspension.
 BOOTTIME_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
@@ -32,6 +32,8 @@ WAKE_UP = (1).to_bytes(8, sys.byteorder)  # an eventfd takes only numbers of thi
 HAS_WEAK_FSYNC = hasattr(fcntl, "F_FULLFSYNC")
 # A flag for `send`. Some programs let SIGPIPE end them, for the sake of `program | head`.
 NO_SIGPIPE: int = getattr(socket, "MSG_NOSIGNAL", 0)
+# Flags for a directory that serves only as a `dir_fd`. O_PATH needs no read permission.
+SEARCH_DIRECTORY: int = getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY
 
 _fdatasync: Callable[[int], None] = getattr(os, "fdatasync", os.fsync)
 _UNSUPPORTED = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
@@ -89,6 +91,47 @@ def link_target(path: Path) -> Path:
     Linux, the name also works if the process cannot search the parents of its working directory."""
     resolved = path.resolve()
     return resolved if os.path.exists(resolved) else Path("/proc/self/cwd", path)
+
+
+class Link(NamedTuple):
+    """A symbolic link. Only the kernel can follow the links that it provides in /proc."""
+
+    target: str
+    status: os.stat_result
+    is_owned_by_root: bool
+    is_from_kernel: bool
+
+
+def read_link_or_none(name: str, directory: int) -> Link | None:
+    """Returns None if the name is missing or is not a symbolic link. The target and the status
+    belong to the same link, even if another user is replacing it. Raises OSError."""
+    try:
+        status = os.lstat(name, dir_fd=directory)
+    except FileNotFoundError:
+        return None
+    if not stat.S_ISLNK(status.st_mode):
+        return None
+    if hasattr(os, "O_PATH"):
+        descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=directory)
+        try:
+            target, again = os.readlink("", dir_fd=descriptor), os.fstat(descriptor)
+        finally:
+            os.close(descriptor)
+    else:  # renaming a link changes its ctime, which is precise on macOS
+        target, again = os.readlink(name, dir_fd=directory), os.lstat(name, dir_fd=directory)
+    # In a user namespace, the files of the machine's root appear under another ID.
+    root_ids, is_from_kernel = {0, os.stat("/").st_uid}, False
+    with suppress(OSError):
+        if is_from_kernel := (own := os.lstat("/proc/self")).st_dev == status.st_dev:
+            root_ids.add(own.st_uid)
+    if not is_from_kernel and version_of(status) != version_of(again):
+        raise OSError(errno.EAGAIN, f"the symbolic link {name!r} is being replaced; try again")
+    return Link(target, status, status.st_uid in root_ids, is_from_kernel)
+
+
+def version_of(status: os.stat_result) -> tuple[int, ...]:
+    """Returns a value that identifies a file, and changes if the file gains or loses a name."""
+    return status.st_dev, status.st_ino, status.st_uid, status.st_nlink, status.st_ctime_ns
 
 
 def effective_mode(path: Path) -> int:

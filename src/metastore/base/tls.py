@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from metastore.base.etcd_options import TLS_VERSIONS, TlsFilesInvalid
+from metastore.base.trusted_paths import pinned, read_bytes
 
 # The first protocol in this list that the client offers, too, is used. A proxy offers both, and can
 # pass on gRPC only over HTTP/2.
@@ -132,7 +133,7 @@ def _context_of(files: TlsFiles) -> ssl.SSLContext:
         raise TlsFilesInvalid("client certificates cannot be verified without a trusted CA file")
     for path in files.paths:
         try:
-            path.read_bytes()
+            read_bytes(path)
         except OSError as error:
             raise TlsFilesInvalid(f"{path}: {error.strerror}") from None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -154,18 +155,24 @@ def _load_certificate(context: ssl.SSLContext, files: TlsFiles) -> None:
     try:
         # An encrypted key is refused. Without this function, ssl would ask for a password in the
         # terminal.
-        context.load_cert_chain(files.cert_file, files.key_file, password=lambda: "")
+        with pinned(files.cert_file) as cert_file, pinned(files.key_file) as key_file:
+            context.load_cert_chain(cert_file, key_file, password=lambda: "")
     except ssl.SSLError as error:
         reason = "is not a PEM private key without a password"
         if error.reason == "KEY_VALUES_MISMATCH":
             reason = f"is not the private key for {files.cert_file}"
         raise TlsFilesInvalid(f"{files.key_file}: {reason}") from None
+    except OSError as error:
+        raise TlsFilesInvalid(f"{error.filename or files.key_file}: {error.strerror}") from None
 
 
 def _load_authorities(context: ssl.SSLContext, path: Path) -> None:
     """Loads trusted certificates. Also used to check the server's own certificate, because the
     error of load_cert_chain does not show which of its two files is invalid."""
     try:
-        context.load_verify_locations(path)
+        with pinned(path) as file:
+            context.load_verify_locations(file)
     except (ssl.SSLError, ValueError):
         raise TlsFilesInvalid(f"{path}: is not a PEM certificate") from None
+    except OSError as error:
+        raise TlsFilesInvalid(f"{path}: {error.strerror}") from None

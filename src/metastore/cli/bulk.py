@@ -18,6 +18,7 @@ import click
 
 from metastore.cli.addresses import open_client
 from metastore.cli.keys import level_option
+from metastore.cli.options import TrustedFile
 from metastore.cli.terminal.json_lines import BadLine, decode_line, encode_line
 from metastore.cli.terminal.printing import progress_bar
 from metastore.client.arguments import Level, prefix_range
@@ -157,10 +158,10 @@ class Loader:
 
 
 @click.command()
-@click.argument("file", type=click.File("rb"))
+@click.argument("file", type=TrustedFile("rb"))
 @click.option(
     "--acknowledged",
-    type=click.File("ab"),
+    type=TrustedFile("ab"),
     metavar="FILE",
     help="Append each acknowledged key to FILE as a JSON line. Use - for standard output.",
 )

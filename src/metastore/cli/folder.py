@@ -5,15 +5,15 @@ import shlex
 import shutil
 import socket
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from importlib import import_module
 from pathlib import Path
 
 import click
 
-from metastore.base import file_locks
-from metastore.base.atomic_files import UNFINISHED
-from metastore.base.private_files import DIRECTORY_MODE, opener
+from metastore.base import file_locks, system, trusted_paths
+from metastore.base.atomic_files import NamelessFile
+from metastore.base.private_files import DIRECTORY_MODE
 from metastore.cli.exit_codes import fail, warn
 from metastore.cli.options import global_options
 from metastore.client.errors import NodeStopped
@@ -51,53 +51,96 @@ def enter_folder(ctx: click.Context, path: Path) -> Path:
     """Makes root work inside the --dir folder, as its owner, until the command finishes.
 
     Returns the new name of `path`. Does nothing for other users, or without --dir.
-
-    The owner can replace any file in the folder with a link at any time, so no check could protect
-    root. Relative paths keep working if the owner cannot reach the folder, or replaces it.
     """
     folder = global_options(ctx).folder
     if folder is None or os.geteuid() != 0:
         return path
-    path, former = path.absolute(), os.open(".", os.O_RDONLY)
+    path = path.absolute()
+    _change_directory(ctx, folder)
+    _become_owner(ctx)
+    return moved(path, folder, Path())
+
+
+def enter_data_directory(ctx: click.Context, data_dir: Path) -> Path:
+    """Does the same as `enter_folder` for a data directory that another user can change, and
+    returns its new name."""
+    if not _is_exposed(data_dir):
+        return data_dir
+    data_dir = data_dir.absolute()
+    _change_directory(ctx, data_dir)
+    _become_owner(ctx)
+    return _name_of_working_directory(data_dir)
+
+
+def enter_with_backup(ctx: click.Context, directory: Path, backup: Path) -> tuple[Path, Path]:
+    """Creates and enters the --dir folder or, without --dir, the data directory. Returns the names
+    of the directory and of the backup, which is a temporary copy if only root can read the
+    original."""
+    if global_options(ctx).folder is not None or _is_exposed(directory):
+        trusted_paths.make_directories(directory, DIRECTORY_MODE)
+    if not _is_exposed(directory):
+        return directory, backup
+    directory, backup = directory.absolute(), backup.absolute()
+    with trusted_paths.open_to_read(backup) as original:
+        _change_directory(ctx, directory)
+        # The copy has no name, so the owner of the directory cannot read a file that is refused.
+        copy = ctx.with_resource(closing(NamelessFile(Path()))).file
+        os.fchmod(copy.fileno(), 0o444)
+        _become_owner(ctx)
+        if not os.access(backup, os.R_OK, effective_ids=True):
+            shutil.copyfileobj(original, copy)
+            copy.flush()
+            backup = Path(f"/dev/fd/{copy.fileno()}")
+    return _name_of_working_directory(directory), backup
+
+
+def _name_of_working_directory(path: Path) -> Path:
+    """Returns the full path, which is clearer in messages, unless root would be the one to follow
+    it or the owner cannot reach it."""
+    with suppress(OSError):
+        if os.geteuid() != 0 and path.samefile("."):
+            return path
+    return Path()
+
+
+def _is_exposed(directory: Path) -> bool:
+    """Returns whether this process is root, and another user could put links into its way."""
+    return os.geteuid() == 0 and not trusted_paths.is_controlled_by_root(directory)
+
+
+def _change_directory(ctx: click.Context, directory: Path) -> None:
+    """Relative paths keep working if the owner cannot reach the directory, or replaces it."""
+    former = os.open(".", system.SEARCH_DIRECTORY)
     ctx.call_on_close(lambda: os.close(former))
     ctx.call_on_close(lambda: os.fchdir(former))
-    if folder.stat().st_uid != 0:
-        for name in _LATE_IMPORTS:
-            with suppress(ImportError):  # an extra is not installed
-                import_module(name)
-    os.chdir(folder)
-    if user := permissions.node_user(Path()):
-        groups, group = os.getgroups(), os.getegid()
-        ctx.call_on_close(lambda: os.setgroups(groups))
-        ctx.call_on_close(lambda: os.setegid(group))
-        ctx.call_on_close(lambda: os.seteuid(0))
-        os.setgroups(user["extra_groups"])
-        os.setegid(user["group"])
-        os.seteuid(user["user"])
-    return moved(path, folder, Path())
+    descriptor = trusted_paths.open_path(directory, system.SEARCH_DIRECTORY)
+    try:
+        if os.fstat(descriptor).st_uid != 0:
+            for name in _LATE_IMPORTS:
+                with suppress(ImportError):  # an extra is not installed
+                    import_module(name)
+        os.fchdir(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def _become_owner(ctx: click.Context) -> None:
+    """Acts as the owner of the working directory. The owner can replace any file in it with a link
+    at any time, and the engines open their files by name, so no check could protect root."""
+    if not (user := permissions.node_user(Path())):
+        return
+    groups, group = os.getgroups(), os.getegid()
+    ctx.call_on_close(lambda: os.setgroups(groups))
+    ctx.call_on_close(lambda: os.setegid(group))
+    ctx.call_on_close(lambda: os.seteuid(0))
+    os.setgroups(user["extra_groups"])
+    os.setegid(user["group"])
+    os.seteuid(user["user"])
 
 
 def moved(path: Path, folder: Path, inside: Path) -> Path:
     """Returns the new name of an absolute path, now that `folder` is known as `inside`."""
     return inside / path.relative_to(folder) if path.is_relative_to(folder) else path
-
-
-def enter_with_backup(ctx: click.Context, folder: Path, backup: Path) -> tuple[Path, Path]:
-    """Creates the folder if necessary, and calls `enter_folder`. Returns the names of the folder
-    and of the backup, which is a temporary copy if only root can read the original."""
-    folder.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
-    backup = backup.absolute()
-    with backup.open("rb") as original:
-        folder = enter_folder(ctx, folder)
-        check_access(folder, writes=True)
-        if os.access(backup, os.R_OK, effective_ids=True):
-            return folder, backup
-        # The name begins with a dot, so that `open` accepts the folder if this process is killed.
-        copy = folder / f".{backup.name}{UNFINISHED}"
-        ctx.call_on_close(lambda: copy.unlink(missing_ok=True))
-        with open(copy, "wb", opener=opener) as file:
-            shutil.copyfileobj(original, file)
-    return folder, copy
 
 
 def refuse_folder(ctx: click.Context, path: Path) -> None:
@@ -148,6 +191,27 @@ def remember(folder: Path, **settings: str) -> None:
     last = last_start(folder)
     files.write_last_start(folder, last._replace(settings=last.settings | settings))
     files.correct_modes(folder)
+
+
+def node_process_hint(folder: Path) -> str:
+    """Returns a hint that names the process of a node that does not respond, or "".
+
+    The peer of the socket would be the launcher, which has exited, so this reads the lock file."""
+    import psutil
+
+    from metastore.node.storage.identity import LOCK_FILE  # most commands need no node
+
+    try:
+        process_id = int(files.read_end(folder / files.DATA / LOCK_FILE))
+    except (OSError, ValueError):
+        return ""
+    with suppress(psutil.Error, OSError, ValueError, OverflowError):
+        process = psutil.Process(process_id)
+        if files.LAUNCHER in process.cmdline() and folder.samefile(process.cwd()):
+            if process.status() == psutil.STATUS_STOPPED:
+                return f". Its process {process_id} is stopped; run `kill -CONT {process_id}`"
+            return f". Its process ID is {process_id}"
+    return f". Its last known process ID is {process_id}, possibly in another container"
 
 
 def existing_folder(ctx: click.Context) -> Path:

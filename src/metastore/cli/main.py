@@ -22,7 +22,7 @@ from metastore.base.private_files import make_new_files_private
 from metastore.base.standard_streams import open_missing_streams
 from metastore.cli.exit_codes import ExitCode, exit_code_of
 from metastore.cli.folder import folder_hint, use_folder
-from metastore.cli.options import GlobalOptions
+from metastore.cli.options import GlobalOptions, TrustedPath
 from metastore.client.errors import MetastoreError, Unavailable
 from metastore.transport.encryption.tokens import without_secrets, without_tokens
 
@@ -180,14 +180,14 @@ def _finite(_: click.Context, __: click.Parameter, value: float) -> float:
 @click.option(
     "--cluster",
     metavar="DIR",
-    type=click.Path(exists=True),
+    type=TrustedPath(exists=True),
     help="Read the addresses from DIR/cluster.json, which `metastore local` writes.",
 )
 @click.option(
     "--dir",
     "folder",
     metavar="FOLDER",
-    type=click.Path(file_okay=False, readable=False),
+    type=TrustedPath(file_okay=False, readable=False),
     help="Use the store that applications open with metastore.open(FOLDER).",
 )
 @click.option(

@@ -3,8 +3,37 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import click
+
+from metastore.base import trusted_paths
+
+
+class TrustedPath(click.Path):
+    """A path that is refused at once if root must not follow it. The command must still open it
+    through base/trusted_paths.py."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        try:
+            if not (self.allow_dash and value == "-"):
+                trusted_paths.check(value)
+        except trusted_paths.ForeignLink as error:
+            self.fail(f"{value}: {error.strerror}", param, ctx)
+        return super().convert(value, param, ctx)
+
+
+class TrustedFile(click.File):
+    """A binary file that is opened through base/trusted_paths.py, or - for a standard stream."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if value == "-":
+            return super().convert(value, param, ctx)
+        try:
+            file = open(value, self.mode, opener=trusted_paths.open_path)  # noqa: SIM115
+        except OSError as error:
+            self.fail(f"{value}: {error.strerror}", param, ctx)
+        return click.get_current_context().with_resource(file)
 
 
 @dataclass(frozen=True)

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from metastore.base import redirection
+from metastore.base.trusted_paths import FilePath
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
 from metastore.transport.addresses import DEFAULT_ADDRESS, parse_node_address
-from metastore.transport.encryption.secret import FilePath
 from metastore.transport.encryption.tokens import Url, is_url, parse_url
 from metastore.transport.errors import BadAddress, UrlInvalid
 

@@ -75,6 +75,13 @@ def test_a_new_file_is_for_its_owner_alone_and_a_replaced_one_keeps_its_mode(
         assert stat.S_IMODE(path.stat().st_mode) == mode
 
 
+def test_a_replaced_file_does_not_pass_on_its_set_user_id_bit(target: Path) -> None:
+    target.chmod(0o4755)
+    with atomic_write(target) as file:
+        file.write(b"new")
+    assert stat.S_IMODE(target.stat().st_mode) == 0o755
+
+
 def test_a_symbolic_link_stays_and_the_file_behind_it_is_replaced(target: Path) -> None:
     (target.parent / "folder").mkdir()
     link = target.parent / "folder" / "link"

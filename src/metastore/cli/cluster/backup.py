@@ -61,9 +61,9 @@ def backup(ctx: click.Context, file: Path, is_local: bool, wait_s: float, output
     cluster from it.
 
     The backup comes from the first endpoint that can provide it, so list a follower first to spare
-    the leader. Concurrent backups to the same FILE are safe, and a symbolic link is followed. A
-    backup to standard output, a FIFO or a device is first verified in a temporary file in TMPDIR,
-    or in METASTORE_DATA_DIR if the root file system is read-only.
+    the leader. Concurrent backups to the same FILE are safe, and a symbolic link is followed (by
+    root, only if root owns it). A backup to standard output, a FIFO or a device is first verified
+    in a temporary file in TMPDIR, or in METASTORE_DATA_DIR if the root file system is read-only.
     """
     if not is_local:
         # Without a majority this request fails at once. Otherwise the command would first wait for

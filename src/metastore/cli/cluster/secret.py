@@ -11,8 +11,10 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
+from metastore.base.trusted_paths import entry_of
 from metastore.cli.exit_codes import fail
 from metastore.cli.folder import enter_folder, last_start
+from metastore.cli.options import TrustedPath
 from metastore.cli.terminal.outputs import output_argument, stream_or_none
 from metastore.transport.encryption.secret import (
     begin_rotation,
@@ -23,8 +25,8 @@ from metastore.transport.encryption.secret import (
 )
 from metastore.transport.errors import SecretFileInvalid
 
-_FOLDER_MODE = 0o755  # the user that runs the node must be able to enter it
-_file_argument = click.argument("file", type=click.Path(path_type=Path, readable=False))
+_FOLDER_UMASK = 0o022  # the user that runs the node must be able to enter the folder
+_file_argument = click.argument("file", type=TrustedPath(path_type=Path, readable=False))
 
 
 @click.group()
@@ -53,9 +55,11 @@ def create(file: Path) -> None:
         if stream is not None:
             stream.write(file_content([new_secret()]))
             return
-    with suppress(OSError):  # usually the folder exists; other reasons are reported below
-        file.parent.mkdir()
-        os.chmod(file.parent, _FOLDER_MODE)
+    umask = os.umask(_FOLDER_UMASK)  # chmod would follow a symbolic link
+    # Usually the folder exists. Other errors are reported below.
+    with suppress(OSError), entry_of(file.parent, follows_link=False) as (directory, name):
+        os.mkdir(name, dir_fd=directory)
+    os.umask(umask)
     with _reporting_errors():
         create_secret_file(file)
     click.echo(f"Created {file}. Copy it to each node, and pass it with --secret-file.")

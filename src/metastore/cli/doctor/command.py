@@ -12,7 +12,7 @@ from metastore.cli.addresses import open_client
 from metastore.cli.cluster.status import EXIT_CODES, judge_cluster, reply_timeout_s, view_cluster
 from metastore.cli.doctor.before_start import check_start
 from metastore.cli.doctor.data_directory import check_backups, check_directory
-from metastore.cli.options import UnlistedOption
+from metastore.cli.options import TrustedPath, UnlistedOption
 from metastore.cli.terminal.printing import TABLE, output_option, printable, write_document
 from metastore.client.cluster.certificates import served_ends
 from metastore.client.errors import OperationalError
@@ -24,10 +24,10 @@ HOUR_S = 3600
 
 
 @click.command(params=options(UnlistedOption))
-@click.argument("directory", metavar="[DATA_DIR]", required=False, type=click.Path(readable=False))
+@click.argument("directory", metavar="[DATA_DIR]", required=False, type=TrustedPath(readable=False))
 @click.option(
     "--backups",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    type=TrustedPath(exists=True, file_okay=False, path_type=Path),
     metavar="DIR",
     help="Also verify the newest backup in this folder, and check its age.",
 )

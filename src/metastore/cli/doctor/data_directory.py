@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from metastore.base.atomic_files import UNFINISHED
+from metastore.base.trusted_paths import open_to_read
 from metastore.engines.contract import FromLaterRelease
 from metastore.engines.snapshots.snapshot_format import is_snapshot
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding, duration
@@ -127,7 +128,7 @@ def _files(folder: Path) -> list[tuple[float, Path]]:
 
 
 def _is_backup(path: Path) -> bool:
-    with path.open("rb") as file:
+    with open_to_read(path) as file:
         start = file.read(SECTOR_BYTES)
     # `COMMAND > FILE` leaves an empty file if the command fails, and a crash can leave zeros.
     if not any(start):

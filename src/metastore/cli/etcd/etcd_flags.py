@@ -18,6 +18,8 @@ from typing import Any, NamedTuple
 
 import click
 
+from metastore.base.trusted_paths import read_bytes
+
 # Flags that have an effect, with etcd's defaults. A default is "" if it depends on another flag.
 USED: Mapping[str, str] = {
     "name": "default",
@@ -305,7 +307,7 @@ def _take_file(flags: EtcdFlags, path: Path) -> None:
             "--config-file requires `pip install metastore-raft[etcd]`"
         ) from None
     try:
-        document = yaml.safe_load(path.read_text("utf-8"))
+        document = yaml.safe_load(read_bytes(path).decode())
     except (OSError, ValueError, yaml.YAMLError) as error:
         text = " ".join(str(error).split())
         raise click.UsageError(f"--config-file {path} cannot be read: {text}") from None

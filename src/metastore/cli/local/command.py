@@ -19,6 +19,7 @@ from metastore.cli.exit_codes import ExitCode, fail
 from metastore.cli.local import folders, processes, status
 from metastore.cli.local import layout as layouts
 from metastore.cli.local.layout import NODES_MAX, ClusterLayout, LayoutFailed, NodeLayout
+from metastore.cli.options import TrustedPath
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.transport.errors import SecretFileInvalid
 
@@ -209,7 +210,7 @@ def tool() -> str:
 )
 @click.option(
     "--data-dir",
-    type=click.Path(path_type=Path, resolve_path=True),
+    type=TrustedPath(path_type=Path, resolve_path=True),
     metavar="DIR",
     help="Directory for the data. If it already contains a cluster, that cluster is restarted.  "
     "[default: a temporary directory, deleted on exit]",

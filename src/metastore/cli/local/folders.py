@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from metastore.base.trusted_paths import make_directories
 from metastore.cli.local import layout as layouts
 from metastore.cli.local.layout import ClusterLayout, LayoutFailed
 from metastore.cli.local.processes import is_running
@@ -37,7 +38,7 @@ def prepare(
     """
     if directory.exists() and not directory.is_dir():
         raise LayoutFailed(f"{directory} is not a directory; choose another --data-dir")
-    directory.mkdir(parents=True, exist_ok=True)
+    make_directories(directory)
     kept = layouts.read(directory)
     if kept is None:
         count = nodes or NODES_DEFAULT

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from metastore.base import file_locks
 from metastore.base.private_files import keep_mode
+from metastore.base.trusted_paths import open_path, read_bytes
 from metastore.transport.addresses import NodeAddress, parse_node_address
 from metastore.transport.free_ports import HOST, PORTS_PER_NODE, is_free
 
@@ -120,7 +121,7 @@ def read(directory: Path) -> ClusterLayout | None:
     """
     path = directory / "cluster.json"
     try:
-        document = json.loads(path.read_text())
+        document = json.loads(read_bytes(path))
         nodes = [NodeLayout(**node) for node in document["nodes"]]
         secret_file = document.get("secret_file", "")
         return ClusterLayout(document["cluster_id"], document["engine"], nodes, secret_file)
@@ -139,7 +140,7 @@ def write(directory: Path, layout: ClusterLayout) -> None:
             del node["etcd"]
     if not layout.secret_file:
         del document["secret_file"]
-    with temporary.open("w") as file:
+    with open(temporary, "w", opener=open_path) as file:
         keep_mode(file.fileno(), path)
         json.dump(document, file, indent=2)
         file.write("\n")
@@ -149,7 +150,7 @@ def write(directory: Path, layout: ClusterLayout) -> None:
 def update(directory: Path, pids: Mapping[int, int], removed_id: int = 0) -> ClusterLayout:
     """Writes process ids, by node id, to cluster.json, and deletes the node `removed_id` from it.
     A lock makes this safe if another --start runs."""
-    with (directory / ".cluster.lock").open("w") as lock:
+    with open(directory / ".cluster.lock", "w", opener=open_path) as lock:
         file_locks.lock(lock.fileno())
         layout = read(directory)
         if layout is None:

@@ -9,8 +9,16 @@ import click
 
 from metastore.cli.etcd.etcd_mapping import initial_members_of
 from metastore.cli.exit_codes import ExitCode, fail, warn
-from metastore.cli.folder import enter_with_backup, keep_stopped, moved, refuse_folder, remember
-from metastore.cli.options import global_options
+from metastore.cli.folder import (
+    check_access,
+    enter_data_directory,
+    enter_with_backup,
+    keep_stopped,
+    moved,
+    refuse_folder,
+    remember,
+)
+from metastore.cli.options import TrustedPath, global_options
 from metastore.cli.terminal.outputs import InputPath
 from metastore.cli.terminal.printing import progress_bar
 from metastore.node.access.audit import leave_note
@@ -63,7 +71,7 @@ class _Command(click.Command):
     "or written, or the engine is not installed.",
 )
 @click.argument("file", type=InputPath())
-@click.option("--data-dir", type=click.Path(path_type=Path), help="A new or empty directory.")
+@click.option("--data-dir", type=TrustedPath(path_type=Path), help="A new or empty directory.")
 @click.option(
     "--config", metavar="FILE", help="The settings file, as for `serve`. [env METASTORE_CONFIG]"
 )
@@ -159,16 +167,13 @@ def restore(
     if flags["wal_dir"]:
         warn("--wal-dir has no effect, because the log is in --data-dir")
     options: Any = {"bump_revision": bump_revision or 0, "skip_hash_check": skip_hash_check}
-    backup, data_dir, inside = file.absolute(), target.data_dir, None
-    if (folder := global_options(ctx).folder) is not None:
-        data_dir = data_dir.absolute()
-        inside, file = enter_with_backup(ctx, folder, file)
-        data_dir = moved(data_dir, folder, inside)
+    backup, folder = file.absolute(), global_options(ctx).folder
+    inside, data_dir, source = _enter(ctx, target.data_dir, file)
     try:
         with progress_bar() as show:
-            result = restore_backup(file, data_dir, identity, initial_members, show, **options)
+            result = restore_backup(source, data_dir, identity, initial_members, show, **options)
     except (*NOT_READ, *BAD, RestoreRefused) as error:
-        warn(f"nothing was restored: {text_of(error)}")
+        warn(f"nothing was restored: {text_of(error).replace(str(source), str(file))}")
         if folder is not None and (data_dir / "identity").exists():
             warn(
                 "stop the applications that use the folder, stop its node, move "
@@ -189,6 +194,17 @@ def restore(
         warn(f"{count} keys refer to leases that are not in {file}; they are kept without a lease")
     if result.largest_bytes > target.request_bytes_max:
         warn(_too_large_line(result.largest_bytes, target))
+
+
+def _enter(ctx: click.Context, data_dir: Path, backup: Path) -> tuple[Path | None, Path, Path]:
+    """Returns the names under which the command uses the --dir folder, the data directory and the
+    backup."""
+    if (folder := global_options(ctx).folder) is None:
+        return None, *enter_with_backup(ctx, data_dir, backup)
+    data_dir = data_dir.absolute()
+    inside, backup = enter_with_backup(ctx, folder, backup)
+    check_access(inside, writes=True)
+    return inside, moved(data_dir, folder, inside), backup
 
 
 def _too_large_line(size_bytes: int, target: _Target) -> str:
@@ -289,7 +305,7 @@ def _check_bump(
     "data directory, or its engine is not installed. See "
     "docs/operations/runbooks/lost-quorum.md."
 )
-@click.argument("data_dir", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.argument("data_dir", type=TrustedPath(exists=True, file_okay=False, path_type=Path))
 @click.option(
     "--node-id",
     required=True,
@@ -318,6 +334,8 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
     shown = data_dir
     if (folder := global_options(ctx).folder) is not None:
         data_dir = moved(data_dir.absolute(), folder, keep_stopped(ctx, folder))
+    else:
+        data_dir = enter_data_directory(ctx, data_dir)
     try:
         with (
             progress_bar() as show,
@@ -343,7 +361,7 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
     _note(Path(data_dir), "recover")
     click.echo(
         f"{shown}: node {node_id} is the only member, {done.key_count} keys, revision "
-        f"{done.revision}; the previous contents are in {Path(folder or '', done.kept)}"
+        f"{done.revision}; the previous contents are in {shown / done.kept.name}"
     )
 
 

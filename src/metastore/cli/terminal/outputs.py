@@ -19,14 +19,16 @@ import click
 from metastore.base.atomic_files import NamelessFile, Target
 from metastore.base.private_files import temporary_folder
 from metastore.base.standard_streams import is_output_closed
+from metastore.base.trusted_paths import open_path
+from metastore.cli.options import TrustedPath
 
 STANDARD_OUTPUT = Path("-")
 _COPY_BYTES = 1 << 20
 
-output_argument = click.Path(dir_okay=False, path_type=Path, allow_dash=True)
+output_argument = TrustedPath(dir_okay=False, path_type=Path, allow_dash=True)
 
 
-class InputPath(click.Path):
+class InputPath(TrustedPath):
     """An existing file, or a directory if `dir_okay` is set. FIFOs and devices are refused, because
     the commands read a file more than once. File permissions are not checked here, but when the
     file is read."""
@@ -54,7 +56,7 @@ def stream_or_none(target: Path) -> Iterator[BinaryIO | None]:
         yield sys.stdout.buffer
         sys.stdout.buffer.flush()
     elif _is_stream(target):
-        with open(target, "wb", opener=lambda path, _: os.open(path, os.O_WRONLY)) as stream:
+        with open(target, "wb", opener=lambda path, _: open_path(path, os.O_WRONLY)) as stream:
             yield stream
     else:
         yield None

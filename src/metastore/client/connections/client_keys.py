@@ -5,9 +5,10 @@ The private key is passed only to libzmq. This module opens no sockets.
 
 import zmq
 
+from metastore.base.trusted_paths import FilePath
 from metastore.client.errors import InvalidRequest
 from metastore.transport.encryption.curve_keys import CurveClient
-from metastore.transport.encryption.secret import FilePath, SecretFile, curves_of
+from metastore.transport.encryption.secret import SecretFile, curves_of
 from metastore.transport.encryption.tokens import Token
 from metastore.transport.errors import SecretFileInvalid
 from metastore.transport.limits import HANDSHAKE_SLOW_S

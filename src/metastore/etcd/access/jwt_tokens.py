@@ -8,7 +8,6 @@ revision at the time of issue) and `exp`. Key files are read once, when the gate
 import math
 from collections.abc import Mapping
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import jwt
@@ -17,6 +16,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from metastore.base.etcd_options import TOKEN_TTL_S, parse_duration_s
+from metastore.base.trusted_paths import read_bytes
 from metastore.etcd.access.tokens import (
     TOKEN_CHARACTERS_MAX,
     Claims,
@@ -166,7 +166,7 @@ def _read(options: Mapping[str, str], name: str) -> bytes:
     if not options.get(name):
         return b""
     try:
-        return Path(options[name]).read_bytes()
+        return read_bytes(options[name])
     except (OSError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) else str(error)
         raise TokenSpecInvalid(f"--auth-token: {name} {options[name]}: {reason}") from None
