@@ -10,7 +10,9 @@ import os
 import pwd
 import shutil
 import stat
-from collections.abc import Iterable, Iterator, Sequence
+import time
+from collections import defaultdict
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -23,6 +25,9 @@ from metastore.base.private_files import DIRECTORY_MODE, FILE_MODE
 UNTRUSTED_FLAGS = os.O_NOFOLLOW | os.O_NONBLOCK
 _UNCHANGED = -1  # for chown
 _NO_GROUP = 65534  # `nogroup` or `nobody`
+_CLOCK_TICK_S = 0.02  # after this time, a change of a file gets another ctime
+
+_Version = tuple[int, ...]  # see system.version_of
 
 
 class UnsafeFolder(OSError):
@@ -162,11 +167,17 @@ class Access(NamedTuple):
 
     def apply(self, descriptor: int) -> None:
         """Gives these permissions to an open file or directory, as far as this process may."""
-        status = os.fstat(descriptor)
+        self._apply(descriptor, os.fstat(descriptor), ())
+
+    def _apply(
+        self, descriptor: int, status: os.stat_result, contained: Container[_Version]
+    ) -> None:
+        """A file with hard links gains no permissions, unless it is one of the `contained` files,
+        whose names are all in the folder. Another user can link a private file into the folder."""
         mode = self._mode_for(status)
         with suppress(OSError):  # the file of another user, or a file system without modes
-            if stat.S_ISREG(status.st_mode) and status.st_nlink > 1:
-                mode &= status.st_mode  # its other name can be anywhere, so nobody gains access
+            if _has_hard_links(status) and system.version_of(status) not in contained:
+                mode &= status.st_mode
             else:
                 if not self.has_ids(status):
                     os.fchown(descriptor, self.owner, self.group)
@@ -192,13 +203,59 @@ class Access(NamedTuple):
 
     def apply_to_all(self, folder: Path, names: Sequence[str]) -> None:
         """Applies these permissions recursively to the given names in the folder."""
+        if self._apply_once(folder, names, ()) and (contained := _contained_files(folder, names)):
+            self._apply_once(folder, names, contained)
+
+    def _apply_once(
+        self, folder: Path, names: Sequence[str], contained: Container[_Version]
+    ) -> bool:
+        """Returns whether a file with hard links had other permissions."""
+        has_found_links = False
         for parent, name, status in _walk(folder, names):
             is_plain = stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)
             fits = self.has_ids(status) and stat.S_IMODE(status.st_mode) == self._mode_for(status)
             # The status does not show an access control list. These entries guard all others.
             if is_plain and (name in names or not fits) and os.geteuid() in (0, status.st_uid):
+                has_found_links |= _has_hard_links(status) and not fits
                 with suppress(OSError), _opened(parent, name) as descriptor:
-                    self.apply(descriptor)
+                    # A hard link that is removed right after the open would pass for an only name.
+                    if _is_same(status, opened := os.fstat(descriptor)):
+                        self._apply(descriptor, opened, contained)
+        return has_found_links
+
+
+def _has_hard_links(status: os.stat_result) -> bool:
+    return stat.S_ISREG(status.st_mode) and status.st_nlink > 1
+
+
+def _is_same(listed: os.stat_result, opened: os.stat_result) -> bool:
+    has_lost_name = _has_hard_links(listed) and opened.st_nlink < listed.st_nlink
+    return os.path.samestat(listed, opened) and not has_lost_name
+
+
+def _contained_files(folder: Path, names: Sequence[str]) -> set[_Version]:
+    """Returns the files with hard links that have no name outside `names`, such as the files that
+    RocksDB shares with its checkpoints.
+
+    Another user could rename a link during the count, so that it is counted twice. That changes the
+    file's ctime, but only once the clock has advanced, so a second count must confirm the first."""
+    if found := _count_names(folder, names):
+        time.sleep(_CLOCK_TICK_S)
+        found &= _count_names(folder, names)
+    return found
+
+
+def _count_names(folder: Path, names: Sequence[str]) -> set[_Version]:
+    """Returns the files with hard links for which one walk finds every name."""
+    places: dict[_Version, set[tuple[int, str]]] = defaultdict(set)
+    complete = set()
+    for parent, name, status in _walk(folder, names):
+        if _has_hard_links(status):
+            version = system.version_of(status)
+            places[version].add((os.fstat(parent).st_ino, name))  # a directory can be moved, too
+            if len(places[version]) == status.st_nlink:
+                complete.add(version)
+    return complete
 
 
 def check_entries(folder: Path, names: Iterable[str]) -> None:
