@@ -60,6 +60,15 @@ def test_the_timeout_limits_the_wait_for_a_paused_node(programs: Programs) -> No
     assert "did not respond within 0.5 s" in done.stderr
 
 
+def test_doctor_reports_a_paused_node_with_its_process_id(programs: Programs) -> None:
+    programs.open()
+    (node := node_of(programs.folder)).suspend()
+    done = programs.command("doctor")
+    node.resume()
+    assert (done.returncode, "did not respond within 3 s" in done.stderr) == (3, True)
+    assert f"kill -CONT {node.pid}" in done.stderr
+
+
 def test_stop_names_the_processes_that_start_the_node_again(programs: Programs) -> None:
     store = programs.open()
     done = programs.command("stop")

@@ -14,12 +14,19 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
+from metastore.base.trusted_paths import read_bytes
 from metastore.cli.exit_codes import warn
-from metastore.cli.folder import POLL_INTERVAL_S, check_access, existing_folder, last_start
+from metastore.cli.folder import (
+    POLL_INTERVAL_S,
+    check_access,
+    existing_folder,
+    last_start,
+    node_process_hint,
+)
 from metastore.cli.options import ReachedFolder, global_options
 from metastore.client.client import Client
 from metastore.client.connections.client_keys import ClientSecurity, read_security
-from metastore.client.errors import InvalidRequest
+from metastore.client.errors import InvalidRequest, NodeStopped
 from metastore.client.target import (
     URL_VARIABLE,
     Target,
@@ -27,13 +34,14 @@ from metastore.client.target import (
     url_of_environment_or_none,
 )
 from metastore.embedded import files
-from metastore.embedded.attachment import Attachment
+from metastore.embedded.attachment import START_S_MAX, Attachment
 from metastore.transport.addresses import DEFAULT_ADDRESS, folder_endpoint
 from metastore.transport.encryption.secret import read_secret_file
 from metastore.transport.encryption.tokens import Token, Url, format_url, is_url
 from metastore.transport.errors import SecretFileInvalid
 
 NOTICE_AFTER_S = 5.0  # the wait itself is longer, because a node with much data starts slowly
+DIAGNOSIS_S = 3.0  # `status` and `doctor` report a silent node, instead of waiting for it
 CLUSTER_FILE = "cluster.json"
 
 
@@ -169,7 +177,7 @@ def read_cluster_or_none(ctx: click.Context) -> ClusterFile | None:
     else:
         return None
     try:
-        document = json.loads(path.read_text())
+        document = json.loads(read_bytes(path))
         nodes = document["nodes"]
         found = ClusterFile(
             {int(node["node_id"]): str(node["address"]) for node in nodes},
@@ -203,15 +211,10 @@ def reach_folder(ctx: click.Context) -> ReachedFolder:
         addresses = [last.address, *last.others]
         options.reached = ReachedFolder(False, addresses, last.address, last.secret_file)
         return options.reached
-    # A command often runs in a container of its own, whose end would also end a new node.
-    text = f"waiting for the node for {folder}, which may be starting, paused or hanging"
-    notice = threading.Timer(NOTICE_AFTER_S, warn, [text])
-    notice.daemon = True
-    notice.start()
-    try:
-        attachment = Attachment(folder, {}, may_replace=False, wait_s=given_timeout(ctx))
-    finally:
-        notice.cancel()
+    wait_s = given_timeout(ctx)
+    if wait_s is None and link is not None and ctx.info_name in ("status", "doctor"):
+        wait_s = DIAGNOSIS_S
+    attachment = _attach(folder, wait_s)
     ctx.find_root().call_on_close(attachment.close)
     # The node names its members. The listed addresses can belong to another store.
     options.reached = ReachedFolder(
@@ -222,6 +225,24 @@ def reach_folder(ctx: click.Context) -> ReachedFolder:
             warn("the node was not running, so this command started it")
         _wait_until_ready(folder, options.timeout_s)
     return options.reached
+
+
+def _attach(folder: Path, wait_s: float | None) -> Attachment:
+    """Raises the errors of Attachment. After a timeout, the error names the node's process."""
+    text = f"waiting for the node for {folder}, which may be starting, paused or hanging"
+    notice = threading.Timer(NOTICE_AFTER_S, warn, [text])
+    notice.daemon = True
+    notice.start()
+    deadline = time.monotonic() + (wait_s or START_S_MAX)
+    try:
+        # A command often runs in a container of its own, whose end would also end a new node.
+        return Attachment(folder, {}, may_replace=False, wait_s=wait_s)
+    except NodeStopped as error:
+        if time.monotonic() < deadline:
+            raise
+        raise NodeStopped(f"{error}{node_process_hint(folder)}") from None
+    finally:
+        notice.cancel()
 
 
 def _wait_until_ready(folder: Path, timeout_s: float) -> None:
