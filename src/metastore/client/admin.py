@@ -5,10 +5,11 @@ exception is `move_leader` without a node ID.
 """
 
 from collections.abc import Sequence
+from datetime import timedelta
 from typing import Any, Protocol, TypeVar
 
 from metastore.client import members, ops, tokens
-from metastore.client.arguments import Level, check_timeout, to_level
+from metastore.client.arguments import Level, to_level, to_timeout
 from metastore.client.cluster.node_status import NodeStatus, decode_status
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Predicate
@@ -71,7 +72,9 @@ class BaseAdmin(ProcessBound):
         """The ID of the cluster, or 0 if the client has not reached a node yet."""
         return self._backend.discovery.cluster_id
 
-    async def _known_nodes(self, timeout_s: float | None) -> tuple[MemberAddresses, ...]:
+    async def _known_nodes(
+        self, timeout_s: float | timedelta | None
+    ) -> tuple[MemberAddresses, ...]:
         discovery = self._backend.discovery
         await self._backend.probe_nodes(
             lambda: bool(discovery.members or discovery.refusal), self._limit(timeout_s)
@@ -81,7 +84,7 @@ class BaseAdmin(ProcessBound):
             raise discovery.refusal or Unavailable(f"no node replied; {reason}")
         return tuple(discovery.members[node_id] for node_id in sorted(discovery.members))
 
-    async def _status(self, timeout_s: float | None) -> dict[int, NodeStatus]:
+    async def _status(self, timeout_s: float | timedelta | None) -> dict[int, NodeStatus]:
         deadline = self._backend.now() + self._limit(timeout_s)
         nodes = await self._known_nodes(timeout_s)
         addresses = [node.status for node in nodes]
@@ -90,7 +93,7 @@ class BaseAdmin(ProcessBound):
         )
         return {node.node_id: decode_status(node.node_id, replies[node.status]) for node in nodes}
 
-    async def _disarm(self, timeout_s: float | None) -> AlarmList:
+    async def _disarm(self, timeout_s: float | timedelta | None) -> AlarmList:
         deadline = self._backend.now() + self._limit(timeout_s)
         if found := await self._call(ops.alarms(), AlarmList, timeout_s):
             operations = ops.clearing(found.alarms, found.quarantined)
@@ -102,16 +105,16 @@ class BaseAdmin(ProcessBound):
         self,
         operation: Operation,
         kind: type[T],
-        timeout_s: float | None,
+        timeout_s: float | timedelta | None,
         level: Level = "linearizable",
     ) -> T:
         return decode_only(
-            await self._backend.perform([operation], timeout_s, to_level(level)), kind
+            await self._backend.perform([operation], to_timeout(timeout_s), to_level(level)), kind
         )
 
-    def _limit(self, timeout_s: float | None, default_s_min: float = 0.0) -> float:
+    def _limit(self, timeout_s: float | timedelta | None, default_s_min: float = 0.0) -> float:
         """Returns the seconds that a call may take."""
-        check_timeout(timeout_s)
+        timeout_s = to_timeout(timeout_s)
         return (
             max(self._backend.renewer.timeout_s, default_s_min) if timeout_s is None else timeout_s
         )
@@ -132,7 +135,9 @@ class Admin(BaseAdmin):
     or a token of a user with the root role.
     """
 
-    def known_nodes(self, *, timeout_s: float | None = None) -> tuple[MemberAddresses, ...]:
+    def known_nodes(
+        self, *, timeout_s: float | timedelta | None = None
+    ) -> tuple[MemberAddresses, ...]:
         """Returns the nodes of the cluster, sorted by node ID, as last reported by a node.
 
         This call works without a Raft leader, so the list may be stale. `client` is "" for a
@@ -144,7 +149,7 @@ class Admin(BaseAdmin):
         """
         return run(self._known_nodes(timeout_s))
 
-    def status(self, *, timeout_s: float | None = None) -> dict[int, NodeStatus]:
+    def status(self, *, timeout_s: float | timedelta | None = None) -> dict[int, NodeStatus]:
         """Returns the status of every member by node ID. Works without a Raft leader.
 
         If a node does not reply in time, its status has `error` set.
@@ -155,7 +160,7 @@ class Admin(BaseAdmin):
         return run(self._status(timeout_s))
 
     def members(
-        self, *, level: Level = "linearizable", timeout_s: float | None = None
+        self, *, level: Level = "linearizable", timeout_s: float | timedelta | None = None
     ) -> tuple[Member, ...]:
         """Returns the members, sorted by node ID, including those that have not joined yet.
 
@@ -170,7 +175,7 @@ class Admin(BaseAdmin):
         *,
         role: MemberRole = "voter",
         priority: int = 0,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> tuple[Member, ...]:
         """Adds a new member. Start its node afterwards.
 
@@ -185,7 +190,7 @@ class Admin(BaseAdmin):
         return self.member_change([change], timeout_s=timeout_s)
 
     def member_promote(
-        self, node_id: int, *, force: bool = False, timeout_s: float | None = None
+        self, node_id: int, *, force: bool = False, timeout_s: float | timedelta | None = None
     ) -> tuple[Member, ...]:
         """Promotes a learner to a voter.
 
@@ -199,7 +204,7 @@ class Admin(BaseAdmin):
         return self.member_change(changes, force=force, timeout_s=timeout_s)
 
     def member_remove(
-        self, *node_ids: int, force: bool = False, timeout_s: float | None = None
+        self, *node_ids: int, force: bool = False, timeout_s: float | timedelta | None = None
     ) -> tuple[Member, ...]:
         """Permanently removes one or more members in one atomic change.
 
@@ -218,7 +223,7 @@ class Admin(BaseAdmin):
         *,
         address: str | None = None,
         priority: int | None = None,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> tuple[Member, ...]:
         """Changes the address or the priority of a member.
 
@@ -233,7 +238,11 @@ class Admin(BaseAdmin):
         return self.member_change([change], timeout_s=timeout_s)
 
     def member_change(
-        self, changes: Sequence[Change], *, force: bool = False, timeout_s: float | None = None
+        self,
+        changes: Sequence[Change],
+        *,
+        force: bool = False,
+        timeout_s: float | timedelta | None = None,
     ) -> tuple[Member, ...]:
         """Applies several membership changes atomically.
 
@@ -247,7 +256,7 @@ class Admin(BaseAdmin):
         limit_s = self._limit(timeout_s, CHANGE_S_MIN)
         return run(self._call(change, MemberList, limit_s)).members
 
-    def move_leader(self, node_id: int = 0, *, timeout_s: float | None = None) -> int:
+    def move_leader(self, node_id: int = 0, *, timeout_s: float | timedelta | None = None) -> int:
         """Transfers the Raft leadership, and returns the ID of the new leader.
 
         Args:
@@ -257,7 +266,7 @@ class Admin(BaseAdmin):
         change, limit_s = members.move_of(node_id), self._limit(timeout_s, CHANGE_S_MIN)
         return run(self._call(change, LeaderMoved, limit_s)).leader_id
 
-    def check_replicas(self, *, timeout_s: float | None = None) -> ReplicaCheck:
+    def check_replicas(self, *, timeout_s: float | timedelta | None = None) -> ReplicaCheck:
         """Compares the data of all replicas at one log entry.
 
         Each node reads all of its data, and keeps serving requests in the meantime.
@@ -276,7 +285,7 @@ class Admin(BaseAdmin):
         read: Prefixes = (),
         write: Prefixes = (),
         fingerprints: Sequence[str] = (),
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> TokenInfo:
         """Adds a token for a user. The token is immediately valid on every node.
 
@@ -300,12 +309,12 @@ class Admin(BaseAdmin):
         operation = tokens.add(user, public_key, read, write, fingerprints)
         return run(self._call(operation, TokenList, timeout_s)).tokens[0]
 
-    def tokens(self, *, timeout_s: float | None = None) -> tuple[TokenInfo, ...]:
+    def tokens(self, *, timeout_s: float | timedelta | None = None) -> tuple[TokenInfo, ...]:
         """Returns all tokens, sorted by user and ID."""
         return run(self._call(tokens.list_all(), TokenList, timeout_s)).tokens
 
     def token_revoke(
-        self, user: str, token_id: int | None = None, *, timeout_s: float | None = None
+        self, user: str, token_id: int | None = None, *, timeout_s: float | timedelta | None = None
     ) -> tuple[TokenInfo, ...]:
         """Revokes one token of a user, or all of them if `token_id` is None.
 
@@ -321,7 +330,7 @@ class Admin(BaseAdmin):
         return run(self._call(tokens.revoke(user, token_id), TokenList, timeout_s)).tokens
 
     def compact(
-        self, revision: int, *, physical: bool = False, timeout_s: float | None = None
+        self, revision: int, *, physical: bool = False, timeout_s: float | timedelta | None = None
     ) -> int:
         """Discards the history before a revision, and returns the store's current revision.
 
@@ -335,7 +344,11 @@ class Admin(BaseAdmin):
         return run(self._call(operation, RevisionResult, timeout_s)).revision
 
     def hash(
-        self, revision: int = 0, *, level: Level = "linearizable", timeout_s: float | None = None
+        self,
+        revision: int = 0,
+        *,
+        level: Level = "linearizable",
+        timeout_s: float | timedelta | None = None,
     ) -> HashResult:
         """Returns a hash of all data that is visible at a revision.
 
@@ -347,12 +360,12 @@ class Admin(BaseAdmin):
         return run(self._call(ops.hash(revision), HashResult, timeout_s, level))
 
     def leases(
-        self, *, level: Level = "linearizable", timeout_s: float | None = None
+        self, *, level: Level = "linearizable", timeout_s: float | timedelta | None = None
     ) -> tuple[int, ...]:
         """Returns the IDs of all leases."""
         return run(self._call(ops.leases(), LeaseList, timeout_s, level)).leases
 
-    def revoke(self, lease: ops.LeaseLike, *, timeout_s: float | None = None) -> int:
+    def revoke(self, lease: ops.LeaseLike, *, timeout_s: float | timedelta | None = None) -> int:
         """Revokes a lease, such as one returned by `leases`, and deletes its keys.
 
         Returns:
@@ -363,7 +376,9 @@ class Admin(BaseAdmin):
         """
         return run(self._call(ops.lease_revoke(lease), RevisionResult, timeout_s)).revision
 
-    def alarms(self, *, level: Level = "linearizable", timeout_s: float | None = None) -> AlarmList:
+    def alarms(
+        self, *, level: Level = "linearizable", timeout_s: float | timedelta | None = None
+    ) -> AlarmList:
         """Returns the active alarms and the quarantined replicas.
 
         The result is false if there are none. A quarantined replica serves no clients, because its
@@ -371,7 +386,7 @@ class Admin(BaseAdmin):
         """
         return run(self._call(ops.alarms(), AlarmList, timeout_s, level))
 
-    def disarm(self, *, timeout_s: float | None = None) -> AlarmList:
+    def disarm(self, *, timeout_s: float | timedelta | None = None) -> AlarmList:
         """Clears all alarms and quarantines, and returns those that were active.
 
         If the cause persists, NOSPACE is raised again immediately, and a replica that differs is
@@ -383,14 +398,16 @@ class Admin(BaseAdmin):
 class AsyncAdmin(BaseAdmin):
     """The asyncio version of Admin, whose methods are coroutines."""
 
-    async def known_nodes(self, *, timeout_s: float | None = None) -> tuple[MemberAddresses, ...]:
+    async def known_nodes(
+        self, *, timeout_s: float | timedelta | None = None
+    ) -> tuple[MemberAddresses, ...]:
         """Returns the nodes of the cluster, sorted by node ID, as last reported by a node.
 
         See `metastore.Admin.known_nodes` for details.
         """
         return await self._known_nodes(timeout_s)
 
-    async def status(self, *, timeout_s: float | None = None) -> dict[int, NodeStatus]:
+    async def status(self, *, timeout_s: float | timedelta | None = None) -> dict[int, NodeStatus]:
         """Returns the status of every member by node ID. Works without a Raft leader.
 
         See `metastore.Admin.status` for details.
@@ -398,7 +415,7 @@ class AsyncAdmin(BaseAdmin):
         return await self._status(timeout_s)
 
     async def members(
-        self, *, level: Level = "linearizable", timeout_s: float | None = None
+        self, *, level: Level = "linearizable", timeout_s: float | timedelta | None = None
     ) -> tuple[Member, ...]:
         """Returns the members, sorted by node ID, including those that have not joined yet.
 
@@ -413,7 +430,7 @@ class AsyncAdmin(BaseAdmin):
         *,
         role: MemberRole = "voter",
         priority: int = 0,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> tuple[Member, ...]:
         """Adds a new member. Start its node afterwards.
 
@@ -423,7 +440,7 @@ class AsyncAdmin(BaseAdmin):
         return await self.member_change([change], timeout_s=timeout_s)
 
     async def member_promote(
-        self, node_id: int, *, force: bool = False, timeout_s: float | None = None
+        self, node_id: int, *, force: bool = False, timeout_s: float | timedelta | None = None
     ) -> tuple[Member, ...]:
         """Promotes a learner to a voter.
 
@@ -433,7 +450,7 @@ class AsyncAdmin(BaseAdmin):
         return await self.member_change(changes, force=force, timeout_s=timeout_s)
 
     async def member_remove(
-        self, *node_ids: int, force: bool = False, timeout_s: float | None = None
+        self, *node_ids: int, force: bool = False, timeout_s: float | timedelta | None = None
     ) -> tuple[Member, ...]:
         """Permanently removes one or more members in one atomic change.
 
@@ -448,7 +465,7 @@ class AsyncAdmin(BaseAdmin):
         *,
         address: str | None = None,
         priority: int | None = None,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> tuple[Member, ...]:
         """Changes the address or the priority of a member.
 
@@ -458,7 +475,11 @@ class AsyncAdmin(BaseAdmin):
         return await self.member_change([change], timeout_s=timeout_s)
 
     async def member_change(
-        self, changes: Sequence[Change], *, force: bool = False, timeout_s: float | None = None
+        self,
+        changes: Sequence[Change],
+        *,
+        force: bool = False,
+        timeout_s: float | timedelta | None = None,
     ) -> tuple[Member, ...]:
         """Applies several membership changes atomically.
 
@@ -468,7 +489,9 @@ class AsyncAdmin(BaseAdmin):
         limit_s = self._limit(timeout_s, CHANGE_S_MIN)
         return (await self._call(change, MemberList, limit_s)).members
 
-    async def move_leader(self, node_id: int = 0, *, timeout_s: float | None = None) -> int:
+    async def move_leader(
+        self, node_id: int = 0, *, timeout_s: float | timedelta | None = None
+    ) -> int:
         """Transfers the Raft leadership, and returns the ID of the new leader.
 
         See `metastore.Admin.move_leader` for details.
@@ -476,7 +499,7 @@ class AsyncAdmin(BaseAdmin):
         change, limit_s = members.move_of(node_id), self._limit(timeout_s, CHANGE_S_MIN)
         return (await self._call(change, LeaderMoved, limit_s)).leader_id
 
-    async def check_replicas(self, *, timeout_s: float | None = None) -> ReplicaCheck:
+    async def check_replicas(self, *, timeout_s: float | timedelta | None = None) -> ReplicaCheck:
         """Compares the data of all replicas at one log entry.
 
         See `metastore.Admin.check_replicas` for details.
@@ -492,7 +515,7 @@ class AsyncAdmin(BaseAdmin):
         read: Prefixes = (),
         write: Prefixes = (),
         fingerprints: Sequence[str] = (),
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> TokenInfo:
         """Adds a token for a user. The token is immediately valid on every node.
 
@@ -501,12 +524,12 @@ class AsyncAdmin(BaseAdmin):
         operation = tokens.add(user, public_key, read, write, fingerprints)
         return (await self._call(operation, TokenList, timeout_s)).tokens[0]
 
-    async def tokens(self, *, timeout_s: float | None = None) -> tuple[TokenInfo, ...]:
+    async def tokens(self, *, timeout_s: float | timedelta | None = None) -> tuple[TokenInfo, ...]:
         """Returns all tokens, sorted by user and ID."""
         return (await self._call(tokens.list_all(), TokenList, timeout_s)).tokens
 
     async def token_revoke(
-        self, user: str, token_id: int | None = None, *, timeout_s: float | None = None
+        self, user: str, token_id: int | None = None, *, timeout_s: float | timedelta | None = None
     ) -> tuple[TokenInfo, ...]:
         """Revokes one token of a user, or all of them if `token_id` is None.
 
@@ -515,7 +538,7 @@ class AsyncAdmin(BaseAdmin):
         return (await self._call(tokens.revoke(user, token_id), TokenList, timeout_s)).tokens
 
     async def compact(
-        self, revision: int, *, physical: bool = False, timeout_s: float | None = None
+        self, revision: int, *, physical: bool = False, timeout_s: float | timedelta | None = None
     ) -> int:
         """Discards the history before a revision, and returns the store's current revision.
 
@@ -525,7 +548,11 @@ class AsyncAdmin(BaseAdmin):
         return (await self._call(operation, RevisionResult, timeout_s)).revision
 
     async def hash(
-        self, revision: int = 0, *, level: Level = "linearizable", timeout_s: float | None = None
+        self,
+        revision: int = 0,
+        *,
+        level: Level = "linearizable",
+        timeout_s: float | timedelta | None = None,
     ) -> HashResult:
         """Returns a hash of all data that is visible at a revision.
 
@@ -534,12 +561,14 @@ class AsyncAdmin(BaseAdmin):
         return await self._call(ops.hash(revision), HashResult, timeout_s, level)
 
     async def leases(
-        self, *, level: Level = "linearizable", timeout_s: float | None = None
+        self, *, level: Level = "linearizable", timeout_s: float | timedelta | None = None
     ) -> tuple[int, ...]:
         """Returns the IDs of all leases."""
         return (await self._call(ops.leases(), LeaseList, timeout_s, level)).leases
 
-    async def revoke(self, lease: ops.LeaseLike, *, timeout_s: float | None = None) -> int:
+    async def revoke(
+        self, lease: ops.LeaseLike, *, timeout_s: float | timedelta | None = None
+    ) -> int:
         """Revokes a lease, such as one returned by `leases`, and deletes its keys.
 
         See `metastore.Admin.revoke` for details.
@@ -547,7 +576,7 @@ class AsyncAdmin(BaseAdmin):
         return (await self._call(ops.lease_revoke(lease), RevisionResult, timeout_s)).revision
 
     async def alarms(
-        self, *, level: Level = "linearizable", timeout_s: float | None = None
+        self, *, level: Level = "linearizable", timeout_s: float | timedelta | None = None
     ) -> AlarmList:
         """Returns the active alarms and the quarantined replicas.
 
@@ -555,7 +584,7 @@ class AsyncAdmin(BaseAdmin):
         """
         return await self._call(ops.alarms(), AlarmList, timeout_s, level)
 
-    async def disarm(self, *, timeout_s: float | None = None) -> AlarmList:
+    async def disarm(self, *, timeout_s: float | timedelta | None = None) -> AlarmList:
         """Clears all alarms and quarantines, and returns those that were active.
 
         See `metastore.Admin.disarm` for details.

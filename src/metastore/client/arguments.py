@@ -9,7 +9,7 @@ import inspect
 import json
 import math
 from datetime import date, time, timedelta
-from typing import Literal, TypeAlias
+from typing import Literal, TypeAlias, TypeVar, overload
 
 import msgspec
 
@@ -25,6 +25,7 @@ _MASKED = "*" * 10  # how pydantic shows a SecretStr or SecretBytes
 Level: TypeAlias = Literal["linearizable", "local"]
 LEVELS = {"linearizable": ReadLevel.LINEARIZABLE, "local": ReadLevel.LOCAL}
 _BINARY = (bytes, bytearray, memoryview)
+T = TypeVar("T")
 
 
 class _Default(enum.Enum):
@@ -100,9 +101,14 @@ def to_queue_prefix(name: str | bytes) -> bytes:
     return queue_prefix(b"", data)
 
 
+def to_seconds(duration: T | timedelta) -> T | float:
+    """Returns a timedelta in seconds, and anything else unchanged for the caller to check."""
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration
+
+
 def to_delay_s(name: str, delay_s: float | timedelta) -> float:
     """Returns a delay in seconds, of at least 0."""
-    seconds = delay_s.total_seconds() if isinstance(delay_s, timedelta) else delay_s
+    seconds = to_seconds(delay_s)
     if not _is_number(seconds) or not 0 <= seconds <= TTL_MAX_S:
         text = f"{name} must be a number of seconds from 0 to {TTL_MAX_S}, not {_as_text(delay_s)}"
         raise InvalidRequest(text)
@@ -134,25 +140,39 @@ def check_flag(name: str, flag: bool) -> None:
 
 
 def to_ttl(ttl_s: int | timedelta) -> int:
-    """Returns the time to live of a lease in seconds. A timedelta is rounded up."""
-    seconds = math.ceil(ttl_s.total_seconds()) if isinstance(ttl_s, timedelta) else ttl_s
-    check_number("ttl_s", seconds, minimum=1, maximum=TTL_MAX_S, of="seconds")
+    """Returns the time to live of a lease in seconds."""
+    return to_whole_seconds("ttl_s", ttl_s)
+
+
+def to_whole_seconds(name: str, duration: int | timedelta) -> int:
+    """Returns an integer number of seconds, of at least 1. A timedelta is rounded up."""
+    seconds = math.ceil(duration.total_seconds()) if isinstance(duration, timedelta) else duration
+    check_number(name, seconds, minimum=1, maximum=TTL_MAX_S, of="seconds")
     return seconds
 
 
-def check_timeout(timeout_s: float | None) -> None:
-    """Checks the time limit of one call, in seconds. None and negative numbers are allowed. With a
-    negative number, the time limit has already passed."""
+@overload
+def to_timeout(timeout_s: float | timedelta) -> float: ...
+@overload
+def to_timeout(timeout_s: None) -> None: ...
+def to_timeout(timeout_s: float | timedelta | None) -> float | None:
+    """Returns the time limit of one call in seconds, or None for None. With a negative duration,
+    the time limit has already passed."""
+    if isinstance(timeout_s, timedelta):  # not `to_seconds`, which would add a call to each request
+        return timeout_s.total_seconds()
     if timeout_s is not None and not _is_number(timeout_s):
-        text = f"timeout_s must be a number of seconds, not {_as_text(timeout_s)}"
+        text = f"timeout_s must be a number of seconds or a timedelta, not {_as_text(timeout_s)}"
         raise InvalidRequest(text)
+    return timeout_s
 
 
-def check_default_timeout(timeout_s: float) -> None:
-    """Checks the time limit for calls without their own limit, in seconds."""
-    if not _is_number(timeout_s) or timeout_s <= 0:
+def to_default_timeout(timeout_s: float | timedelta) -> float:
+    """Returns the time limit for calls without their own limit, in seconds."""
+    seconds = to_seconds(timeout_s)
+    if not _is_number(seconds) or seconds <= 0:
         text = f"timeout_s must be a number of seconds greater than 0, not {_as_text(timeout_s)}"
         raise InvalidRequest(text)
+    return seconds
 
 
 def check_callback(name: str, callback: object) -> None:

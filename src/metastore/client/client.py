@@ -28,12 +28,12 @@ from metastore.client.arguments import (
     NOT_GIVEN,
     Level,
     check_callback,
-    check_default_timeout,
     check_number,
     check_operations,
-    check_timeout,
     key_range,
+    to_default_timeout,
     to_level,
+    to_timeout,
 )
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.client_keys import ClientSecurity
@@ -119,14 +119,14 @@ class BaseClient(ProcessBound):
         self,
         endpoints: str | Sequence[str] | Target | Scope | None = None,
         *,
-        timeout_s: float = TIMEOUT_S,
+        timeout_s: float | timedelta = TIMEOUT_S,
         is_pinned: bool = False,
         use_sessions: bool = True,
         secret_file: str | os.PathLike[str] | None = None,
         context: "zmq.Context[zmq.Socket[bytes]] | None" = None,
         environment: BackgroundEnvironment | None = None,
     ) -> None:
-        check_default_timeout(timeout_s)
+        timeout_s = to_default_timeout(timeout_s)
         self._timeout_s = timeout_s
         self._use_sessions = use_sessions
         if isinstance(endpoints, Scope):
@@ -177,16 +177,13 @@ class BaseClient(ProcessBound):
         scope = Scope(self._origin or self, self._namespace.nested(prefix))
         return type(self)(scope, timeout_s=self._timeout_s, use_sessions=self._use_sessions)
 
-    def _limit(self, timeout_s: float | None) -> float:
+    def _limit(self, timeout_s: float | timedelta | None) -> float:
         """Returns the seconds that a call may take. Raises InvalidRequest if `timeout_s` is not a
-        number."""
-        if timeout_s is None:
-            return self._timeout_s
-        check_timeout(timeout_s)
-        return timeout_s
+        duration."""
+        return self._timeout_s if timeout_s is None else to_timeout(timeout_s)
 
     def _make_call(
-        self, operations: Sequence[Operation], timeout_s: float | None, level: ReadLevel
+        self, operations: Sequence[Operation], timeout_s: float | timedelta | None, level: ReadLevel
     ) -> PendingRequest:
         deadline = self._driver.now() + self._limit(timeout_s)
         return make_call(operations, deadline, level, use_sessions=self._use_sessions)
@@ -197,6 +194,7 @@ class Client(BaseClient):
 
     One address is enough, because the client discovers the other nodes. It does not connect until
     the first call. Keys, values and names can be bytes or str, and str is encoded as UTF-8.
+    Arguments whose names end in `_s` take a number of seconds or a timedelta.
 
     Reads accept a consistency `level`:
 
@@ -248,7 +246,7 @@ class Client(BaseClient):
         prev_kv: bool = False,
         ignore_value: bool = False,
         ignore_lease: bool = False,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> PutResult:
         """Stores a value under a key.
 
@@ -291,7 +289,7 @@ class Client(BaseClient):
         *,
         revision: int = 0,
         level: Level = "linearizable",
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> KeyValue | None:
         """Returns the key with its value, or None if the key does not exist.
 
@@ -309,11 +307,16 @@ class Client(BaseClient):
 
     @overload
     def get_text(
-        self, key: str | bytes, *, level: Level = ..., timeout_s: float | None = ...
+        self, key: str | bytes, *, level: Level = ..., timeout_s: float | timedelta | None = ...
     ) -> str | None: ...
     @overload
     def get_text(
-        self, key: str | bytes, default: T, *, level: Level = ..., timeout_s: float | None = ...
+        self,
+        key: str | bytes,
+        default: T,
+        *,
+        level: Level = ...,
+        timeout_s: float | timedelta | None = ...,
     ) -> str | T: ...
     def get_text(
         self,
@@ -321,7 +324,7 @@ class Client(BaseClient):
         default: object = None,
         *,
         level: Level = "linearizable",
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> object:
         """Returns the value of a key as text, or `default` if the key does not exist.
 
@@ -344,7 +347,7 @@ class Client(BaseClient):
         *,
         kind: type[Value],
         level: Level = ...,
-        timeout_s: float | None = ...,
+        timeout_s: float | timedelta | None = ...,
     ) -> Value | None: ...
     @overload
     def get_json(
@@ -354,15 +357,20 @@ class Client(BaseClient):
         *,
         kind: type[Value],
         level: Level = ...,
-        timeout_s: float | None = ...,
+        timeout_s: float | timedelta | None = ...,
     ) -> Value | T: ...
     @overload
     def get_json(
-        self, key: str | bytes, *, level: Level = ..., timeout_s: float | None = ...
+        self, key: str | bytes, *, level: Level = ..., timeout_s: float | timedelta | None = ...
     ) -> Json: ...
     @overload
     def get_json(
-        self, key: str | bytes, default: T, *, level: Level = ..., timeout_s: float | None = ...
+        self,
+        key: str | bytes,
+        default: T,
+        *,
+        level: Level = ...,
+        timeout_s: float | timedelta | None = ...,
     ) -> "Json | T": ...
     def get_json(
         self,
@@ -371,7 +379,7 @@ class Client(BaseClient):
         *,
         kind: type[object] = object,
         level: Level = "linearizable",
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> object:
         """Returns the value of a key parsed as JSON, or `default` if the key does not exist.
 
@@ -407,7 +415,7 @@ class Client(BaseClient):
         min_create_revision: int = 0,
         max_create_revision: int = 0,
         level: Level = "linearizable",
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> RangeResult:
         """Returns the keys of a range. Use `scan` for large ranges.
 
@@ -460,7 +468,7 @@ class Client(BaseClient):
         revision: int = 0,
         keys_only: bool = False,
         level: Level = "linearizable",
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> Iterator[KeyValue]:
         """Yields the keys of a range in order.
 
@@ -482,7 +490,7 @@ class Client(BaseClient):
         start, end = key_range(key, range_end, prefix=prefix)
         check_number("revision", revision)
         to_level(level)
-        check_timeout(timeout_s)
+        timeout_s = to_timeout(timeout_s)
 
         async def read(key: bytes, range_end: bytes, **options: Any) -> RangeResult:
             return self.range(key, range_end, **options, timeout_s=timeout_s)
@@ -496,7 +504,7 @@ class Client(BaseClient):
         *,
         prefix: bool = False,
         prev_kv: bool = False,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> DeleteResult:
         """Deletes a key, or all keys with a prefix.
 
@@ -515,7 +523,7 @@ class Client(BaseClient):
         *,
         prefix: bool = False,
         prev_kv: bool = False,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> DeleteResult:
         """Deletes the keys of a range.
 
@@ -535,7 +543,7 @@ class Client(BaseClient):
         success: Sequence[Operation] = (),
         failure: Sequence[Operation] = (),
         *,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> TxnResult:
         """Atomically applies `success` if all comparisons hold, and `failure` otherwise.
 
@@ -562,7 +570,7 @@ class Client(BaseClient):
         *,
         return_errors: bool = False,
         level: Level = "linearizable",
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> list[BatchResult]:
         """Applies several operations in order, using one request.
 
@@ -585,7 +593,9 @@ class Client(BaseClient):
         results = self._do(operations, timeout_s, to_level(level))
         return results if return_errors else check_batch(operations, results)
 
-    def pipeline(self, *, window: int = WINDOW_COUNT, timeout_s: float | None = None) -> Pipeline:
+    def pipeline(
+        self, *, window: int = WINDOW_COUNT, timeout_s: float | timedelta | None = None
+    ) -> Pipeline:
         """Returns a pipeline, which sends requests without waiting for each reply.
 
         Leaving the pipeline's `with` block waits for all replies.
@@ -595,6 +605,7 @@ class Client(BaseClient):
             timeout_s: The timeout for each request in seconds, not counting the time that it waits
                 for capacity in the window. Defaults to the client's timeout.
         """
+        timeout_s = to_timeout(timeout_s)
 
         def make_call(operations: Sequence[Operation], level: ReadLevel) -> PendingRequest:
             return self._make_call(operations, timeout_s, level)
@@ -610,7 +621,7 @@ class Client(BaseClient):
         *,
         keep_alive: bool = True,
         on_lost: Callable[[], object] | None = None,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> Lease:
         """Creates a lease and keeps it alive until it is revoked or the client is closed.
 
@@ -632,7 +643,11 @@ class Client(BaseClient):
         )
 
     def time_to_live(
-        self, lease: ops.LeaseLike, *, keys: bool = False, timeout_s: float | None = None
+        self,
+        lease: ops.LeaseLike,
+        *,
+        keys: bool = False,
+        timeout_s: float | timedelta | None = None,
     ) -> TimeToLive:
         """Returns the remaining and the granted TTL of a lease, as seen by the cluster.
 
@@ -657,7 +672,7 @@ class Client(BaseClient):
         prev_kv: bool = False,
         filters: EventKind | Sequence[EventKind] = (),
         progress: bool = False,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> Watch:
         """Starts watching a key or a range, and returns once a node has accepted the watch.
 
@@ -699,7 +714,7 @@ class Client(BaseClient):
         blocking: bool = True,
         ttl_s: int | timedelta = TTL_S,
         lease: BaseLease | None = None,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
         on_lost: Callable[[], object] | None = None,
         etcd_compatible: bool = False,
     ) -> Lock:
@@ -741,7 +756,7 @@ class Client(BaseClient):
         value: str | bytes = b"",
         ttl_s: int | timedelta = TTL_S,
         lease: BaseLease | None = None,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
         on_lost: Callable[[], object] | None = None,
         etcd_compatible: bool = False,
     ) -> Election:
@@ -770,7 +785,7 @@ class Client(BaseClient):
         blocking: bool = True,
         ttl_s: int | timedelta = TTL_S,
         lease: BaseLease | None = None,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> Semaphore:
         """Returns a semaphore, a lock that can have up to `limit` holders at a time.
@@ -796,7 +811,7 @@ class Client(BaseClient):
         *,
         value: str | bytes = b"",
         ttl_s: int | timedelta = TTL_S,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> T:
         """Waits until this process is elected leader, then calls `work` and returns its result.
 
@@ -843,7 +858,7 @@ class Client(BaseClient):
         *,
         name: str | None = None,
         timezone: str | tzinfo = "UTC",
-        time_limit_s: float | None = None,
+        time_limit_s: float | timedelta | None = None,
         at_most_once: bool = False,
         ttl_s: int | timedelta = TTL_S,
     ) -> PeriodicJob: ...
@@ -855,7 +870,7 @@ class Client(BaseClient):
         *,
         name: str | None = None,
         timezone: str | tzinfo = "UTC",
-        time_limit_s: float | None = None,
+        time_limit_s: float | timedelta | None = None,
         at_most_once: bool = False,
         ttl_s: int | timedelta = TTL_S,
     ) -> Callable[[GivenFunction], GivenFunction]: ...
@@ -867,7 +882,7 @@ class Client(BaseClient):
         *,
         name: str | None = None,
         timezone: str | tzinfo = "UTC",
-        time_limit_s: float | None = None,
+        time_limit_s: float | timedelta | None = None,
         at_most_once: bool = False,
         ttl_s: int | timedelta = TTL_S,
     ) -> object:
@@ -918,7 +933,7 @@ class Client(BaseClient):
         name: str,
         function: JobFunction,
         *,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
         ttl_s: int | timedelta = TTL_S,
     ) -> bool:
         """Runs `function` unless it has already succeeded in any process.
@@ -954,7 +969,7 @@ class Client(BaseClient):
         *,
         ttl_s: int | timedelta = TTL_S,
         max_attempts: int | None = ATTEMPTS_MAX,
-        retry_delay_s: float = RETRY_DELAY_S,
+        retry_delay_s: float | timedelta = RETRY_DELAY_S,
     ) -> Queue:
         """Returns a message queue. The options apply to messages taken through this object.
 
@@ -1023,7 +1038,7 @@ class Client(BaseClient):
         """
         return ReplicatedMachine(self, name, machine)
 
-    def mirror(self, prefix: str | bytes, *, timeout_s: float | None = None) -> Mirror:
+    def mirror(self, prefix: str | bytes, *, timeout_s: float | timedelta | None = None) -> Mirror:
         """Returns a live, read-only mapping of the keys under `prefix`, with the prefix removed.
 
         Waits until the store has a quorum, so that an application can start before the other nodes.
@@ -1038,7 +1053,7 @@ class Client(BaseClient):
         """
         return Mirror(self, prefix, timeout_s)
 
-    def close(self, timeout_s: float | None = None) -> None:
+    def close(self, timeout_s: float | timedelta | None = None) -> None:
         """Releases everything that this client holds, and closes its connections.
 
         This includes locks, leaderships, queue messages, registrations and leases that are being
@@ -1062,6 +1077,7 @@ class Client(BaseClient):
         """
         if self._origin is not None:
             return
+        timeout_s = to_timeout(timeout_s)
         limit_s, thread = self._limit(timeout_s), threading.current_thread()
         renewer, driver = self._renewer, self._driver
         if must_close_later(renewer):
@@ -1086,7 +1102,7 @@ class Client(BaseClient):
     def _do(
         self,
         operations: Sequence[Operation],
-        timeout_s: float | None,
+        timeout_s: float | timedelta | None,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> list[BatchResult]:
         if (namespace := self._namespace) is WHOLE_STORE:
@@ -1097,7 +1113,7 @@ class Client(BaseClient):
     def _perform(
         self,
         operations: Sequence[Operation],
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> PendingRequest:
         call = self._make_call(operations, timeout_s, level)

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from metastore.client import ops
-from metastore.client.arguments import NOT_GIVEN, Level, check_operations, to_level
+from metastore.client.arguments import NOT_GIVEN, Level, check_operations, to_level, to_timeout
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.connection import PendingRequest, decode_call
 from metastore.client.connections.driver import Driver
@@ -84,7 +84,7 @@ class Future(ProcessBound, Generic[Value]):
             check_process(self._process_id)
         return self._call.is_done
 
-    def result(self, timeout_s: float | None = None) -> Value:
+    def result(self, timeout_s: float | timedelta | None = None) -> Value:
         """Waits for the request to complete, then returns its result or raises its error.
 
         Args:
@@ -93,6 +93,7 @@ class Future(ProcessBound, Generic[Value]):
         Raises:
             TimeoutError: The request did not complete in time. It is still in flight.
         """
+        timeout_s = to_timeout(timeout_s)
         call, is_done = self._call, self.is_done()
         if not (is_done or call.is_sent):
             with suppress(ClientClosed):  # the error of the call says whether it may have happened

@@ -14,9 +14,10 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Literal, TypeAlias
 
-from metastore.client.arguments import check_number, check_timeout, key_range
+from metastore.client.arguments import check_number, key_range, to_timeout
 from metastore.client.connections.driver import Driver, Predicate
 from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.coroutine_runner import run, run_each
@@ -119,8 +120,8 @@ class BaseWatch(ProcessBound, ForkAware):
         first = self._stream.first_revision
         return first and max(first, self._batch_revision + 1)
 
-    async def _next_event_or_none(self, timeout_s: float | None) -> Event | None:
-        check_timeout(timeout_s)
+    async def _next_event_or_none(self, timeout_s: float | timedelta | None) -> Event | None:
+        timeout_s = to_timeout(timeout_s)
         deadline = math.inf if timeout_s is None else self._now() + timeout_s
         while (event := self._take_event()) is None:
             if not await self._wait(deadline):
@@ -218,7 +219,7 @@ class Watch(BaseWatch):
             self._driver.pump()  # no thread may have received the node's latest frames yet
         return super().is_current
 
-    def get(self, timeout_s: float | None = None) -> Event | None:
+    def get(self, timeout_s: float | timedelta | None = None) -> Event | None:
         """Returns the next event, or None if the wait times out or the watch is closed.
 
         Args:

@@ -2,10 +2,11 @@
 
 import os
 from collections.abc import Sequence
+from datetime import timedelta
 from typing import Literal
 
 from metastore.client.aio.client import Client
-from metastore.client.arguments import check_default_timeout
+from metastore.client.arguments import to_default_timeout
 from metastore.client.client import TIMEOUT_S
 from metastore.embedded.opening import reach
 
@@ -18,7 +19,7 @@ def open(
     address: str | None = None,
     join: str | Sequence[str] | None = None,
     engine: Literal["memory", "rocksdb"] | None = None,
-    timeout_s: float = TIMEOUT_S,
+    timeout_s: float | timedelta = TIMEOUT_S,
 ) -> Client:
     """Returns an asyncio client for the store in `folder`.
 
@@ -28,7 +29,7 @@ def open(
     running event loop. If it has to start the node, it blocks until the node is listening, which
     usually takes half a second.
     """
-    check_default_timeout(timeout_s)
+    timeout_s = to_default_timeout(timeout_s)
     target, environment = reach(
         folder, members=members, secret_file=secret_file, address=address, join=join, engine=engine
     )

@@ -10,6 +10,7 @@ import warnings
 import weakref
 from collections.abc import Sequence
 from contextlib import suppress
+from datetime import timedelta
 from pathlib import Path
 from typing import Any, Literal
 from urllib.parse import unquote
@@ -17,7 +18,7 @@ from urllib.parse import unquote
 from metastore.base import redirection
 from metastore.base.atomic_files import final_name
 from metastore.base.private_files import DIRECTORY_MODE
-from metastore.client.arguments import check_default_timeout
+from metastore.client.arguments import to_default_timeout
 from metastore.client.client import TIMEOUT_S, Client
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.environment import CannotConnect, Channel
@@ -47,7 +48,7 @@ def open(
     address: str | None = None,
     join: str | Sequence[str] | None = None,
     engine: Literal["memory", "rocksdb"] | None = None,
-    timeout_s: float = TIMEOUT_S,
+    timeout_s: float | timedelta = TIMEOUT_S,
 ) -> Client:
     """Returns a client for the store in `folder`, creating the store if necessary.
 
@@ -86,7 +87,7 @@ def open(
         BindFailed: The address is already in use.
         NodeStopped: The node cannot run for another reason.
     """
-    check_default_timeout(timeout_s)
+    timeout_s = to_default_timeout(timeout_s)
     target, environment = reach(
         folder, members=members, secret_file=secret_file, address=address, join=join, engine=engine
     )

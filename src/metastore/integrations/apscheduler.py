@@ -8,6 +8,7 @@ application.
 import re
 from datetime import datetime, timedelta
 
+from metastore.client.arguments import to_ttl
 from metastore.client.client import Client
 from metastore.client.errors import InvalidRequest, LeaseLost
 from metastore.client.recipes.contender import TTL_S
@@ -39,11 +40,13 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         InvalidRequest: `store` is not a threaded client.
     """
 
-    def __init__(self, store: Client, name: str = "apscheduler", *, ttl_s: int = TTL_S) -> None:
+    def __init__(
+        self, store: Client, name: str = "apscheduler", *, ttl_s: int | timedelta = TTL_S
+    ) -> None:
         if not isinstance(store, Client):
             raise InvalidRequest(f"store must be the result of metastore.open(), not {store!r}")
         super().__init__()
-        self._store, self._name, self._ttl_s = store, name, ttl_s
+        self._store, self._name, self._ttl_s = store, name, to_ttl(ttl_s)
         self._leader: Leader | None = None
         # The current leadership, and the IDs of the jobs that already continue its times.
         self._leading: tuple[LastRuns, set[str]] | None = None

@@ -8,6 +8,7 @@ no thread.
 import hashlib
 import time
 from collections.abc import Sequence
+from datetime import timedelta
 from typing import Any, cast
 
 from metastore.client import ops
@@ -83,7 +84,7 @@ class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
         *,
         secret_url: str | None = None,
         namespace: str = "",
-        timeout_s: float = TIMEOUT_S,
+        timeout_s: float | timedelta = TIMEOUT_S,
         counters_max: int = COUNTERS_MAX,
         **redis_options: Any,
     ) -> None:
@@ -170,7 +171,7 @@ class AsyncMetastoreStorage(aio_storage.Storage, aio_storage.SlidingWindowCounte
         *,
         secret_url: str | None = None,
         namespace: str = "",
-        timeout_s: float = TIMEOUT_S,
+        timeout_s: float | timedelta = TIMEOUT_S,
         counters_max: int = COUNTERS_MAX,
         **redis_options: Any,
     ) -> None:

@@ -4,6 +4,7 @@ import logging
 import threading
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from datetime import timedelta
 from typing import Generic, Self, TypeVar
 
 from metastore.client.client import Client
@@ -59,7 +60,7 @@ class StoreSource(_KeySource):
         store: Client,
         prefix: str,
         *,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> None:
         _check_arguments(store, prefix)
         with store.mirror(prefix, timeout_s=timeout_s) as mirror:
@@ -88,7 +89,7 @@ class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
         store: Client,
         prefix: str,
         *,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> None:
         _check_arguments(store, prefix)
         super().__init__()

@@ -9,6 +9,7 @@ import os
 import threading
 from collections.abc import Callable
 from concurrent import futures
+from datetime import timedelta
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
@@ -90,7 +91,9 @@ def pinned(url: str) -> str:
     return f"{SCHEME}{quote(os.getcwd())}/{url.removeprefix(SCHEME)}"
 
 
-def open_store(url: str, cluster: str | None, *, timeout_s: float = TIMEOUT_S) -> Client:
+def open_store(
+    url: str, cluster: str | None, *, timeout_s: float | timedelta = TIMEOUT_S
+) -> Client:
     """Returns a new client of `cluster`, which is a URL or addresses. Without it, the METASTORE_*
     variables and the folder count as for `metastore.open`, whose errors this function raises."""
     if folder := folder_or_none(url, cluster):
@@ -98,7 +101,9 @@ def open_store(url: str, cluster: str | None, *, timeout_s: float = TIMEOUT_S) -
     return Client(cluster or None, timeout_s=timeout_s)
 
 
-def open_async_store(url: str, cluster: str | None, *, timeout_s: float = TIMEOUT_S) -> AsyncClient:
+def open_async_store(
+    url: str, cluster: str | None, *, timeout_s: float | timedelta = TIMEOUT_S
+) -> AsyncClient:
     """Returns an asyncio client, as `open_store`."""
     if folder := folder_or_none(url, cluster):
         return aio.open(folder, timeout_s=timeout_s)

@@ -27,9 +27,9 @@ from metastore.client.arguments import (
     Level,
     check_number,
     check_operations,
-    check_timeout,
     key_range,
     to_level,
+    to_timeout,
 )
 from metastore.client.client import BaseClient
 from metastore.client.comparisons import Comparison
@@ -109,7 +109,7 @@ class Client(BaseClient, AsyncOnly):
         prev_kv: bool = False,
         ignore_value: bool = False,
         ignore_lease: bool = False,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> PutResult:
         """Stores a value under a key.
 
@@ -134,7 +134,7 @@ class Client(BaseClient, AsyncOnly):
         *,
         revision: int = 0,
         level: Level = "linearizable",
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> KeyValue | None:
         """Returns the key with its value, or None if the key does not exist.
 
@@ -145,11 +145,16 @@ class Client(BaseClient, AsyncOnly):
 
     @overload
     async def get_text(
-        self, key: str | bytes, *, level: Level = ..., timeout_s: float | None = ...
+        self, key: str | bytes, *, level: Level = ..., timeout_s: float | timedelta | None = ...
     ) -> str | None: ...
     @overload
     async def get_text(
-        self, key: str | bytes, default: T, *, level: Level = ..., timeout_s: float | None = ...
+        self,
+        key: str | bytes,
+        default: T,
+        *,
+        level: Level = ...,
+        timeout_s: float | timedelta | None = ...,
     ) -> str | T: ...
     async def get_text(
         self,
@@ -157,7 +162,7 @@ class Client(BaseClient, AsyncOnly):
         default: object = None,
         *,
         level: Level = "linearizable",
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> object:
         """Returns the value of a key as text, or `default` if the key does not exist.
 
@@ -173,7 +178,7 @@ class Client(BaseClient, AsyncOnly):
         *,
         kind: type[Value],
         level: Level = ...,
-        timeout_s: float | None = ...,
+        timeout_s: float | timedelta | None = ...,
     ) -> Value | None: ...
     @overload
     async def get_json(
@@ -183,15 +188,20 @@ class Client(BaseClient, AsyncOnly):
         *,
         kind: type[Value],
         level: Level = ...,
-        timeout_s: float | None = ...,
+        timeout_s: float | timedelta | None = ...,
     ) -> Value | T: ...
     @overload
     async def get_json(
-        self, key: str | bytes, *, level: Level = ..., timeout_s: float | None = ...
+        self, key: str | bytes, *, level: Level = ..., timeout_s: float | timedelta | None = ...
     ) -> Json: ...
     @overload
     async def get_json(
-        self, key: str | bytes, default: T, *, level: Level = ..., timeout_s: float | None = ...
+        self,
+        key: str | bytes,
+        default: T,
+        *,
+        level: Level = ...,
+        timeout_s: float | timedelta | None = ...,
     ) -> "Json | T": ...
     async def get_json(
         self,
@@ -200,7 +210,7 @@ class Client(BaseClient, AsyncOnly):
         *,
         kind: type[object] = object,
         level: Level = "linearizable",
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> object:
         """Returns the value of a key parsed as JSON, or `default` if the key does not exist.
 
@@ -227,7 +237,7 @@ class Client(BaseClient, AsyncOnly):
         min_create_revision: int = 0,
         max_create_revision: int = 0,
         level: Level = "linearizable",
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> RangeResult:
         """Returns the keys of a range. Use `scan` for large ranges.
 
@@ -260,7 +270,7 @@ class Client(BaseClient, AsyncOnly):
         revision: int = 0,
         keys_only: bool = False,
         level: Level = "linearizable",
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> AsyncGenerator[KeyValue, None]:
         """Yields the keys of a range in order.
 
@@ -269,7 +279,7 @@ class Client(BaseClient, AsyncOnly):
         start, end = key_range(key, range_end, prefix=prefix)
         check_number("revision", revision)
         to_level(level)
-        check_timeout(timeout_s)
+        timeout_s = to_timeout(timeout_s)
         read = partial(self.range, timeout_s=timeout_s)
         pages = scan_pages(read, start, end, revision=revision, keys_only=keys_only, level=level)
         return (item async for page in pages for item in page)
@@ -280,7 +290,7 @@ class Client(BaseClient, AsyncOnly):
         *,
         prefix: bool = False,
         prev_kv: bool = False,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> DeleteResult:
         """Deletes a key, or all keys with a prefix.
 
@@ -295,7 +305,7 @@ class Client(BaseClient, AsyncOnly):
         *,
         prefix: bool = False,
         prev_kv: bool = False,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> DeleteResult:
         """Deletes the keys of a range.
 
@@ -310,7 +320,7 @@ class Client(BaseClient, AsyncOnly):
         success: Sequence[Operation] = (),
         failure: Sequence[Operation] = (),
         *,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> TxnResult:
         """Atomically applies `success` if all comparisons hold, and `failure` otherwise.
 
@@ -325,7 +335,7 @@ class Client(BaseClient, AsyncOnly):
         *,
         return_errors: bool = False,
         level: Level = "linearizable",
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> list[BatchResult]:
         """Applies several operations in order, using one request.
 
@@ -342,7 +352,7 @@ class Client(BaseClient, AsyncOnly):
         *,
         keep_alive: bool = True,
         on_lost: Callable[[], object] | None = None,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> Opening[AsyncLease]:
         """Creates a lease. Await the result, or use it with `async with`.
 
@@ -356,7 +366,11 @@ class Client(BaseClient, AsyncOnly):
         )
 
     async def time_to_live(
-        self, lease: ops.LeaseLike, *, keys: bool = False, timeout_s: float | None = None
+        self,
+        lease: ops.LeaseLike,
+        *,
+        keys: bool = False,
+        timeout_s: float | timedelta | None = None,
     ) -> TimeToLive:
         """Returns the remaining and the granted TTL of a lease, as seen by the cluster.
 
@@ -375,7 +389,7 @@ class Client(BaseClient, AsyncOnly):
         prev_kv: bool = False,
         filters: EventKind | Sequence[EventKind] = (),
         progress: bool = False,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> Watch:
         """Starts watching a key or a range.
 
@@ -406,7 +420,7 @@ class Client(BaseClient, AsyncOnly):
         blocking: bool = True,
         ttl_s: int | timedelta = TTL_S,
         lease: BaseLease | None = None,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
         on_lost: Callable[[], object] | None = None,
         etcd_compatible: bool = False,
     ) -> AsyncLock:
@@ -433,7 +447,7 @@ class Client(BaseClient, AsyncOnly):
         value: str | bytes = b"",
         ttl_s: int | timedelta = TTL_S,
         lease: BaseLease | None = None,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
         on_lost: Callable[[], object] | None = None,
         etcd_compatible: bool = False,
     ) -> AsyncElection:
@@ -460,7 +474,7 @@ class Client(BaseClient, AsyncOnly):
         blocking: bool = True,
         ttl_s: int | timedelta = TTL_S,
         lease: BaseLease | None = None,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> AsyncSemaphore:
         """Returns a semaphore, a lock that can have up to `limit` holders at a time.
@@ -485,7 +499,7 @@ class Client(BaseClient, AsyncOnly):
         *,
         value: str | bytes = b"",
         ttl_s: int | timedelta = TTL_S,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
     ) -> T:
         """Waits until this process is elected leader, then awaits `work` and returns its result.
 
@@ -518,7 +532,7 @@ class Client(BaseClient, AsyncOnly):
         *,
         name: str | None = None,
         timezone: str | tzinfo = "UTC",
-        time_limit_s: float | None = None,
+        time_limit_s: float | timedelta | None = None,
         at_most_once: bool = False,
         ttl_s: int | timedelta = TTL_S,
     ) -> AsyncPeriodicJob: ...
@@ -530,7 +544,7 @@ class Client(BaseClient, AsyncOnly):
         *,
         name: str | None = None,
         timezone: str | tzinfo = "UTC",
-        time_limit_s: float | None = None,
+        time_limit_s: float | timedelta | None = None,
         at_most_once: bool = False,
         ttl_s: int | timedelta = TTL_S,
     ) -> Callable[[GivenFunction], GivenFunction]: ...
@@ -542,7 +556,7 @@ class Client(BaseClient, AsyncOnly):
         *,
         name: str | None = None,
         timezone: str | tzinfo = "UTC",
-        time_limit_s: float | None = None,
+        time_limit_s: float | timedelta | None = None,
         at_most_once: bool = False,
         ttl_s: int | timedelta = TTL_S,
     ) -> object:
@@ -568,7 +582,7 @@ class Client(BaseClient, AsyncOnly):
         name: str,
         function: JobFunction,
         *,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
         ttl_s: int | timedelta = TTL_S,
     ) -> bool:
         """Runs `function` unless it has already succeeded in any process.
@@ -587,7 +601,7 @@ class Client(BaseClient, AsyncOnly):
         *,
         ttl_s: int | timedelta = TTL_S,
         max_attempts: int | None = ATTEMPTS_MAX,
-        retry_delay_s: float = RETRY_DELAY_S,
+        retry_delay_s: float | timedelta = RETRY_DELAY_S,
     ) -> AsyncQueue:
         """Returns a message queue. The options apply to messages taken through this object.
 
@@ -635,7 +649,9 @@ class Client(BaseClient, AsyncOnly):
         """
         return AsyncReplicatedMachine(self, name, machine)
 
-    def mirror(self, prefix: str | bytes, *, timeout_s: float | None = None) -> AsyncMirror:
+    def mirror(
+        self, prefix: str | bytes, *, timeout_s: float | timedelta | None = None
+    ) -> AsyncMirror:
         """Returns a live, read-only mapping of the keys under `prefix`, with the prefix removed.
 
         Open it with `async with`, which waits for a quorum.
@@ -643,7 +659,7 @@ class Client(BaseClient, AsyncOnly):
         """
         return AsyncMirror(self, prefix, timeout_s)
 
-    async def close(self, timeout_s: float | None = None) -> None:
+    async def close(self, timeout_s: float | timedelta | None = None) -> None:
         """Releases everything that this client holds, and closes its connections.
 
         Anything that an `async with` block or another task still holds is not released.
@@ -651,6 +667,7 @@ class Client(BaseClient, AsyncOnly):
         """
         if self._origin is not None:
             return
+        timeout_s = to_timeout(timeout_s)
         limit_s = self._limit(timeout_s)
         if must_close_later(self._renewer):
             Context().run(start_task, self.close(timeout_s))
@@ -679,7 +696,7 @@ class Client(BaseClient, AsyncOnly):
     async def _do(
         self,
         operations: Sequence[Operation],
-        timeout_s: float | None,
+        timeout_s: float | timedelta | None,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> list[BatchResult]:
         if (namespace := self._namespace) is WHOLE_STORE:
@@ -690,7 +707,7 @@ class Client(BaseClient, AsyncOnly):
     async def _perform(
         self,
         operations: Sequence[Operation],
-        timeout_s: float | None,
+        timeout_s: float | timedelta | None,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> PendingRequest:
         return await self._bridge.perform(self._make_call(operations, timeout_s, level))

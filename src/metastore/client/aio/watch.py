@@ -7,6 +7,7 @@ accepted it.
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator
+from datetime import timedelta
 
 from metastore.base import clock
 from metastore.client.aio.bridge import Bridge, Waiting
@@ -45,7 +46,7 @@ class Watch(BaseWatch, AsyncOnly):
             return  # the first use begins the watch
         self._begin()
 
-    async def get(self, timeout_s: float | None = None) -> Event | None:
+    async def get(self, timeout_s: float | timedelta | None = None) -> Event | None:
         """Returns the next event, or None if the wait times out or the watch is closed.
 
         See `metastore.Watch.get` for details.

@@ -15,7 +15,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import TypeVar
 
-from metastore.client.arguments import to_ttl
+from metastore.client.arguments import to_seconds, to_ttl
 from metastore.client.errors import (
     ClientClosed,
     ClientMisused,
@@ -74,11 +74,11 @@ class Dispatcher(ABC):
         name: str,
         function: Function,
         *,
-        time_limit_s: float | None,
+        time_limit_s: float | timedelta | None,
         ttl_s: int | timedelta,
         is_async: bool,
     ) -> None:
-        ttl_s = to_ttl(ttl_s)
+        ttl_s, time_limit_s = to_ttl(ttl_s), to_seconds(time_limit_s)
         is_number = isinstance(time_limit_s, int | float) and not isinstance(time_limit_s, bool)
         if time_limit_s is not None and not (is_number and time_limit_s > 0):
             raise InvalidRequest(

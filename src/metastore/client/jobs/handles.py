@@ -9,9 +9,10 @@ import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import thread as executors
 from contextlib import suppress
+from datetime import timedelta
 from typing import Generic, Self, TypeVar
 
-from metastore.client.arguments import check_timeout
+from metastore.client.arguments import to_timeout
 from metastore.client.jobs.calls import Threads
 from metastore.client.jobs.dispatcher import LOG, Dispatcher, dispatchers
 from metastore.client.jobs.servers import start_or_defer
@@ -39,9 +40,9 @@ class BaseHandle(ProcessBound, Generic[Started]):
         _finish_before_executors()
         dispatcher.declare()
 
-    def _stop(self, timeout_s: float | None) -> Iterator[float]:
+    def _stop(self, timeout_s: float | timedelta | None) -> Iterator[float]:
         """Yields the seconds that the caller must sleep, until the dispatcher has ended."""
-        check_timeout(timeout_s)
+        timeout_s = to_timeout(timeout_s)
         dispatcher = self._dispatcher
         dispatcher.stop()
         deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
@@ -63,7 +64,7 @@ class Handle(BaseHandle[Started]):
         super().__init__(dispatcher)
         start_or_defer(dispatcher)
 
-    def stop(self, timeout_s: float | None = None) -> bool:
+    def stop(self, timeout_s: float | timedelta | None = None) -> bool:
         """Stops the job or consumer in this process. Other processes keep running it.
 
         If the function is running, this sets the `stop` event of its argument and waits for it to
@@ -111,7 +112,7 @@ class AsyncHandle(BaseHandle[Started], AsyncOnly):
         start_task(wait()).add_done_callback(lambda _: dispatcher.stop())
         dispatcher.start()
 
-    async def stop(self, timeout_s: float | None = None) -> bool:
+    async def stop(self, timeout_s: float | timedelta | None = None) -> bool:
         """Stops the job or consumer in this process. Other processes keep running it.
 
         See `metastore.Handle.stop` for details.

@@ -13,7 +13,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from metastore.activity.jobs import INTERRUPTED, OK, ONCE, Record, Run
-from metastore.client.arguments import check_timeout, to_name
+from metastore.client.arguments import to_name, to_timeout
 from metastore.client.errors import LeaseLost, MetastoreError, OutcomeUnknown, TimedOut, Unavailable
 from metastore.client.jobs.calls import Call, Threads
 from metastore.client.jobs.dispatcher import LOG, RETRY_S
@@ -39,9 +39,9 @@ class Once:
         name: str | bytes,
         function: Callable[..., object],
         ttl_s: int | timedelta,
-        timeout_s: float | None,
+        timeout_s: float | timedelta | None,
     ) -> None:
-        check_timeout(timeout_s)
+        timeout_s = to_timeout(timeout_s)
         self._backend = client._make_backend()
         self._renewer = self._backend.renewer
         self._election = Election(client, ONCE + to_name(name), ttl_s)

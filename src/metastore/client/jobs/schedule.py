@@ -8,6 +8,7 @@ from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
 
+from metastore.client.arguments import to_seconds
 from metastore.client.errors import InvalidRequest
 
 NICKNAMES = {
@@ -127,7 +128,7 @@ def to_schedule(schedule: float | timedelta | str, timezone: str | tzinfo) -> Sc
     zone = _to_zone(timezone)
     if isinstance(schedule, str):
         return Cron(schedule, zone)
-    seconds = schedule.total_seconds() if isinstance(schedule, timedelta) else schedule
+    seconds = to_seconds(schedule)
     is_number = isinstance(seconds, int | float) and not isinstance(seconds, bool)
     if not is_number or not PERIOD_S_MIN <= seconds <= PERIOD_S_MAX:
         raise InvalidRequest(

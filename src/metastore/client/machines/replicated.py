@@ -13,9 +13,10 @@ import weakref
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any, Generic, Literal, TypeVar, get_args
 
-from metastore.client.arguments import check_number
+from metastore.client.arguments import check_number, to_seconds
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import (
     ClientMisused,
@@ -127,11 +128,14 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
             raise outcome.rejection
         return outcome.result
 
-    async def _read(self, function: Callable[[Any], Any], level: str, stale_s: float) -> Any:
+    async def _read(
+        self, function: Callable[[Any], Any], level: str, stale_s: float | timedelta
+    ) -> Any:
         if not callable(function) or inspect.iscoroutinefunction(function):
             raise InvalidRequest(f"function must be a plain function, not {function!r:.60}")
         if level not in get_args(Level):
             raise InvalidRequest(f"level must be 'linearizable' or 'local', not {level!r:.60}")
+        stale_s = to_seconds(stale_s)
         if not isinstance(stale_s, int | float) or not stale_s >= 0:
             raise InvalidRequest(f"stale_s must be a number of seconds, not {stale_s!r:.60}")
         since_s = self._backend.now() - (stale_s if level == "local" else 0)
@@ -251,7 +255,7 @@ class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
         function: Callable[[Machine], Value],
         *,
         level: Level = "linearizable",
-        stale_s: float = STALE_S,
+        stale_s: float | timedelta = STALE_S,
     ) -> Value:
         """Calls `function(machine)` while no command is being applied, and returns its result.
 
@@ -338,7 +342,7 @@ class AsyncReplicatedMachine(BaseReplicatedMachine, AsyncOnly, Generic[Machine])
         function: Callable[[Machine], Value],
         *,
         level: Level = "linearizable",
-        stale_s: float = STALE_S,
+        stale_s: float | timedelta = STALE_S,
     ) -> Value:
         """Calls `function(machine)` while no command is being applied, and returns its result.
 

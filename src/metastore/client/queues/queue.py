@@ -16,11 +16,11 @@ from metastore.client.activity.dead_letters import end_dead_letters, to_message_
 from metastore.client.arguments import (
     NOT_GIVEN,
     check_number,
-    check_timeout,
     prefix_range,
     to_delay_s,
     to_name,
     to_queue_prefix,
+    to_timeout,
     to_ttl,
 )
 from metastore.client.comparisons import create_revision
@@ -92,7 +92,7 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
         *,
         ttl_s: int | timedelta = TTL_S,
         max_attempts: int | None = ATTEMPTS_MAX,
-        retry_delay_s: float = RETRY_DELAY_S,
+        retry_delay_s: float | timedelta = RETRY_DELAY_S,
     ) -> None:
         ttl_s = to_ttl(ttl_s)
         retry_delay_s = to_delay_s("retry_delay_s", retry_delay_s)
@@ -120,12 +120,12 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
     async def _take(
         self,
         count: int,
-        timeout_s: float | None,
+        timeout_s: float | timedelta | None,
         others: Sequence[Self] = (),
         done: Sequence[AnyMessage] = (),
     ) -> list[AnyMessage]:
         check_number("count", count, minimum=1)
-        check_timeout(timeout_s)
+        timeout_s = to_timeout(timeout_s)
         self._check_own("others", others, type(self))
         backend, has_warned = self._backend, False
         deadline = math.inf if timeout_s is None else backend.now() + timeout_s
@@ -335,12 +335,16 @@ class Queue(BaseQueue[QueueMessage]):
 
     @overload
     def consume(
-        self, function: ConsumerFunction, *, concurrency: int = 1, time_limit_s: float | None = None
+        self,
+        function: ConsumerFunction,
+        *,
+        concurrency: int = 1,
+        time_limit_s: float | timedelta | None = None,
     ) -> Consumer: ...
 
     @overload
     def consume(
-        self, *, concurrency: int = 1, time_limit_s: float | None = None
+        self, *, concurrency: int = 1, time_limit_s: float | timedelta | None = None
     ) -> Callable[[GivenConsumer], GivenConsumer]: ...
 
     def consume(
@@ -348,7 +352,7 @@ class Queue(BaseQueue[QueueMessage]):
         function: object = NOT_GIVEN,
         *,
         concurrency: int = 1,
-        time_limit_s: float | None = None,
+        time_limit_s: float | timedelta | None = None,
     ) -> object:
         """Calls `function` for each message, in the background.
 
@@ -372,7 +376,7 @@ class Queue(BaseQueue[QueueMessage]):
         options = {"concurrency": concurrency, "time_limit_s": time_limit_s}
         return consume(Consumer, self._client, self._rules, function, **options)
 
-    def take(self, timeout_s: float | None = None) -> QueueMessage | None:
+    def take(self, timeout_s: float | timedelta | None = None) -> QueueMessage | None:
         """Waits for a message and takes it. Returns None if none arrives in time.
 
         Args:
@@ -388,7 +392,7 @@ class Queue(BaseQueue[QueueMessage]):
     def take_many(
         self,
         count: int,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
         *,
         others: Sequence[Self] = (),
         done: Sequence[QueueMessage] = (),
@@ -490,12 +494,16 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
 
     @overload
     def consume(
-        self, function: ConsumerFunction, *, concurrency: int = 1, time_limit_s: float | None = None
+        self,
+        function: ConsumerFunction,
+        *,
+        concurrency: int = 1,
+        time_limit_s: float | timedelta | None = None,
     ) -> AsyncConsumer: ...
 
     @overload
     def consume(
-        self, *, concurrency: int = 1, time_limit_s: float | None = None
+        self, *, concurrency: int = 1, time_limit_s: float | timedelta | None = None
     ) -> Callable[[GivenConsumer], GivenConsumer]: ...
 
     def consume(
@@ -503,7 +511,7 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
         function: object = NOT_GIVEN,
         *,
         concurrency: int = 1,
-        time_limit_s: float | None = None,
+        time_limit_s: float | timedelta | None = None,
     ) -> object:
         """Calls `function` for each message, in the background.
 
@@ -513,7 +521,7 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
         options = {"concurrency": concurrency, "time_limit_s": time_limit_s}
         return consume(AsyncConsumer, self._client, self._rules, function, **options)
 
-    async def take(self, timeout_s: float | None = None) -> AsyncQueueMessage | None:
+    async def take(self, timeout_s: float | timedelta | None = None) -> AsyncQueueMessage | None:
         """Waits for a message and takes it. Returns None if none arrives in time.
 
         See `metastore.Queue.take` for details.
@@ -524,7 +532,7 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
     async def take_many(
         self,
         count: int,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
         *,
         others: Sequence[Self] = (),
         done: Sequence[AsyncQueueMessage] = (),

@@ -40,7 +40,7 @@ class _Party(Contender):
         self._parties = self._holders_max = parties
         self.passed = 0  # a revision of the state; only an opening up to it has let this party pass
 
-    async def wait(self, timeout_s: float | None) -> bool:
+    async def wait(self, timeout_s: float | timedelta | None) -> bool:
         try:
             return await self._obtain(b"", timeout_s)
         finally:
@@ -83,7 +83,7 @@ class BaseBarrier(ProcessBound):
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._description}>"
 
-    async def _wait(self, timeout_s: float | None) -> bool:
+    async def _wait(self, timeout_s: float | timedelta | None) -> bool:
         if self._passed:
             await self._reset()
         party = _Party(self._client, self._name, self._parties, self._ttl_s)
@@ -109,7 +109,7 @@ class Barrier(BaseBarrier):
     worker keeps its Barrier object and calls `wait` again.
     """
 
-    def wait(self, timeout_s: float | None = None) -> bool:
+    def wait(self, timeout_s: float | timedelta | None = None) -> bool:
         """Waits until all parties have arrived.
 
         If this object has already passed the barrier, it waits for the next round.
@@ -138,7 +138,7 @@ class Barrier(BaseBarrier):
 class AsyncBarrier(BaseBarrier):
     """The asyncio version of Barrier, whose methods are coroutines."""
 
-    async def wait(self, timeout_s: float | None = None) -> bool:
+    async def wait(self, timeout_s: float | timedelta | None = None) -> bool:
         """Waits until all parties have arrived.
 
         See `metastore.Barrier.wait` for details.

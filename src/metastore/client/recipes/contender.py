@@ -14,7 +14,7 @@ from typing import TypedDict
 
 from metastore.activity.participants import Label
 from metastore.client import ops
-from metastore.client.arguments import check_timeout, to_name, to_ttl
+from metastore.client.arguments import to_name, to_timeout, to_ttl
 from metastore.client.errors import (
     ClientClosed,
     Compacted,
@@ -46,7 +46,7 @@ class LockOptions(TypedDict, total=False):
 
     ttl_s: int | timedelta
     lease: BaseLease | None
-    timeout_s: float | None
+    timeout_s: float | timedelta | None
     on_lost: Callable[[], object] | None
 
 
@@ -83,12 +83,12 @@ class Contender(Holder):
         *,
         ttl_s: int | timedelta = TTL_S,
         lease: BaseLease | None = None,
-        timeout_s: float | None = None,
+        timeout_s: float | timedelta | None = None,
         on_lost: Callable[[], object] | None = None,
     ) -> None:
         super().__init__(client._make_backend(), on_lost)
         ttl_s = to_ttl(ttl_s)
-        check_timeout(timeout_s)
+        timeout_s = to_timeout(timeout_s)
         if lease is not None and not isinstance(lease, BaseLease):
             raise InvalidRequest(f"lease must be the result of client.lease(), not {lease!r}")
         path = self._backend.namespace.whole_key(reserved + to_name(name, "name"))
@@ -149,10 +149,10 @@ class Contender(Holder):
         return max(0, int(self._renewer.environment.wall_time() * 1000))
 
     async def _obtain(
-        self, value: bytes, timeout_s: float | None, *, is_in_block: bool = False
+        self, value: bytes, timeout_s: float | timedelta | None, *, is_in_block: bool = False
     ) -> bool:
         """Returns False after `timeout_s` seconds, or after the object's limit if that is None."""
-        check_timeout(timeout_s)
+        timeout_s = to_timeout(timeout_s)
         limit_s = self._timeout_s if timeout_s is None else timeout_s
         deadline = math.inf if limit_s is None else self._backend.now() + limit_s
 

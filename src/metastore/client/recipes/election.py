@@ -6,11 +6,12 @@ another one has been elected. Send the `fencing_token` to the protected resource
 
 import math
 from collections.abc import AsyncGenerator, Iterator
+from datetime import timedelta
 from typing import Self, Unpack
 
 from metastore.activity.locks import PREFIX_OF_KIND
 from metastore.client import ops
-from metastore.client.arguments import check_flag, check_timeout, to_bytes
+from metastore.client.arguments import check_flag, to_bytes, to_timeout
 from metastore.client.coroutine_runner import run, run_each
 from metastore.client.process_bound import AsyncOnly
 from metastore.client.recipes.backend import HasBackend
@@ -47,7 +48,9 @@ class BaseElection(Contender):
         """
         return self._is_valid
 
-    async def _campaign(self, value: str | bytes | None, timeout_s: float | None) -> bool:
+    async def _campaign(
+        self, value: str | bytes | None, timeout_s: float | timedelta | None
+    ) -> bool:
         own_value = self._value if value is None else to_bytes(value, "value")
         return await self._obtain(own_value, timeout_s)
 
@@ -63,8 +66,8 @@ class BaseElection(Contender):
         with naming_permission("read", self._needed_prefix):
             return self._backend.namespace.short_item((await self._queue.first())[1])
 
-    async def _observe(self, timeout_s: float | None) -> AsyncGenerator[KeyValue, None]:
-        check_timeout(timeout_s)
+    async def _observe(self, timeout_s: float | timedelta | None) -> AsyncGenerator[KeyValue, None]:
+        timeout_s = to_timeout(timeout_s)
         limit_s = math.inf if timeout_s is None else timeout_s
         with naming_permission("read", self._needed_prefix):
             async for _, leader in observe(self._queue, limit_s):
@@ -77,7 +80,9 @@ class Election(BaseElection):
     A `with` block starts once this candidate is elected, and resigns on exit.
     """
 
-    def campaign(self, value: str | bytes | None = None, timeout_s: float | None = None) -> bool:
+    def campaign(
+        self, value: str | bytes | None = None, timeout_s: float | timedelta | None = None
+    ) -> bool:
         """Waits until this candidate is elected.
 
         Args:
@@ -119,7 +124,7 @@ class Election(BaseElection):
         """Returns the key and the value of the leader, or None if there is no leader."""
         return run(self._leader())
 
-    def observe(self, timeout_s: float | None = None) -> Iterator[KeyValue]:
+    def observe(self, timeout_s: float | timedelta | None = None) -> Iterator[KeyValue]:
         """Yields the current leader, and then every new leader and every new value of the leader.
 
         A slow reader may miss leaders that were elected only briefly.
@@ -143,7 +148,7 @@ class AsyncElection(BaseElection, AsyncOnly):
     """The asyncio version of Election, whose methods are coroutines."""
 
     async def campaign(
-        self, value: str | bytes | None = None, timeout_s: float | None = None
+        self, value: str | bytes | None = None, timeout_s: float | timedelta | None = None
     ) -> bool:
         """Waits until this candidate is elected.
 
@@ -169,7 +174,7 @@ class AsyncElection(BaseElection, AsyncOnly):
         """Returns the key and the value of the leader, or None if there is no leader."""
         return await self._leader()
 
-    def observe(self, timeout_s: float | None = None) -> AsyncGenerator[KeyValue, None]:
+    def observe(self, timeout_s: float | timedelta | None = None) -> AsyncGenerator[KeyValue, None]:
         """Yields the current leader, and then every new leader and every new value of the leader.
 
         See `metastore.Election.observe` for details.

@@ -11,9 +11,10 @@ import threading
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from datetime import timedelta
 from typing import Any, Generic, Self, TypeVar
 
-from metastore.client.arguments import check_function, check_timeout
+from metastore.client.arguments import check_function, to_timeout
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import (
     ClientClosed,
@@ -226,8 +227,8 @@ class BaseLeader(ProcessBound):
         """Whether this process is currently the leader."""
         return self._campaign.is_leader
 
-    def _limit(self, timeout_s: float | None) -> float:
-        check_timeout(timeout_s)
+    def _limit(self, timeout_s: float | timedelta | None) -> float:
+        timeout_s = to_timeout(timeout_s)
         return self._campaign._renewer.timeout_s if timeout_s is None else timeout_s
 
 
@@ -248,7 +249,7 @@ class Leader(BaseLeader):
         )
         self._thread.start()
 
-    def stop(self, timeout_s: float | None = None) -> bool:
+    def stop(self, timeout_s: float | timedelta | None = None) -> bool:
         """Sets `lost`, and waits until the work has returned and the leadership is released.
 
         Args:
@@ -332,7 +333,7 @@ class AsyncLeader(BaseLeader, AsyncOnly):
         campaign._renewer.check_open()
         self._task = start_task(campaign.lead_until_stopped())
 
-    async def stop(self, timeout_s: float | None = None) -> bool:
+    async def stop(self, timeout_s: float | timedelta | None = None) -> bool:
         """Sets `lost`, and waits until the work has returned and the leadership is released.
 
         See `metastore.Leader.stop` for details.

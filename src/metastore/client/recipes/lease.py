@@ -9,6 +9,7 @@ from datetime import timedelta
 from typing import Self
 
 from metastore.client import ops
+from metastore.client.arguments import to_timeout
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import (
     ClientClosed,
@@ -52,11 +53,11 @@ class BaseLease(Holder):
         lease_id: int,
         keep_alive: bool,
         on_lost: Callable[[], object] | None,
-        timeout_s: float | None,
+        timeout_s: float | timedelta | None,
     ) -> Self:
         # Measured before sending, because the first of several attempts may have succeeded.
         sent_at = backend.now()
-        results = await backend.perform([ops.lease_grant(ttl_s, lease_id)], timeout_s)
+        results = await backend.perform([ops.lease_grant(ttl_s, lease_id)], to_timeout(timeout_s))
         granted = decode_only(results, LeaseGrant)
         state = LeaseState(granted.lease, granted.ttl_s, backend.renewer.now)
         state.confirm(granted.ttl_s, sent_at, granted.revision)
@@ -100,10 +101,12 @@ class BaseLease(Holder):
         """Stops renewing the lease, which then expires."""
         self._state.is_renewed = False
 
-    async def _keep_alive_once(self, timeout_s: float | None) -> int:
+    async def _keep_alive_once(self, timeout_s: float | timedelta | None) -> int:
         self.check()
         sent_at = self._state.now()
-        results = await self._backend.perform([ops.lease_keep_alive(self.id)], timeout_s)
+        results = await self._backend.perform(
+            [ops.lease_keep_alive(self.id)], to_timeout(timeout_s)
+        )
         renewed = decode_only(results, KeepAlive)
         if renewed.ttl_s <= 0:
             self._state.lose(ENDED)
@@ -117,8 +120,9 @@ class BaseLease(Holder):
         self._own_leased.is_in_block = True
         self._state.kept_object = None
 
-    async def _revoke(self, timeout_s: float | None) -> None:
+    async def _revoke(self, timeout_s: float | timedelta | None) -> None:
         check_process(self._own_leased.process_id)
+        timeout_s = to_timeout(timeout_s)
         self._leased = None
         revocation = ops.lease_revoke(self.id)
         try:
@@ -148,7 +152,7 @@ class Lease(BaseLease):
         ttl_s: The time to live that the cluster granted, in seconds.
     """
 
-    def keep_alive_once(self, timeout_s: float | None = None) -> int:
+    def keep_alive_once(self, timeout_s: float | timedelta | None = None) -> int:
         """Renews the lease once, and returns the granted time to live in seconds.
 
         Args:
@@ -160,7 +164,7 @@ class Lease(BaseLease):
         """
         return run(self._keep_alive_once(timeout_s))
 
-    def revoke(self, timeout_s: float | None = None) -> None:
+    def revoke(self, timeout_s: float | timedelta | None = None) -> None:
         """Revokes the lease and deletes its keys. Succeeds even if it has already expired.
 
         The client treats the lease as lost from now on, even if this call raises Unavailable or
@@ -186,14 +190,14 @@ class Lease(BaseLease):
 class AsyncLease(BaseLease, AsyncOnly):
     """The asyncio version of Lease, whose methods are coroutines."""
 
-    async def keep_alive_once(self, timeout_s: float | None = None) -> int:
+    async def keep_alive_once(self, timeout_s: float | timedelta | None = None) -> int:
         """Renews the lease once, and returns the granted time to live in seconds.
 
         See `metastore.Lease.keep_alive_once` for details.
         """
         return await self._keep_alive_once(timeout_s)
 
-    async def revoke(self, timeout_s: float | None = None) -> None:
+    async def revoke(self, timeout_s: float | timedelta | None = None) -> None:
         """Revokes the lease and deletes its keys. Succeeds even if it has already expired.
 
         See `metastore.Lease.revoke` for details.

@@ -5,11 +5,12 @@ its own key in the store, so the threads of one process wait in the same queue a
 """
 
 import sys
+from datetime import timedelta
 from types import FrameType
 from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar, Unpack
 
 from metastore.activity.locks import PREFIX_OF_KIND
-from metastore.client.arguments import check_flag, check_number
+from metastore.client.arguments import check_flag, check_number, to_timeout
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import ClientMisused, InvalidRequest
 from metastore.client.process_bound import AsyncOnly, ProcessBound
@@ -53,7 +54,7 @@ class BaseLock(ProcessBound, Generic[Held]):
         self._client, self._name, self._options = client, name, options
         self._reserved = b"" if etcd_compatible else PREFIX_OF_KIND[self._role]
         self._is_blocking = blocking
-        self._timeout_s = _wait_limit(blocking, options.get("timeout_s"))
+        self._timeout_s = _wait_limit(blocking, to_timeout(options.get("timeout_s")))
         # The only field that changes. It has one item for each `__enter__` that has returned and
         # whose `__exit__` has not begun, oldest first, even if the acquisition is lost or released.
         # Threads use only atomic list operations on it. A forked child keeps the items of its
@@ -79,7 +80,10 @@ class BaseLock(ProcessBound, Generic[Held]):
             self._client, self._name, self._reserved, self._role, self._limit, **options
         )
 
-    async def _acquire(self, blocking: bool | None, timeout_s: float | None) -> Held | None:
+    async def _acquire(
+        self, blocking: bool | None, timeout_s: float | timedelta | None
+    ) -> Held | None:
+        timeout_s = to_timeout(timeout_s)
         if blocking is not None:
             timeout_s = _wait_limit(blocking, timeout_s)
         if timeout_s is None and (self._is_blocking or not blocking):
@@ -172,7 +176,7 @@ class Lock(BaseLock[Acquisition]):
     _acquisition_type = Acquisition
 
     def acquire(
-        self, blocking: bool | None = None, timeout_s: float | None = None
+        self, blocking: bool | None = None, timeout_s: float | timedelta | None = None
     ) -> Acquisition | None:
         """Acquires the lock and returns the Acquisition, or None if it was not free in time.
 
@@ -201,7 +205,7 @@ class AsyncLock(BaseLock[AsyncAcquisition], AsyncOnly):
     _acquisition_type = AsyncAcquisition
 
     async def acquire(
-        self, blocking: bool | None = None, timeout_s: float | None = None
+        self, blocking: bool | None = None, timeout_s: float | timedelta | None = None
     ) -> AsyncAcquisition | None:
         """Acquires the lock and returns the Acquisition, or None if it was not free in time.
 

@@ -22,9 +22,10 @@ from collections.abc import (
 )
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import TypeVar, overload
 
-from metastore.client.arguments import check_timeout, prefix_range, to_bytes
+from metastore.client.arguments import prefix_range, to_bytes, to_timeout
 from metastore.client.connections.watch_state import CREDIT_FRAMES
 from metastore.client.coroutine_runner import run, run_each
 from metastore.client.errors import (
@@ -73,8 +74,10 @@ class _Position:
 class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
     """The part that the threaded and the asyncio mirror share."""
 
-    def __init__(self, client: HasBackend, prefix: str | bytes, timeout_s: float | None) -> None:
-        check_timeout(timeout_s)
+    def __init__(
+        self, client: HasBackend, prefix: str | bytes, timeout_s: float | timedelta | None
+    ) -> None:
+        timeout_s = to_timeout(timeout_s)
         super().__init__()
         self._timeout_s = math.inf if timeout_s is None else timeout_s
         self._backend = client._make_backend()
@@ -152,8 +155,8 @@ class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
         self._seen = self._newest
         return read(self._items)
 
-    def _iterate(self, timeout_s: float | None) -> AsyncGenerator[MirrorEvent, None]:
-        check_timeout(timeout_s)
+    def _iterate(self, timeout_s: float | timedelta | None) -> AsyncGenerator[MirrorEvent, None]:
+        timeout_s = to_timeout(timeout_s)
         return self._changes(self._seen, math.inf if timeout_s is None else timeout_s)
 
     async def _changes(
@@ -261,7 +264,9 @@ class Mirror(_Copy):
     copy.
     """
 
-    def __init__(self, client: HasBackend, prefix: str | bytes, timeout_s: float | None) -> None:
+    def __init__(
+        self, client: HasBackend, prefix: str | bytes, timeout_s: float | timedelta | None
+    ) -> None:
         super().__init__(client, prefix, timeout_s)
         self._lock = threading.RLock()
         self._is_updating = False
@@ -287,7 +292,7 @@ class Mirror(_Copy):
         """
         self._access(len)
 
-    def changes(self, timeout_s: float | None = None) -> Iterator[MirrorEvent]:
+    def changes(self, timeout_s: float | timedelta | None = None) -> Iterator[MirrorEvent]:
         """Yields each change after it has been applied, until the mirror is closed.
 
         The iteration starts with the changes since the last access or iteration, of which the
@@ -352,7 +357,9 @@ class AsyncMirror(_Copy, AsyncOnly):
     mirror again.
     """
 
-    def __init__(self, client: HasBackend, prefix: str | bytes, timeout_s: float | None) -> None:
+    def __init__(
+        self, client: HasBackend, prefix: str | bytes, timeout_s: float | timedelta | None
+    ) -> None:
         super().__init__(client, prefix, timeout_s)
         self._lock = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None  # None while the mirror is not open
@@ -377,7 +384,9 @@ class AsyncMirror(_Copy, AsyncOnly):
         await self._update()
         self._access(len)
 
-    def changes(self, timeout_s: float | None = None) -> AsyncGenerator[MirrorEvent, None]:
+    def changes(
+        self, timeout_s: float | timedelta | None = None
+    ) -> AsyncGenerator[MirrorEvent, None]:
         """Yields each change after it has been applied, until the mirror is closed.
 
         See `metastore.Mirror.changes` for details.

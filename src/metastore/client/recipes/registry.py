@@ -252,7 +252,7 @@ class Registry(BaseRegistry):
         """Returns the current workers by name."""
         return run(self._workers())
 
-    def mirror(self, *, timeout_s: float | None = None) -> Mirror:
+    def mirror(self, *, timeout_s: float | timedelta | None = None) -> Mirror:
         """Returns a live, read-only mapping of the workers by name. See `Client.mirror`."""
         return Mirror(self._client, self._prefix, timeout_s)
 
@@ -273,6 +273,6 @@ class AsyncRegistry(BaseRegistry):
         """Returns the current workers by name."""
         return await self._workers()
 
-    def mirror(self, *, timeout_s: float | None = None) -> AsyncMirror:
+    def mirror(self, *, timeout_s: float | timedelta | None = None) -> AsyncMirror:
         """Returns a live, read-only mapping of the workers by name. See `Client.mirror`."""
         return AsyncMirror(self._client, self._prefix, timeout_s)

@@ -6,6 +6,7 @@ thread, which could otherwise strike between recording a run and sending its mes
 
 from celery.beat import PersistentScheduler, ScheduleEntry, Scheduler, Service
 
+from metastore.client.arguments import to_ttl
 from metastore.client.client import Client
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.leader import Leader
@@ -46,7 +47,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]
     def tick(self) -> float:
         if self._leader is None:
             name = self.app.conf.get("metastore_name", f"{KEYS}beat/{self.app.main}")
-            ttl_s = self.app.conf.get("metastore_ttl_s", TTL_S)
+            ttl_s = to_ttl(self.app.conf.get("metastore_ttl_s", TTL_S))
             self._leader = lead(self.open_store(), name, self._lead, ttl_s)
         return float(self.max_interval)
 

@@ -21,7 +21,7 @@ from kombu.utils.functional import maybe_list
 import metastore
 from metastore.activity.findings import LATE_S
 from metastore.activity.queues import ConsumerRecord
-from metastore.client.arguments import check_number
+from metastore.client.arguments import to_whole_seconds
 from metastore.client.client import TIMEOUT_S, Client
 from metastore.client.errors import OutcomeUnknown, Unavailable
 from metastore.client.queues.message import MalformedMessage, QueueMessage
@@ -371,10 +371,13 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         super().__init__(client, **options)
         if url := client.transport_options.get(URL_OPTION):
             client.transport_options = {**client.transport_options, URL_OPTION: HiddenUrl.of(url)}
+        for name in ("ttl_s", "late_after_s"):
+            if name in client.transport_options:  # `inspect stats` sends the options as JSON
+                seconds = to_whole_seconds(name, client.transport_options[name])
+                client.transport_options = {**client.transport_options, name: seconds}
         self._url, self._options = client.hostname, client.transport_options
         self.ttl_s: int = client.transport_options.get("ttl_s", TTL_S)
         self.late_after_s: int = client.transport_options.get("late_after_s", LATE_S)
-        check_number("late_after_s", self.late_after_s, minimum=1)
         pinned(self._url or SCHEME)  # before a worker forks its pool
         self.attempts = attempts_of(client)
         self.declarations: dict[str, dict[str, Any]] = {}

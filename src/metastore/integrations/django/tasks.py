@@ -34,7 +34,7 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from metastore.client import ops
-from metastore.client.arguments import to_queue_prefix
+from metastore.client.arguments import to_queue_prefix, to_seconds
 from metastore.client.comparisons import version
 from metastore.client.errors import (
     InvalidRequest,
@@ -162,7 +162,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
                 f"{where} has an unknown option {unknown[0]!r}; the valid options are "
                 f"{', '.join(DEFAULTS)}"
             )
-        ttl_s = self._options["result_ttl_s"]
+        ttl_s = self._options["result_ttl_s"] = to_seconds(self._options["result_ttl_s"])
         if type(ttl_s) not in (int, float) or not 1 <= ttl_s <= 3650 * DAY_S:
             raise ImproperlyConfigured(f"{where}: result_ttl_s must be from 1 s to 10 years")
         if type(self._options["enqueue_on_commit"]) is not bool:
