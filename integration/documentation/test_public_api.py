@@ -8,6 +8,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 from functools import cache
 from pathlib import Path
 from typing import Any, TypeVar, Unpack, get_args, get_origin, get_overloads, get_type_hints
@@ -19,6 +20,7 @@ from integration import ROOT
 from integration.simulator.simulated import SimulatedCluster
 from integration.support.tenants import add_token, url_of
 from metastore import Client, aio, mod_revision, testing, value
+from metastore.integrations import apscheduler, limits, pydantic_settings
 from metastore.testing import LocalCluster
 from metastore.transport.addresses import address_for_client
 
@@ -103,6 +105,25 @@ def test_no_public_signature_has_any_or_untyped_options() -> None:
                     problems.append(f"{function.__qualname__}: {parameter}")
     assert problems == []
     assert {"Future", "Opening", "Subject"} <= {thing.__name__ for thing in public_things()}
+
+
+def test_every_duration_parameter_accepts_a_timedelta() -> None:
+    constructed = [
+        *(Client, aio.Client, apscheduler.LeaderJobStore),
+        *(limits.MetastoreStorage, limits.AsyncMetastoreStorage),
+        *(pydantic_settings.StoreSource, pydantic_settings.LiveSettings),
+    ]  # the other constructors are called by the library, with seconds
+    durations = [
+        (f"{function.__qualname__}({name})", hint)
+        for thing in [*public_things(), *constructed]
+        if not thing.__module__.startswith("metastore.testing")
+        for function in functions_of(thing)
+        if function.__name__ != "__init__" or thing in constructed
+        for name, hint in hints_of(function).items()
+        if name.endswith("_s")
+    ]
+    assert [name for name, hint in durations if timedelta not in get_args(hint)] == []
+    assert {"open(timeout_s)", "LeaderJobStore.__init__(ttl_s)"} <= dict(durations).keys()
 
 
 def test_a_plain_with_on_any_asyncio_object_names_async_with() -> None:

@@ -6,12 +6,14 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
 from celery import Celery, signals, states
 from kombu.exceptions import OperationalError
+from kombu.utils import json
 
 from integration.support.celery_workers import running_workers
 from integration.support.opened_folders import Programs, node_of
@@ -30,6 +32,14 @@ def application(root: Path, **settings: object) -> Iterator[Celery]:
     with running_workers(root), Celery(broker=url, backend=url) as app:
         app.conf.update(settings)
         yield app
+
+
+def test_transport_options_accept_a_timedelta_and_stay_serializable(tmp_path: Path) -> None:
+    options = {"ttl_s": timedelta(minutes=1), "late_after_s": timedelta(hours=2)}
+    with application(tmp_path, broker_transport_options=options) as app, app.connection() as one:
+        assert (one.transport.ttl_s, one.transport.late_after_s) == (60, 7200)
+        stats = json.loads(json.dumps(one.info()))  # as in the reply to `celery inspect stats`
+        assert stats["transport_options"] == {"ttl_s": 60, "late_after_s": 7200}
 
 
 @pytest.mark.parametrize(("queue", "first_s"), [("celery", 3), ("undeclared", 5)])

@@ -41,6 +41,7 @@ def wait_for(context, name):
 
 TESTS = """
 import json, os
+from datetime import timedelta
 from unittest import mock
 from django.db import transaction
 from django.test import TransactionTestCase
@@ -119,7 +120,9 @@ class BackendTests(TestCase):
         for _ in range(2):
             send_ticket.get_backend()._run(message)
         assert len(mail.outbox) == 1
-        with mock.patch.dict(options, result_ttl_s=1):
+        given = {"OPTIONS": {"result_ttl_s": timedelta(seconds=1)}}
+        ttl_s = backend.MetastoreBackend("other", given)._options["result_ttl_s"]
+        with mock.patch.dict(options, result_ttl_s=ttl_s):
             short = add.enqueue(1, second=2)
             run()
         gone = lambda: not store.range(f"_tasks/{short.id}", prefix=True)
@@ -131,7 +134,7 @@ class BackendTests(TestCase):
     def test_a_task_that_hangs_is_given_up(self):
         wait_for.enqueue("go")
         self.addCleanup(os.mkdir, "go")
-        with mock.patch.dict(fail.get_backend()._options, time_limit_s=0.2):
+        with mock.patch.dict(fail.get_backend()._options, time_limit_s=timedelta(seconds=0.2)):
             assert [type(one) for one in run()] == [metastore.TimedOut]
 
     def test_an_error_report_shows_no_token(self):
