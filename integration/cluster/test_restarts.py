@@ -17,6 +17,7 @@ RESTARTS = int(os.environ.get("METASTORE_RESTARTS", "8"))
 # Several times the start time of a process on a busy machine. A node can then start an election
 # only if its connections do not recover.
 PATIENT = ("--election-timeout-ms", "3000", "--heartbeat-ms", "50")
+CAMPAIGN = "became pre-candidate"  # logged only at the level debug
 
 pytestmark = pytest.mark.timeout(400 + 10 * RESTARTS)
 
@@ -25,9 +26,10 @@ pytestmark = pytest.mark.timeout(400 + 10 * RESTARTS)
 def test_traffic_resumes_within_an_election_timeout_after_every_restart(
     make_cluster: Callable[..., NodeProcesses],
 ) -> None:
-    cluster = make_cluster(3, PATIENT)
+    cluster = make_cluster(3, (*PATIENT, "--log-level", "debug"))
     cluster.start()
     leader = cluster.leader()
+    assert CAMPAIGN in cluster.log(leader)
     term = cluster.status(leader)["term"]
     followers = cluster.others(leader)
     with cluster.client(timeout_s=20) as client:
@@ -48,4 +50,4 @@ def test_traffic_resumes_within_an_election_timeout_after_every_restart(
     assert cluster.leader() == leader
     assert cluster.status(leader)["term"] == term
     for node_id in followers:
-        assert cluster.log(node_id).count("became pre-candidate") == 0
+        assert CAMPAIGN not in cluster.log(node_id)

@@ -296,7 +296,7 @@ def test_wrong_settings_do_not_stop_the_node(
     with pytest.raises(metastore.SettingsInvalid, match="quota_bytes = 'much'"):
         programs.open()
     assert node_of(programs.folder) == node
-    assert "stops" not in (programs.folder / files.LOG).read_text()
+    assert "stopping" not in (programs.folder / files.LOG).read_text()
 
 
 def test_a_start_that_fails_for_one_user_does_not_fail_a_user_with_other_settings(

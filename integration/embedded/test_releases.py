@@ -26,7 +26,7 @@ def test_a_file_of_a_later_format_is_reported_and_left_alone(programs: Programs,
     (programs.folder / name).write_text(content)
     with pytest.raises(metastore.NodeStopped, match="written by a later release") as raised:
         programs.open()
-    assert "delete" not in str(raised.value)
+    assert "corrupt" not in str(raised.value)
     assert (programs.folder / name).read_text() == content
 
 

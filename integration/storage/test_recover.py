@@ -88,5 +88,5 @@ def test_a_node_that_has_the_only_copy_of_a_write_says_so_when_it_is_refused(
         assert cluster.wait_gone(node_id) == NodeExitCode.REMOVED
         last = cluster.log(node_id).splitlines()[-1]
         assert "contains committed entries that the cluster lacks" in last
-        assert "empty" not in last
+        assert "Keep it" in last
     eventually("the recovered node continues", partial(is_ready, cluster, 1))

@@ -171,7 +171,7 @@ def test_the_recovery_plan_describes_the_existing_data_and_the_possible_losses(
     assert "lost: any writes that 2, 3 acknowledged and this node does not have" in message
     assert f"everything after index {LAST_INDEX + 2}" in message
     assert "removed permanently: 2, 3, 9" in message
-    assert "are gone from this disk" not in message
+    assert "lost: entries" not in message
     assert "quarantined" not in message
 
 
@@ -181,8 +181,8 @@ def test_the_recovery_plan_names_lost_entries_and_their_indexes_are_not_used_aga
     path = make(tmp_path / "data", "memory")
     append(path, [], commit=LAST_INDEX + 40)
     with open_recovery(path, NODE_ID, quiet) as recovery:
-        message = "\n".join(recovery.plan.sentences())
-        assert f"entries {LAST_INDEX + 3} to {LAST_INDEX + 40}, which were committed" in message
+        plan = "\n".join(recovery.plan.sentences())
+        assert f"lost: entries {LAST_INDEX + 3} to {LAST_INDEX + 40}, which were committed" in plan
         assert recovery.plan.after.index == LAST_INDEX + 41
         recovery.carry_out()
     with started(path, "memory") as (_, found):
