@@ -10,7 +10,7 @@ import pytest
 
 from integration.support.node_changes import PutOfNextRelease
 from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
-from integration.support.replicas import details, wait_applied, wait_for_same_hash
+from integration.support.replicas import details, wait_for_same_hash
 from integration.support.workloads.load import Written, start_writers
 from metastore import Client, InvalidRequest, Unavailable
 from metastore.node.exit_codes import NodeExitCode
@@ -46,7 +46,8 @@ def roll(cluster: NodeProcesses, release: Release) -> None:
     """
     for node_id in cluster.node_ids:
         restart_as(cluster, release, node_id)
-        wait_applied(cluster, cluster.status(cluster.leader())["commit"], [node_id])
+        cluster.leader()
+        cluster.settle()
 
 
 def test_a_rolling_upgrade_and_downgrade_under_load_loses_no_write(cluster: NodeProcesses) -> None:

@@ -12,7 +12,6 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
-from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -25,8 +24,6 @@ from integration.support.node_processes import NodeProcesses
 from integration.support.opened_folders import Programs
 from integration.support.replicas import (
     details,
-    snapshots_received,
-    wait_applied,
     wait_for_same_hash,
     write_past_the_log,
 )
@@ -98,11 +95,11 @@ def roll(cluster: NodeProcesses, client: Client, release: Release, order: Sequen
             write_past_the_log(cluster, client, last_index, others)
         cluster.around[node_id] = release.prefix
         cluster.start(node_id)
-        wait_applied(cluster, cluster.status(cluster.leader())["commit"], [node_id])
-        assert details(cluster, node_id)["version"] == release.version
+        cluster.leader()
+        status = cluster.settle()[node_id]
+        assert status["version"] == release.version
         if is_first:
-            # The counters in a status are a moment older than its applied index.
-            eventually("the node counts a snapshot", partial(snapshots_received, cluster, node_id))
+            assert status["counters"]["snapshots.received"]
             cluster.move_leader(client, node_id)
         wait_for_progress(client)
         wait_for_same_hash(cluster, client.put("changed", str(node_id)).revision)

@@ -10,8 +10,7 @@ from collections.abc import Callable
 import pytest
 
 from integration.support.node_processes import NodeProcesses
-from integration.support.replicas import paused, wait_applied
-from metastore.testing.waiting import eventually
+from integration.support.replicas import paused
 
 RESTARTS = int(os.environ.get("METASTORE_RESTARTS", "8"))
 # Several times the start time of a process on a busy machine. A node can then start an election
@@ -44,8 +43,7 @@ def test_traffic_resumes_within_an_election_timeout_after_every_restart(
             with paused(cluster, other):
                 client.put("heard", str(number))
             # ... and the node receives the leader's messages.
-            commit = eventually("the leader answers", lambda: cluster.status(leader).get("commit"))
-            wait_applied(cluster, commit, [node_id])
+            cluster.settle()
     # No node was without a leader for an election timeout.
     assert cluster.leader() == leader
     assert cluster.status(leader)["term"] == term

@@ -19,14 +19,6 @@ MORE_THAN_IN_FLIGHT = 600  # entries that only a snapshot can bring to the follo
 pytestmark = BOTH_ENGINES
 
 
-def reaches_the_others(cluster: NodeProcesses, follower: int) -> None:
-    target = cluster.status(cluster.leader(cluster.others(follower)))["commit"]
-    eventually(
-        f"node {follower} reaches {target} under load",
-        lambda: cluster.status(follower).get("applied", 0) >= target,
-    )
-
-
 def pause_until_left_behind(cluster: NodeProcesses, follower: int) -> None:
     reached = cluster.status(follower)["applied"]
     cluster.signal(follower, signal.SIGSTOP)
@@ -57,7 +49,7 @@ def test_a_follower_behind_a_compacted_log_catches_up_under_load_without_an_elec
         try:
             for _ in range(PAUSES):
                 pause_until_left_behind(cluster, follower)
-                reaches_the_others(cluster, follower)
+                cluster.settle()
         finally:
             written.stop(writers)
         written.check(client, "at the end")

@@ -17,17 +17,11 @@ def test_the_status_shows_whether_a_node_is_leader_follower_or_pre_candidate(
     with cluster.client() as client:
         client.put("a", "1")
     commit = cluster.status(leader)["commit"]
-    for node_id in cluster.node_ids:
-        reported = eventually(
-            f"node {node_id} has applied all",
-            lambda node_id=node_id: (  # type: ignore[misc]
-                s if (s := cluster.status(node_id)).get("applied", 0) >= commit else None
-            ),
-        )
+    for node_id, reported in cluster.settle().items():
         expected = "leader" if node_id == leader else "follower"
         assert (reported["node_id"], reported["leader_id"]) == (node_id, leader)
         assert reported["state"] == expected
-        assert reported["applied"] <= reported["commit"]
+        assert commit <= reported["applied"] <= reported["commit"]
     term = cluster.status(leader)["term"]
     alone = cluster.others(leader)[0]
     cluster.kill(*cluster.others(alone))

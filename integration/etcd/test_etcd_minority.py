@@ -6,7 +6,6 @@ import os
 import signal
 from collections.abc import Callable
 from contextlib import closing
-from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
@@ -14,7 +13,6 @@ from typing import Any
 import grpc
 import pytest
 
-from integration.etcd.etcd_starts import post
 from integration.etcd.failover_clients import STATUS_TIMEOUT_S, EtcdChannel
 from integration.etcd.services.compared_systems import stub
 from integration.support.etcd_tools import done
@@ -33,10 +31,8 @@ def left_alone(ours: GatewayCluster) -> str:
     survivor, other = ours.others(ours.leader())
     url, gateway = ours.urls[survivor], ours.gateway_pid(survivor)
     with closing(EtcdChannel([url])) as channel:
-        revision = channel.put(KEY, b"kept")
-    # A serializable read proves nothing, because the leader serves it while the survivor lags.
-    status = partial(post, url, "/v3/maintenance/status", {})
-    eventually("the survivor has it", lambda: int(status()["header"]["revision"]) >= revision)
+        channel.put(KEY, b"kept")
+    ours.settle()
     ours.kill(ours.leader(), other)
     os.kill(gateway, signal.SIGKILL)
     eventually("another one runs", lambda: ours.gateway_pid(survivor) not in (0, gateway))

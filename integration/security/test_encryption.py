@@ -13,7 +13,7 @@ import pytest
 from integration.support.hardware import capture
 from integration.support.node_keys import Keyring
 from integration.support.node_processes import SOCKETS, NodeProcesses
-from integration.support.replicas import snapshots_received, wait_for_same_hash
+from integration.support.replicas import wait_for_same_hash
 from metastore import Client, prefix_range
 from metastore.testing.waiting import eventually
 
@@ -43,7 +43,7 @@ def test_captured_network_traffic_contains_stored_data_only_without_encryption(
             wait_for_same_hash(cluster, client.put(key, value).revision)
         with cluster.client() as client:
             assert set(client.admin.status()) == {1, 2}
-        eventually("it came by a snapshot", lambda: snapshots_received(cluster, 2))
+        assert cluster.settle()[2]["counters"]["snapshots.received"]
         seen = eyes.stop()
 
     for name in SOCKETS:

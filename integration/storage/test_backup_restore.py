@@ -177,8 +177,8 @@ def test_a_backup_is_not_taken_from_a_node_that_lacks_a_granted_lease(tmp_path: 
     with LocalCluster(partitions=True) as cluster, cluster.client() as client:
         client.put("key", "value")
         leader = cluster.leader()
-        behind, commit = cluster.others(leader)[0], cluster.status(leader)["commit"]
-        cluster.wait_for("it has the key", lambda: cluster.status(behind)["applied"] >= commit)
+        behind = cluster.others(leader)[0]
+        cluster.settle()
         cluster.isolate(behind)
         client.lease(3600, lease_id=77)
         endpoints = ",".join(cluster.endpoint(node_id) for node_id in (behind, leader))

@@ -12,7 +12,7 @@ from integration.etcd.etcd_starts import post
 from integration.support.gateways import GatewayCluster, is_healthy
 from integration.support.hardware.altered_replicas import alter
 from integration.support.node_processes import BOTH_ENGINES, NodeProcesses, wait_registered
-from integration.support.replicas import at_node, details, findings_of, wait_applied
+from integration.support.replicas import at_node, details, findings_of
 from metastore import Client, ClusterCorrupt, ReplicaCorrupt
 from metastore.client.results import ReplicaCheck
 from metastore.testing.waiting import eventually
@@ -28,7 +28,7 @@ def fill(cluster: NodeProcesses, client: Client) -> None:
     for number in range(150):
         client.put(f"n{number}", "v")
     wait_registered(client, *cluster.node_ids)
-    wait_applied(cluster, 150, cluster.node_ids)
+    cluster.settle()
 
     def all_saved() -> bool:
         nodes = (details(cluster, node_id) for node_id in cluster.node_ids)
@@ -41,7 +41,8 @@ def damage(cluster: NodeProcesses, victim: int) -> None:
     cluster.kill(victim)
     alter(cluster, victim, ALTERED, FALSE)
     cluster.start(victim)
-    wait_applied(cluster, cluster.status(cluster.leader())["commit"], [victim])
+    cluster.leader()
+    cluster.settle()
 
 
 def verdicts(found: ReplicaCheck) -> dict[int, str]:

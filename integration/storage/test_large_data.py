@@ -24,9 +24,9 @@ import pytest
 
 from integration.support.hardware import memory_limit
 from integration.support.node_processes import NodeProcesses, ask_status
+from integration.support.replicas import wait_for_same_hash
 from integration.support.workloads.filling import fill, some_are_right
 from integration.support.workloads.load import Written, start_writers
-from metastore import Client
 from metastore.testing.waiting import eventually
 
 MIB = 1 << 20
@@ -182,12 +182,7 @@ def test_an_empty_node_joins_under_write_load_and_catches_up(
         writers = start_writers(client, "load", count=WRITERS, timeout_s=20)
         try:
             cluster.start(3)
-            target = cluster.status(leader)["commit"]
-            eventually(
-                "the empty node has caught up under load",
-                lambda: cluster.status(3).get("applied", 0) >= target,
-                LONG_S,
-            )
+            cluster.settle(LONG_S)
             watch.lap(f"{engine}: an empty node has caught up with {count} keys, under load")
         finally:
             written.stop(writers)
@@ -227,18 +222,11 @@ def all_hold_the_same(cluster: NodeProcesses) -> None:
     """Checks that all nodes have the same data at one revision. Each node computes its own hash."""
     with cluster.client(timeout_s=60.0) as client:
         revision = client.put("last", "one").revision
-    eventually(
-        "all nodes have reached the last revision",
-        lambda: all(detail(cluster, n, "store", "revision") >= revision for n in cluster.node_ids),
-    )
+    stores = [status["store"] for status in cluster.settle().values()]
+    assert [store["revision"] for store in stores] == [revision] * len(cluster.node_ids)
     # With so many keys, computing the hash takes longer than the time after which a client repeats
     # its request.
     if IS_LONG:
-        counts = {detail(cluster, n, "store", "key_count") for n in cluster.node_ids}
-        assert len(counts) == 1
-        return
-    hashes = set()
-    for node_id in cluster.node_ids:
-        with Client(cluster.endpoint(node_id), is_pinned=True, timeout_s=60.0) as client:
-            hashes.add(client.admin.hash(revision, level="local").hash)
-    assert len(hashes) == 1
+        assert len({store["key_count"] for store in stores}) == 1
+    else:
+        wait_for_same_hash(cluster, revision)

@@ -78,7 +78,8 @@ def test_large_values_are_written_watched_backed_up_and_sent_to_a_new_member(
         eventually("the log is compacted", lambda: "snapshot saved" in cluster.log(1))
         cluster.join(4)
         wait_for_state(client, 4, "member")
-        eventually("node 4 has the value", lambda: local_value(cluster, 4, "large") == values[2])
+        cluster.settle()
+        assert local_value(cluster, 4, "large") == values[2]
         assert "snapshot received" in cluster.log(4)
         assert {cluster.status(node_id)["term"] for node_id in cluster.node_ids} == {term}
 

@@ -40,11 +40,7 @@ def test_a_node_that_lost_acknowledged_entries_stops_when_the_leader_relies_on_t
         older = shutil.copytree(cluster.data_dir(follower), tmp_path / "older")
         cluster.start(follower)
         write(client, "k", 20)
-        target = cluster.status(cluster.leader())["commit"]
-        eventually(
-            "the follower acknowledged it all",
-            lambda: cluster.status(follower).get("applied", 0) >= target,
-        )
+        cluster.settle()
         cluster.kill(follower)
         replace_directory(cluster.data_dir(follower), older)
         cluster.launch(follower)

@@ -77,11 +77,9 @@ def test_a_full_store_refuses_writes_on_every_replica_until_data_is_deleted(
         cluster.leader(cluster.others(leader))
         check_refusals(client)
         cluster.start(leader)
-        wait_for_alarms(cluster, (int(Alarm.NOSPACE),))
-        eventually(
-            "the status says it (it is published once a tick)",
-            lambda: "NOSPACE" in " ".join(details(cluster, leader).get("alarms", ())),
-        )
+        status = cluster.settle()[leader]
+        assert {alarms_at(cluster, n) for n in cluster.node_ids} == {(int(Alarm.NOSPACE),)}
+        assert "NOSPACE" in " ".join(status["alarms"])
 
         # Reads and deletions are still possible.
         assert client.range("fill/", "fill0", count_only=True).count == count

@@ -8,7 +8,7 @@ from functools import partial
 
 from integration.support.etcd_tools import run
 from integration.support.node_processes import NodeProcesses, wait_registered
-from integration.support.replicas import details, wait_applied
+from integration.support.replicas import details
 from metastore import Client
 from metastore.node.exit_codes import NodeExitCode
 from metastore.testing.waiting import eventually
@@ -40,8 +40,7 @@ def test_a_cluster_can_be_recovered_from_one_of_three_nodes_with_all_acknowledge
     with cluster.client() as client:
         for key, value in wanted.items():
             client.put(key, value)
-    applied = max(cluster.status(node_id)["applied"] for node_id in cluster.node_ids)
-    wait_applied(cluster, applied, [1])
+    cluster.settle()
     cluster.kill(1)
     cluster.leader([2, 3])
     refused = recover(cluster, 1)
@@ -81,7 +80,7 @@ def test_a_node_that_has_the_only_copy_of_a_write_says_so_when_it_is_refused(
     cluster.start(2, 3)
     with Client([cluster.endpoint(2), cluster.endpoint(3)], timeout_s=30) as client:
         client.put("order", "paid")
-    wait_applied(cluster, cluster.status(cluster.leader([2, 3]))["commit"], [2, 3])
+    cluster.settle()
     eventually("both have registered", lambda: all(is_ready(cluster, n) for n in (2, 3)))
     cluster.start(1)
     for node_id in (2, 3):

@@ -4,9 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
-from integration.support.lagging_followers import all_hold_the_same, leave_behind, log_of
+from integration.support.lagging_followers import all_hold_the_same, leave_behind
 from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
-from metastore.testing.waiting import eventually
 
 OPTIONS = ("--snapshot-entries", "100", "--snapshot-trailing-entries", "10")
 
@@ -32,8 +31,6 @@ def test_a_follower_behind_the_compacted_log_catches_up_through_a_snapshot(
     leader = compacting.leader()
     all_hold_the_same(compacting)
     assert "snapshot sent" in compacting.log(leader)
-    eventually(
-        "the follower's log begins where the snapshot ends (this is published once a tick)",
-        lambda: log_of(compacting, follower).get("first_index", 0) > 100,
-    )
+    log = compacting.settle()[follower]["log"]
+    assert log["first_index"] > 100, "the follower's log begins where the snapshot ends"
     assert "snapshot received" in compacting.log(follower)

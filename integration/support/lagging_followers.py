@@ -40,11 +40,7 @@ def contents(cluster: NodeProcesses, node_id: int) -> list[tuple[bytes, bytes, i
 
 
 def all_hold_the_same(cluster: NodeProcesses) -> None:
-    def have_applied_the_same() -> bool:
-        answers = [cluster.status(node_id) for node_id in cluster.node_ids]
-        return len({(a.get("applied"), a.get("commit")) for a in answers}) == 1
-
-    eventually("all nodes have applied the same", have_applied_the_same)
+    cluster.settle()
     first, *rest = [contents(cluster, node_id) for node_id in cluster.node_ids]
     assert first
     assert all(other == first for other in rest)

@@ -27,6 +27,7 @@ from metastore.node.command_line import PROGRAM, node_command
 from metastore.node.exit_codes import NodeExitCode
 from metastore.testing.node_process import NodeFailed, NodeProcess
 from metastore.testing.ports import LOOPBACK, free_ports
+from metastore.testing.settling import StatusPoller
 from metastore.testing.waiting import eventually
 from metastore.transport.addresses import NodeAddress, parse_node_address
 
@@ -281,6 +282,16 @@ class NodeProcesses:
     def status(self, node_id: int) -> dict[str, Any]:
         address = self.address(node_id, "status")
         return ask_status(address, context=self.context, keys=self.status_keys)
+
+    def settle(self, timeout_s: float = DEADLINE_S) -> dict[int, dict[str, Any]]:
+        """Waits until all running nodes have applied what was committed before this call, and
+        returns their fresh, full statuses. See `LocalCluster.settle`."""
+
+        def ask(node_id: int) -> dict[str, Any]:
+            address = self.address(node_id, "status")
+            return ask_status(address, "status", context=self.context, keys=self.status_keys)
+
+        return StatusPoller(ask, sorted(self.pids), timeout_s).settle()
 
     def leader(self, among: Sequence[int] = ()) -> int:
         """Waits until all nodes in `among` (default: all nodes) report the same leader and term,

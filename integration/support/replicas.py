@@ -5,18 +5,15 @@ Complements node_processes.py, for tests of whole scenarios.
 """
 
 import signal
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
 from integration.support.node_processes import NodeProcesses, ask_status
-from metastore import Client, MetastoreError
-from metastore.client.results import HashResult
+from metastore import Client
 from metastore.health.verdict import judge_node
 from metastore.testing.waiting import eventually
 from metastore.transport.peers.peer_handshake import BootstrapId
-
-Hash = tuple[int, int, int]  # revision, checksum, compacted revision
 
 
 def details(cluster: NodeProcesses, node_id: int) -> dict[str, Any]:
@@ -40,11 +37,6 @@ def bootstrap_of(cluster: NodeProcesses, node_id: int) -> BootstrapId:
     return BootstrapId(*eventually(f"node {node_id} names its bootstrap", named))
 
 
-def snapshots_received(cluster: NodeProcesses, node_id: int) -> int:
-    """Returns how many snapshots the node has received since its start."""
-    return int(details(cluster, node_id).get("counters", {}).get("snapshots.received", 0))
-
-
 def at_node(cluster: NodeProcesses, node_id: int, **options: Any) -> Client:
     """Returns a client that connects only to this node."""
     address = cluster.endpoint(node_id)
@@ -52,39 +44,15 @@ def at_node(cluster: NodeProcesses, node_id: int, **options: Any) -> Client:
     return Client(address, is_pinned=True, context=cluster.context, **options)
 
 
-def hash_at(cluster: NodeProcesses, node_id: int, revision: int = 0) -> Hash | None:
-    """Returns the hash of this node's own data, or None if the node cannot answer."""
-    with at_node(cluster, node_id) as client:
-        try:
-            found: HashResult = client.admin.hash(revision, level="local")
-        except MetastoreError:
-            return None
-    return found.hash_revision, found.hash, found.compact_revision
-
-
-def wait_for_same_hash(cluster: NodeProcesses, revision: int) -> Hash:
-    """Waits until every node has the revision, then checks that all hashes are equal. Returns the
-    hash.
-    """
-    hashes = [
-        eventually(
-            f"node {node_id} has revision {revision}",
-            lambda node_id=node_id: hash_at(cluster, node_id, revision),  # type: ignore[misc]
-        )
-        for node_id in cluster.node_ids
-    ]
+def wait_for_same_hash(cluster: NodeProcesses, revision: int) -> None:
+    """Settles the cluster, then checks that all nodes have the same data at the revision."""
+    cluster.settle()
+    hashes = []
+    for node_id in cluster.node_ids:
+        with at_node(cluster, node_id, timeout_s=60) as client:
+            found = client.admin.hash(revision, level="local")
+        hashes.append((found.hash_revision, found.hash, found.compact_revision))
     assert len(set(hashes)) == 1, f"at revision {revision}: {hashes}"
-    return hashes[0]
-
-
-def wait_applied(cluster: NodeProcesses, index: int, node_ids: Iterable[int]) -> None:
-    for node_id in node_ids:
-        eventually(
-            f"node {node_id} has applied {index}",
-            lambda node_id=node_id: (  # type: ignore[misc]
-                cluster.status(node_id).get("applied", 0) >= index
-            ),
-        )
 
 
 @contextmanager

@@ -6,6 +6,7 @@
     redirection  redirects `open` and `Client()` to a test cluster; sharing.py reuses clusters
                  across tests, and application.py cleans up each test's clients and jobs
     links        network links that a test can cut
+    settling     waits until the statuses of the nodes are up to date
     waiting      waits for conditions
     guardian     a helper process that kills the nodes when the test process exits
 

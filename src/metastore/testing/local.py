@@ -7,7 +7,8 @@ processes. Status sockets are never cut off, so a test can observe both sides of
 import http.client
 import os
 import signal
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, TypeVar
@@ -24,6 +25,7 @@ from metastore.testing.links import Wiring
 from metastore.testing.node_process import NodeFailed
 from metastore.testing.nodes import ROLES, Engine, Nodes, allocate_ports, checked_settings
 from metastore.testing.ports import LOOPBACK
+from metastore.testing.settling import StatusPoller
 from metastore.testing.waiting import WAIT_S, eventually
 
 if TYPE_CHECKING:
@@ -277,26 +279,32 @@ class LocalCluster(Nodes):
             TimeoutError: `timeout_s` seconds have passed. The message contains `what` and the last
                 log lines of every node.
         """
-        try:
+        with self._logs_on_timeout():
             return eventually(what, condition, timeout_s)
-        except TimeoutError as error:
-            raise TimeoutError(f"{error}\n{self.log_tail()}") from None
 
-    def settle(self, timeout_s: float = WAIT_S) -> None:
-        """Waits until all running nodes have applied every entry that the leader has committed.
+    def settle(self, timeout_s: float = WAIT_S) -> Mapping[int, StatusReply]:
+        """Waits until all running nodes have applied every entry that was committed before this
+        call.
+
+        Returns:
+            The statuses by node ID. Unlike those of `statuses`, they are never older than this
+            wait, so a test can assert on them at once.
 
         Raises:
             TimeoutError: `timeout_s` seconds have passed.
         """
+        with self._logs_on_timeout():
+            return self._poller(timeout_s).settle()
 
-        def all_applied() -> bool:
-            replies = self.statuses()
-            commit = max((reply["commit"] for reply in replies.values()), default=0)
-            return sorted(replies) == self.running and all(
-                reply["applied"] == commit for reply in replies.values()
-            )
+    def _poller(self, timeout_s: float) -> StatusPoller[StatusReply]:
+        return StatusPoller(lambda n: self.statuses(n).get(n), self.running, timeout_s)
 
-        self.wait_for("all nodes have applied the same entries", all_applied, timeout_s)
+    @contextmanager
+    def _logs_on_timeout(self) -> Iterator[None]:
+        try:
+            yield
+        except TimeoutError as error:
+            raise TimeoutError(f"{error}\n{self.log_tail()}") from None
 
     # Start and stop
 
@@ -380,7 +388,9 @@ class LocalCluster(Nodes):
                 client.batch(revokes, return_errors=True)
             while found := client.range(*ALL_KEYS, limit=_DELETED_AT_ONCE, keys_only=True).items:
                 client.delete_range(found[0].key, found[-1].key + b"\0")
-        self.settle()
+        with self._logs_on_timeout():
+            # This runs before every test, and `settle` would take several times as long.
+            self._poller(WAIT_S).wait_until_applied()
 
     # Members
 

@@ -113,6 +113,25 @@ def test_a_partition_does_not_cut_links_within_one_side(cluster: LocalCluster) -
     cluster.settle()
 
 
+@pytest.mark.extended
+def test_settle_returns_statuses_that_include_the_latest_write(cluster: LocalCluster) -> None:
+    client = cluster.client()
+    for _ in range(5):
+        revision = client.put("k", "v").revision
+        revisions = {n: status["store"]["revision"] for n, status in cluster.settle().items()}
+        assert revisions == dict.fromkeys(cluster.node_ids, revision)
+
+
+@pytest.mark.extended
+def test_settle_names_the_node_that_stays_behind(cluster: LocalCluster) -> None:
+    leader = cluster.leader()
+    behind = cluster.others(leader)[0]
+    cluster.isolate(behind)
+    cluster.client(leader).put("k", "v")
+    with pytest.raises(TimeoutError, match=f"node {behind} has applied index"):
+        cluster.settle(timeout_s=3)
+
+
 def test_one_direction_of_a_link_can_be_cut(cluster: LocalCluster) -> None:
     leader = cluster.leader()
     deaf = cluster.others(leader)[0]
