@@ -30,7 +30,9 @@ jobs:
           cache: pip
           cache-dependency-path: requirements-dev.txt
       - run: python3 scripts/run_tests.py
-      - run: python3 scripts/run_tests.py --extended
+      # The extended tier runs once for each system: here for macOS, and in `complete` for Linux.
+      - if: matrix.system == 'macos-latest' && matrix.python == '3.14'
+        run: python3 scripts/run_tests.py --extended
 
   complete:
     name: As root, without skipped tests
