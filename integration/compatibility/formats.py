@@ -15,6 +15,7 @@ from integration.compatibility import history
 from integration.compatibility.layouts import example_of, fields_of
 from metastore.base.decoding import pack
 from metastore.embedded import files
+from metastore.embedded import messages as control
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.memory import segments
 from metastore.engines.memory.store import MemoryStore, empty_state
@@ -199,8 +200,21 @@ def _folder(folder: Path) -> Examples:
 
 
 def _control_protocol(_: Path) -> Examples:
-    start = files.Start({"engine": "memory"}, "0.1.0", {"address": "a:1"}, "a")
-    yield Example("attach", files.encode("attach", start=start._asdict()), allows_new_keys=True)
+    start = control.Start({"engine": "memory"}, "0.1.0", {"address": "a:1"}, "a")
+    for message in (
+        control.Launch(start, True, 60.0, 1000, ["/app"]),
+        control.Attach(start),
+        control.Ready("a:1", "secret", start.settings, {"version": "0.1.0"}, "a"),
+        control.Outdated(True, {"version": "0.1.0"}),
+        control.Replace(start),
+        control.Handover(),
+        control.Leases([1]),
+        control.Stop(),
+        control.Stopping([1]),
+        control.Failed("the cause", "SettingsInvalid", True, start),
+    ):
+        name = type(message).__name__.lower()
+        yield Example(name, control.encode(message), allows_new_keys=True)
     types = {name: type(value).__name__ for name, value in releases.own_release().items()}
     yield Example("release of a node", json.dumps(types).encode(), allows_new_keys=True)
 
@@ -222,7 +236,7 @@ FORMATS = {
     ),
     "folder": Format("FOLDER_FORMAT_VERSION", files.FOLDER_FORMAT_VERSION, _folder),
     "control-protocol": Format(
-        "CONTROL_PROTOCOL_VERSION", files.CONTROL_PROTOCOL_VERSION, _control_protocol
+        "CONTROL_PROTOCOL_VERSION", control.CONTROL_PROTOCOL_VERSION, _control_protocol
     ),
 }
 

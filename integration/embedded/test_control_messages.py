@@ -6,12 +6,14 @@ from contextlib import suppress
 
 import pytest
 
-from integration.support.opened_folders import Programs, node_of
-from metastore.embedded import files
+from integration.support.opened_folders import Programs, control_line, node_of
+from metastore.embedded import files, links
+from metastore.embedded.messages import Attach, Failed, Outdated, Replace, Start, encode
+from metastore.health.releases import own_release
 
 
 def connect(programs: Programs) -> socket.socket:
-    link = files.connect_or_none(programs.folder)
+    link = links.connect_or_none(programs.folder)
     assert link is not None
     link.settimeout(30)
     return link
@@ -26,8 +28,8 @@ def test_an_attach_message_cannot_name_a_program(programs: Programs) -> None:
     names = {"python": str(program), "import_path": [str(programs.root)]}
     with connect(programs) as link:
         start = {"settings": {"python": str(program)}, "version": "999", "known": {}} | names
-        files.send(link, "attach", start=start)
-        assert not next(files.messages_of(link, "outdated"))["has_other_settings"]
+        link.sendall(control_line("attach", start=start))
+        assert next(links.messages_of(link)) == Outdated(False, own_release())
     store.put("key", "value")
     assert node_of(programs.folder) == node
     assert not proof.exists()
@@ -38,8 +40,8 @@ def test_malformed_messages_end_only_their_own_link(programs: Programs) -> None:
     node = node_of(programs.folder)
     starts = [None, [], {"settings": {"name": 1}, "version": "", "known": {}}]
     starts += [{"settings": {}, "version": version, "known": {}} for version in (1, "9" * 9999)]
-    lines = [files.encode(kind, start=start) for kind in ("attach", "replace") for start in starts]
-    lines += [b"[" * 100_000, b"17", b"{}", files.encode("leases", ids=1), b"x" * (2 << 20)]
+    lines = [control_line(kind, start=start) for kind in ("attach", "replace") for start in starts]
+    lines += [b"[" * 100_000, b"17", b"{}", control_line("leases", ids=1), b"x" * (2 << 20)]
     for line in lines:
         with connect(programs) as link, suppress(ConnectionError):
             link.sendall(line.strip() + b"\n")
@@ -51,7 +53,7 @@ def test_malformed_messages_end_only_their_own_link(programs: Programs) -> None:
 
 def test_a_user_that_does_not_read_blocks_nobody(programs: Programs) -> None:
     programs.open()
-    attach = files.encode("attach", start=files.Start({}, "", {})._asdict())
+    attach = encode(Attach(Start({}, "", {})))
     with connect(programs) as deaf, connect(programs):
         deaf.sendall(attach * 20_000)
         assert programs.open().put("key", "value")
@@ -69,7 +71,7 @@ def test_a_silent_connection_is_closed(programs: Programs, monkeypatch: pytest.M
 def test_the_lock_is_never_free_between_a_node_and_its_successor(programs: Programs) -> None:
     programs.open().close()
     with connect(programs) as link:
-        files.send(link, "replace", start=files.Start({}, "999", {})._asdict())
+        links.send(link, Replace(Start({}, "999", {})))
         descriptors = socket.recv_fds(link, 4096, 2)[1]
         link.shutdown(socket.SHUT_WR)  # the node also sees an end when the successor detaches
         assert link.recv(1) == b""
@@ -91,14 +93,14 @@ def test_a_user_that_tries_again_at_once_does_not_get_the_former_failure(
     programs.folder.mkdir()
     monkeypatch.chdir(programs.folder)
     with socket.create_server(files.SOCKET, family=socket.AF_UNIX) as listener:
-        links = [connect(programs)]
+        waiting = [connect(programs)]
 
         def try_again(*_: object, **__: object) -> None:
-            assert len(links) == 1
-            links.append(connect(programs))
+            assert len(waiting) == 1
+            waiting.append(connect(programs))
 
-        monkeypatch.setattr(files, "send", try_again)
-        files.refuse_waiting(listener, {})
-    for link in links:
+        monkeypatch.setattr(links, "send", try_again)
+        links.report(Failed("the cause"), listener, [])
+    for link in waiting:
         link.close()
-    assert len(links) == 2
+    assert len(waiting) == 2

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from metastore.embedded import attachment, files
+from metastore.embedded import attachment, files, messages
 from metastore.health.releases import own_release
 from metastore.testing.waiting import WAIT_S, eventually
 
 CAUSE = "an entry cannot be read"
-FAILED = files.encode("failed", error="NodeStopped", text=CAUSE)
-READY = files.encode("ready", address="", secret_file="", settings={}, release=own_release())
+FAILED = messages.encode(messages.Failed(CAUSE))
+READY = messages.encode(messages.Ready("", "", {}, own_release()))
 
 
 def accept(listener: socket.socket) -> socket.socket:

@@ -26,12 +26,12 @@ from integration.support.opened_folders import (
 )
 from metastore.base import file_locks
 from metastore.cli.folder import stop_node
-from metastore.embedded import attachment, control, files
+from metastore.embedded import attachment, control, files, links, messages
 from metastore.testing.waiting import eventually
 
 AT_ONCE = """
     import os, pathlib, traceback, metastore
-    from metastore.embedded.files import connect_or_none
+    from metastore.embedded.links import connect_or_none
     from metastore.base.system import peer_process_id
     metastore.open
     for number in range({rounds}):
@@ -112,11 +112,11 @@ def test_a_message_to_a_dead_node_does_not_end_a_program_that_allows_sigpipe(
 ) -> None:
     program = programs.start("""
         import signal, socket
-        from metastore.embedded import files
+        from metastore.embedded import links, messages
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         link, node = socket.socketpair()
         node.close()
-        files.send(link, "leases", ids=[])
+        links.send(link, messages.Leases([]))
     """)
     assert program.wait() == 0
 
@@ -305,16 +305,16 @@ def test_a_start_that_fails_for_one_user_does_not_fail_a_user_with_other_setting
     config = programs.root / "settings.toml"
     os.mkfifo(config)  # the node waits for this file
     programs.folder.mkdir()
-    other = files.Start({"config": str(config)}, metastore.__version__, {})
+    other = messages.Start({"config": str(config)}, metastore.__version__, {})
     attachment.Launcher(programs.folder, attachment.START_S_MAX).run(other)
-    send = files.send
+    send = links.send
 
-    def send_and_let_the_start_fail(*arguments: Any, **fields: Any) -> None:
-        send(*arguments, **fields)
-        monkeypatch.setattr(files, "send", send)
+    def send_and_let_the_start_fail(*arguments: Any) -> None:
+        send(*arguments)
+        monkeypatch.setattr(links, "send", send)
         config.write_text("no TOML")
 
-    monkeypatch.setattr(files, "send", send_and_let_the_start_fail)
+    monkeypatch.setattr(links, "send", send_and_let_the_start_fail)
     assert programs.open().put("key", "value")
     assert "valid TOML" in (programs.folder / files.LOG).read_text()
 

@@ -11,7 +11,8 @@ import pytest
 
 from integration.support.opened_folders import Programs
 from integration.support.shared_volumes import Container, Volume
-from metastore.embedded import files, permissions
+from metastore.embedded import files, links, permissions
+from metastore.embedded.attachment import LAUNCHER
 from metastore.node.access.audit import NOTE_FILE
 from metastore.testing.waiting import eventually
 from metastore.transport.local_socket import REQUESTS
@@ -143,7 +144,7 @@ def test_root_starts_the_node_as_the_owner_and_without_its_variables(volume: Vol
     volume.set_access(ANN, TEAM, 0o700)
     root = volume.start(variables={"PASSWORD": "of root"}).open()
     assert {path.stat().st_uid for path in volume.path.rglob("*")} == {ANN}
-    (node,) = (one for one in root.processes() if files.LAUNCHER in one.cmdline())
+    (node,) = (one for one in root.processes() if LAUNCHER in one.cmdline())
     assert "PASSWORD" not in node.environ()
 
 
@@ -204,7 +205,7 @@ def test_a_client_does_not_carry_its_settings_to_another_store(
     (other := volume.path / "other").mkdir()
     root = volume.start()
     root.run("folder += '/data'", "0")
-    (node,) = (one for one in root.open().processes() if files.LAUNCHER in one.cmdline())
+    (node,) = (one for one in root.open().processes() if LAUNCHER in one.cmdline())
     folder.rename(volume.path / "old")
     if change == "link":
         os.chown(other, EVE, EVE)
@@ -255,7 +256,7 @@ def test_a_read_only_mount_gives_no_access(volume: Volume) -> None:
     reader = volume.start()
     assert reader.run("os.system(f'mount -o remount,bind,ro {folder}')") == 0
     assert "is on a read-only mount" in reader.run(OPEN)
-    for first_byte in (REQUESTS, files.CONTROL):
+    for first_byte in (REQUESTS, links.CONTROL):
         for proof in ("", "os.open(folder + '/socket', os.O_PATH)", "os.open('.', os.O_PATH)"):
             answer = reader.run(
                 "import socket; link = socket.socket(socket.AF_UNIX); link.settimeout(10)",
@@ -267,7 +268,7 @@ def test_a_read_only_mount_gives_no_access(volume: Volume) -> None:
 
 
 def test_the_children_of_a_node_import_nothing_from_the_folder(volume: Volume) -> None:
-    (node,) = (one for one in volume.start().open().processes() if files.LAUNCHER in one.cmdline())
+    (node,) = (one for one in volume.start().open().processes() if LAUNCHER in one.cmdline())
     (volume.path / "planted.py").touch()
     child = [sys.executable, "-m", "planted"]
     done = subprocess.run(child, cwd=volume.path, env=node.environ(), capture_output=True)

@@ -7,15 +7,22 @@ from collections.abc import Iterator
 from contextlib import chdir, contextmanager, suppress
 
 import pytest
+from msgspec.structs import replace
 
 import metastore
-from integration.support.opened_folders import Programs, free_address, next_release, node_of
+from integration.support.opened_folders import (
+    Programs,
+    control_line,
+    free_address,
+    next_release,
+    node_of,
+)
 from metastore.cli.folder import stop_node
-from metastore.embedded import files
+from metastore.embedded import files, links, messages
 from metastore.testing.waiting import eventually
 from metastore.transport.encryption.secret import create_secret_file
 
-LATER_MESSAGE = files.encode("ready", protocol=files.CONTROL_PROTOCOL_VERSION + 1)
+LATER_MESSAGE = control_line("ready", protocol=messages.CONTROL_PROTOCOL_VERSION + 1)
 
 
 @pytest.mark.parametrize("name", [files.LAST_START, files.REFUSAL])
@@ -33,7 +40,7 @@ def test_a_file_of_a_later_format_is_reported_and_left_alone(programs: Programs,
 def test_unknown_fields_and_settings_do_not_prevent_a_start(programs: Programs) -> None:
     programs.open().close()
     stop_node(programs.folder)
-    stored = files.read_json(programs.folder / files.LAST_START)
+    stored = files.read_json(programs.folder / files.LAST_START, dict)
     stored["settings"]["later_setting"] = "1"
     files.write_json(programs.folder, files.LAST_START, stored | {"later_field": 1})
     assert programs.open().put("key", "value")
@@ -42,16 +49,17 @@ def test_unknown_fields_and_settings_do_not_prevent_a_start(programs: Programs) 
 
 def test_a_node_ignores_unknown_kinds_and_reports_a_later_protocol(programs: Programs) -> None:
     programs.open()
-    node, link = node_of(programs.folder), files.connect_or_none(programs.folder)
+    node, link = node_of(programs.folder), links.connect_or_none(programs.folder)
     assert link is not None
     with link:
         link.settimeout(30)
-        files.send(link, "later kind")
-        files.send(link, "attach", start=files.Start({}, "", {})._asdict() | {"later_field": 1})
-        assert next(files.messages_of(link, "ready"))
-        files.send(link, "stop", protocol=files.CONTROL_PROTOCOL_VERSION + 1)
-        (failure,) = files.messages_of(link, "failed")
-    assert "later release" in failure["text"]
+        link.sendall(control_line("later kind"))
+        start = {"settings": {}, "version": "", "known": {}, "later_field": 1}
+        link.sendall(control_line("attach", start=start))
+        assert isinstance(next(links.messages_of(link)), messages.Ready)
+        links.send(link, messages.Stop(protocol=messages.CONTROL_PROTOCOL_VERSION + 1))
+        (failure,) = links.messages_of(link)
+    assert "later release" in failure.text
     assert programs.open().put("key", "value")
     assert node_of(programs.folder) == node
 
@@ -98,7 +106,7 @@ def test_stop_reports_a_node_with_a_later_protocol(programs: Programs) -> None:
 
 
 def test_a_program_ignores_unknown_kinds_of_messages(programs: Programs) -> None:
-    reply = files.encode("failed", error="LaterError", text="the cause") + files.encode("later")
+    reply = control_line("failed", error="LaterError", text="the cause") + control_line("later")
     with (
         node_that_replies(programs, reply),
         pytest.raises(metastore.NodeStopped, match="the cause"),
@@ -107,7 +115,7 @@ def test_a_program_ignores_unknown_kinds_of_messages(programs: Programs) -> None
 
 
 def test_a_program_starts_its_own_node_if_an_older_one_has_failed(programs: Programs) -> None:
-    reply = files.encode("failed", error="NodeStopped", text="unreadable", version="0.0.1")
+    reply = messages.encode(messages.Failed("unreadable", start=messages.Start({}, "0.0.1", {})))
     with node_that_replies(programs, reply):
         assert programs.open().put("key", "value")
 
@@ -116,8 +124,8 @@ def test_calls_name_a_failure_while_the_restarted_node_has_no_leader(programs: P
     create_secret_file(secret := programs.root / "secret")
     members = [free_address() for _ in range(3)]  # the others never start
     settings = {"members": ",".join(members), "address": members[0], "secret_file": str(secret)}
-    ready = files.encode("ready", address="", secret_file="", settings=settings, release={})
-    failed = files.encode("failed", error="NodeStopped", text="an entry is unreadable")
+    ready = control_line("ready", address="", secret_file="", settings=settings, release={})
+    failed = control_line("failed", error="NodeStopped", text="an entry is unreadable")
     with node_that_replies(programs, ready, failed):
         store = programs.open()
 
@@ -134,9 +142,8 @@ def test_calls_name_a_failure_while_the_restarted_node_has_no_leader(programs: P
 def test_an_installation_that_was_downgraded_in_place_reports_a_later_program(
     programs: Programs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    encode = files.encode
-    later = {"protocol": files.CONTROL_PROTOCOL_VERSION + 1}
-    monkeypatch.setattr(files, "encode", lambda kind, **fields: encode(kind, **fields | later))
+    encode, later = messages.encode, messages.CONTROL_PROTOCOL_VERSION + 1
+    monkeypatch.setattr(messages, "encode", lambda one: encode(replace(one, protocol=later)))
     with pytest.raises(metastore.NodeStopped, match="later release"):
         programs.open()
 

@@ -1,5 +1,6 @@
 """Folders of `metastore.open`, and programs that use them. Nothing runs after the test."""
 
+import json
 import os
 import re
 import shutil
@@ -15,7 +16,8 @@ import psutil
 
 import metastore
 from integration.support.node_changes import PutOfNextRelease
-from metastore.embedded.files import LAUNCHER
+from metastore.embedded.attachment import LAUNCHER
+from metastore.embedded.messages import CONTROL_PROTOCOL_VERSION
 from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually
 from metastore.transport.protocol.schema import code_of
@@ -89,6 +91,12 @@ def next_release(path: Path) -> dict[str, str]:
         assert count == 1, name
         (package / name).write_text(text)
     return os.environ | {"PYTHONPATH": str(path)}
+
+
+def control_line(kind: str, **fields: object) -> bytes:
+    """Returns a control message that this release need not be able to create."""
+    message = {"protocol": CONTROL_PROTOCOL_VERSION, "kind": kind, **fields}
+    return json.dumps(message).encode() + b"\n"
 
 
 def free_address() -> str:

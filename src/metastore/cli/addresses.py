@@ -33,7 +33,7 @@ from metastore.client.target import (
     parse_endpoints,
     url_of_environment_or_none,
 )
-from metastore.embedded import files
+from metastore.embedded import files, links
 from metastore.embedded.attachment import START_S_MAX, Attachment
 from metastore.transport.addresses import DEFAULT_ADDRESS, folder_endpoint
 from metastore.transport.encryption.secret import read_secret_file
@@ -205,7 +205,7 @@ def reach_folder(ctx: click.Context) -> ReachedFolder:
     folder = existing_folder(ctx)
     check_access(folder)
     last = last_start(folder)
-    if (link := files.connect_or_none(folder)) is not None:
+    if (link := links.connect_or_none(folder)) is not None:
         link.close()
     if link is None and last.others and not (folder / files.REFUSAL).exists():
         addresses = [last.address, *last.others]

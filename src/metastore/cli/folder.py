@@ -10,6 +10,7 @@ from importlib import import_module
 from pathlib import Path
 
 import click
+from msgspec.structs import replace
 
 from metastore.base import file_locks, system, trusted_paths
 from metastore.base.atomic_files import NamelessFile
@@ -18,7 +19,7 @@ from metastore.cli.exit_codes import fail, warn
 from metastore.cli.options import global_options
 from metastore.client.errors import NodeStopped
 from metastore.client.target import URL_VARIABLE
-from metastore.embedded import files, permissions
+from metastore.embedded import files, links, messages, permissions
 
 STOP_S_MAX = 60.0
 POLL_INTERVAL_S = 0.02
@@ -189,7 +190,7 @@ def last_start(folder: Path) -> files.LastStart:
 def remember(folder: Path, **settings: str) -> None:
     """Adds settings for the next start of the folder's node."""
     last = last_start(folder)
-    files.write_last_start(folder, last._replace(settings=last.settings | settings))
+    files.write_last_start(folder, replace(last, settings=last.settings | settings))
     files.correct_modes(folder)
 
 
@@ -308,7 +309,7 @@ def stop_node(folder: Path) -> list[int] | None:
     """Stops the node, and returns its users' process IDs, or None if no node is running."""
     users = None
     # A node that is replaced at this moment ends the link without an answer.
-    while users is None and (link := files.connect_or_none(folder)) is not None:
+    while users is None and (link := links.connect_or_none(folder)) is not None:
         with link:
             users = _ask_to_stop(folder, link)
     return users
@@ -317,11 +318,12 @@ def stop_node(folder: Path) -> list[int] | None:
 def _ask_to_stop(folder: Path, link: socket.socket) -> list[int] | None:
     users = None
     link.settimeout(STOP_S_MAX)
-    files.send(link, "stop")
+    links.send(link, messages.Stop())
     try:
-        for message in files.messages_of(link, "stopping"):
-            users = message["users"]
-    except files.LaterRelease as error:
+        for message in links.messages_of(link):
+            if isinstance(message, messages.Stopping):
+                users = message.users
+    except messages.LaterRelease as error:
         raise NodeStopped(f"cannot use the folder {folder}: {error}") from None
     except TimeoutError:
         text = f"the node did not stop within {STOP_S_MAX:g} s; see {folder / files.LOG}"

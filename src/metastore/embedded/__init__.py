@@ -1,14 +1,28 @@
 """`metastore.open(folder)`: an application's processes share one node, which starts on demand.
 
-opening      the `open` function, which chooses between a folder and a remote cluster
-aio          the same for asyncio
-attachment   one process's link to the folder's node; starts and restarts the node
-files        the files in a folder, and the control messages on its socket
-permissions  who may use a folder, and the modes of its files
-launcher     entry point of the node process: takes the lock, or takes over from the running node
-host         runs the node with the folder's settings, and reports failures
-control      the thread in the node process that accepts connections and monitors the users
+The lifecycle consists of two state machines, which use neither I/O nor a clock:
 
-The first three modules run in the application, and the last three in the node process. See
-docs/decisions/0025 for the rationale.
+messages      the control messages between the processes
+user_machine  the states of a process that uses the folder
+host_machine  the states of a process that runs its node
+
+In the application:
+
+opening       the `open` function, which chooses between a folder and a remote cluster
+aio           the same for asyncio
+attachment    drives the UserMachine: connects to the node, and starts and restarts it
+
+In the node process:
+
+launcher      the entry point; drives the HostMachine until the process has the lock and the socket
+host          runs the node with the folder's settings
+control       the thread that drives the HostMachine while the node runs, and monitors the users
+
+In both:
+
+files         the files in a folder
+links         the folder's socket, and the connections that carry control messages
+permissions   who may use a folder, and the modes of its files
+
+See docs/decisions/0025 for the rationale.
 """

@@ -2,7 +2,7 @@
 
 The thread hands request connections to the node's loop. On control connections, it greets users and
 revokes the leases of users that have died. It also stops a node that is no longer needed, maintains
-file permissions, and rotates the log. files.py describes the messages.
+file permissions, and rotates the log. The HostMachine decides on replies and stops.
 
 A closed link proves nothing, because its process may still be working under a lock. Leases are
 therefore revoked only when the kernel reports that the process has exited, and only the kernel is
@@ -27,16 +27,16 @@ from pathlib import Path
 
 import zmq
 
-from metastore import __version__
 from metastore.base.private_files import share_new_files
 from metastore.base.system import peer_process_id, receive_first_byte, watch_peer_end
 from metastore.client.client import Client
 from metastore.client.connections.client_keys import read_security
 from metastore.client.errors import MetastoreError, RequestRefused
 from metastore.client.target import Target
-from metastore.embedded import files
+from metastore.embedded import files, links, messages
+from metastore.embedded.host_machine import Event, HostMachine, State
 from metastore.embedded.permissions import Access
-from metastore.health.releases import own_release, version_key
+from metastore.health.releases import own_release
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.storage.identity import IDENTITY_FILE
 from metastore.transport import limits
@@ -46,7 +46,6 @@ from metastore.transport.local_socket import REQUESTS, LocalClients
 from metastore.transport.status_socket import StatusServer
 
 LOG = logging.getLogger("metastore.folder")
-LINGER_S = 5.0  # a sole node outlives its last user by this time, so a reload does not restart it
 LOG_BYTES_MAX = 5 << 20
 POLL_INTERVAL_S = 1.0  # between two looks at the files of the folder
 CLOSED_USERS_MAX = 256  # whose processes are still watched; the leases of older ones must expire
@@ -61,7 +60,7 @@ class FolderUser:
     """
 
     link: socket.socket
-    reader: files.Reader
+    reader: links.Reader
     process_id: int
     end: int | None
     is_attached: bool = False
@@ -69,22 +68,22 @@ class FolderUser:
 
 
 class Control:
-    """The control thread. `differs` is Host._differs, and `version` is the version of the user that
-    started this node."""
+    """The control thread. `differs` is Host._differs."""
 
     def __init__(
         self,
         folder: Path,
+        machine: HostMachine,
         folder_lock: int,
         listener: socket.socket,
-        version: str,
-        differs: Callable[[files.Start], bool],
+        local: LocalClients,
+        differs: Callable[[messages.Start], bool],
     ) -> None:
         self._folder = folder
+        self._machine = machine
         self._folder_lock = folder_lock
         self._listener = listener
-        # A process that was started before a downgrade must not replace the node again and again.
-        self._version = max(version_key(version), version_key(__version__))
+        self._local = local
         self._differs = differs
         self._access = Access.of(Path())
         share_new_files(self._access.mode)
@@ -92,45 +91,47 @@ class Control:
         self._is_outdated = not self._access.fits_socket(files.SOCKET)
         self._silent: dict[socket.socket, float] = {}  # new links and their deadlines, oldest first
         self._selector = selectors.DefaultSelector()
-        self._lock = threading.Lock()  # between the thread and `end`
+        self._lock = threading.Lock()  # between the thread and `close`
+        self._is_closed = False
         self._users: set[FolderUser] = set()
         self._closed: dict[FolderUser, None] = {}  # with leases and a living process, oldest first
         self._status: StatusServer | None = None
-        self._unused_since = 0.0
-        self._is_stopping = False
-        self.is_started = self.has_successor = False
-        self.missing_host = ""  # see files.py
 
-    def serve(self, started: files.LastStart, board: StatusBoard, local: LocalClients) -> None:
+    def serve(self, started: files.LastStart, missing_host: str, board: StatusBoard) -> None:
         """Starts serving. Called again if the node is reopened. Raises OSError."""
-        self._started, self._board, self._local = started, board, local
-        if not self.is_started:
+        self._others, self._board = started.others, board
+        self._ready = messages.Ready(
+            started.address, started.secret_file, started.settings, own_release(), missing_host
+        )
+        if self._machine.state is State.STARTING:
             files.correct_modes(Path())
-            self._revoker = Revoker(started.secret_file)
+            self._client = Client(
+                Target([folder_endpoint(Path())], read_security(started.secret_file))
+            )
             self._listen_for_status()
             self._register_listener()
-            self.is_started, self._unused_since = True, time.monotonic()
+            self._machine.handle(Event.OPENED)
             threading.Thread(target=self._run, name="control", daemon=True).start()
 
-    def end(self, failure: files.Message | None) -> None:
-        """Sends the failure to every process that is using the node or waiting for it."""
-        self._lock.acquire()  # permanently, so that the thread does nothing more
-        if failure is not None and not self.has_successor:
-            files.refuse_waiting(self._listener, failure)
-            for user in self._users:
-                files.send(user.link, "failed", **failure)
+    def close(self) -> list[socket.socket]:
+        """Ends the thread's use of the machine and the sockets. Returns the links of the users."""
+        with self._lock:
+            self._is_closed = True
+            return [user.link for user in self._users]
 
     def _run(self) -> None:
         next_look_at = 0.0
         try:
             while True:
+                ready = self._selector.select(next_look_at - time.monotonic())
                 with self._lock:
+                    if self._is_closed:
+                        return
                     if time.monotonic() >= next_look_at:
                         self._look_after_folder()
                         self._limit_silent()
                         next_look_at = time.monotonic() + POLL_INTERVAL_S
-                for key, _ in self._selector.select(next_look_at - time.monotonic()):
-                    with self._lock:
+                    for key, _ in ready:
                         if self._selector.get_map().get(key.fd) is key:
                             key.data()
         except Exception as error:
@@ -139,10 +140,10 @@ class Control:
     # The folder
 
     def _look_after_folder(self) -> None:
-        if self._is_stopping:
+        if self._machine.state is not State.SERVING:
             return
-        is_alone = not self._started.others and self._board.members_count <= 1
-        if is_alone and not self._users and time.monotonic() >= self._unused_since + LINGER_S:
+        is_needed = bool(self._users or self._others) or self._board.members_count > 1
+        if self._machine.on_tick(time.monotonic(), is_needed=is_needed):
             self._stop("no process is using the folder")
         elif self._is_displaced():
             # Otherwise, old users would keep this store, while new ones get the other.
@@ -168,17 +169,17 @@ class Control:
             share_new_files(access.mode)
         if self._is_outdated or access.is_shared:  # RocksDB lets only the owner write its new files
             files.correct_modes(Path())
-        if self._is_outdated or not files.has_one_name(Path(files.SOCKET)):
-            with files.listen(files.SOCKET, access) as new:
+        if self._is_outdated or not links.has_one_name(Path(files.SOCKET)):
+            with links.listen(files.SOCKET, access) as new:
                 self._selector.unregister(self._listener)
                 os.dup2(new.fileno(), self._listener.fileno(), inheritable=False)
                 self._register_listener()
-        if self._is_outdated or not files.has_one_name(Path(files.STATUS)):
+        if self._is_outdated or not links.has_one_name(Path(files.STATUS)):
             self._listen_for_status()
         self._is_outdated = False
 
     def _listen_for_status(self) -> None:
-        listener = files.listen(files.STATUS, self._access)
+        listener = links.listen(files.STATUS, self._access)
         if self._status is not None:
             self._status.close()
         self._status = StatusServer(
@@ -204,7 +205,7 @@ class Control:
         link.setblocking(False)
         if is_reserved(link.fileno()):
             with link:
-                files.send(link, "failed", error="NodeStopped", text=NO_DESCRIPTORS)
+                links.send(link, messages.Failed(NO_DESCRIPTORS))
         else:
             self._selector.register(link, selectors.EVENT_READ, partial(self._classify, link))
             self._silent[link] = time.monotonic() + limits.HANDSHAKE_TIMEOUT_MS / 1000
@@ -227,10 +228,10 @@ class Control:
             if first_byte == REQUESTS:
                 self._local.adopt(link)
                 return
-            if first_byte != files.CONTROL:
+            if first_byte != links.CONTROL:
                 link.close()
                 return
-            user = FolderUser(link, files.Reader(link), peer_process_id(link), watch_peer_end(link))
+            user = FolderUser(link, links.Reader(link), peer_process_id(link), watch_peer_end(link))
         except OSError:  # the process is silent, or has ended already
             link.close()
             return
@@ -242,18 +243,18 @@ class Control:
     def _receive(self, user: FolderUser) -> bool:
         """Returns False, and closes the link, if it has ended or has nothing valid to read."""
         try:
-            if (messages := user.reader.read_or_none()) is not None:
-                for message in messages:
+            if (received := user.reader.read_or_none()) is not None:
+                for message in received:
                     self._on_message(user, message)
                 return True
-        except files.LaterRelease as error:
-            files.send(user.link, "failed", error="NodeStopped", text=str(error))
-        except (OSError, ValueError, KeyError, TypeError):
+        except messages.LaterRelease as error:
+            links.send(user.link, messages.Failed(str(error)))
+        except (OSError, ValueError):
             pass
         self._users.remove(user)
         self._selector.unregister(user.link)
-        user.link.close()
-        self._unused_since = time.monotonic()
+        if self._machine.on_disconnect(user.link, time.monotonic()):
+            user.link.close()
         if user.leases and user.end is not None:
             self._closed[user] = None
         else:
@@ -275,57 +276,37 @@ class Control:
             pass
         self._stop_watching(user)
         if user.leases:
-            self._revoker.revoke(user.leases, user.process_id)
+            # In a thread, because there may be no quorum.
+            threading.Thread(target=_revoke, args=(self._client, user), daemon=True).start()
 
     # Messages
 
-    def _on_message(self, user: FolderUser, message: files.Message) -> None:
-        kind = message["kind"]
-        if kind == "leases":
-            user.leases = [one for one in message["ids"] if type(one) is int]
-        elif kind == "stop":
-            users = {one.process_id for one in self._users if one.is_attached}
-            files.send(user.link, "stopping", users=sorted(users))
-            self._stop("`metastore stop` was called")
-        elif kind in ("attach", "replace") and not self._is_stopping:
-            self._on_start(user, files.Start.of(message), is_successor=kind == "replace")
+    def _on_message(self, user: FolderUser, message: messages.Message) -> None:
+        match message:
+            case messages.Leases():
+                user.leases = message.ids
+            case messages.Stop():
+                users = {one.process_id for one in self._users if one.is_attached}
+                links.send(user.link, messages.Stopping(sorted(users)))
+                if self._machine.state is State.SERVING:
+                    self._stop("`metastore stop` was called")
+            case messages.Attach() | messages.Replace():
+                differs = self._differs(message.start)
+                reply = self._machine.reply_or_none(message, self._ready, differs=differs)
+                user.is_attached = reply is self._ready and isinstance(message, messages.Attach)
+                if isinstance(reply, messages.Handover):
+                    descriptors = [self._folder_lock, self._listener.fileno()]
+                    socket.send_fds(user.link, [messages.encode(reply)], descriptors)
+                    reason = "a newer version, or the container with its address, is taking over"
+                    self._stop("a process needs other settings" if differs else reason, user.link)
+                elif reply is not None:
+                    links.send(user.link, reply)
 
-    def _on_start(self, user: FolderUser, start: files.Start, *, is_successor: bool) -> None:
-        differs = self._differs(start)
-        has_host = bool(start.host) and start.host == self.missing_host
-        if not differs and not has_host and version_key(start.version) <= self._version:
-            user.is_attached = not is_successor
-            settings, address, secret_file, *_ = self._started
-            files.send(
-                user.link,
-                "ready",
-                address=address,
-                secret_file=secret_file,
-                settings=settings,
-                missing_host=self.missing_host,
-                release=own_release(),
-            )
-        elif not is_successor:
-            files.send(user.link, "outdated", has_other_settings=differs, release=own_release())
-        else:
-            # The successor waits for the end of the link, which must not precede that of this
-            # process. The duplicate is never closed.
-            os.dup(user.link.fileno())
-            descriptors = [self._folder_lock, self._listener.fileno()]
-            socket.send_fds(user.link, [files.encode("handover")], descriptors)
-            self.has_successor = True
-            successor = "the container that has its address" if has_host else "a newer version"
-            self._stop(
-                "a process needs different settings" if differs else f"{successor} is taking over"
-            )
-
-    def _stop(self, reason: str) -> None:
-        """Users that connect from now on wait for the next node."""
-        if not self._is_stopping:
-            self._is_stopping = True
-            self._selector.unregister(self._listener)
-            LOG.info("the node is stopping, because %s", reason)
-            os.kill(os.getpid(), signal.SIGTERM)
+    def _stop(self, reason: str, successor: socket.socket | None = None) -> None:
+        self._machine.on_stop(successor)
+        self._selector.unregister(self._listener)
+        LOG.info("the node is stopping, because %s", reason)
+        os.kill(os.getpid(), signal.SIGTERM)
 
 
 def _on_failed_thread(error: BaseException) -> None:
@@ -333,31 +314,18 @@ def _on_failed_thread(error: BaseException) -> None:
     os.kill(os.getpid(), signal.SIGTERM)
 
 
-class Revoker:
-    """Revokes leases through the leader. Uses threads, because there may be no quorum."""
-
-    def __init__(self, secret_file: str) -> None:
-        self._client = Client(Target([folder_endpoint(Path())], read_security(secret_file)))
-
-    def revoke(self, leases: Sequence[int], process_id: int) -> None:
-        process = f"process {process_id}" if process_id else "a process in another container"
-
-        def run() -> None:
-            for lease in leases:
-                try:
-                    self._client.admin.revoke(lease)
-                    LOG.info("%s exited, so its lease %x was revoked", process, lease)
-                except RequestRefused:
-                    pass  # the process has revoked the lease itself
-                except MetastoreError as error:
-                    LOG.warning(
-                        "could not revoke the leases of %s, so they will expire instead: %s",
-                        process,
-                        error,
-                    )
-                    return
-
-        threading.Thread(target=run, daemon=True).start()
+def _revoke(client: Client, user: FolderUser) -> None:
+    """Revokes the leases of a dead process through the leader."""
+    name = f"process {user.process_id}" if user.process_id else "a process in another container"
+    for lease in user.leases:
+        try:
+            client.admin.revoke(lease)
+            LOG.info("%s exited, so its lease %x was revoked", name, lease)
+        except RequestRefused:
+            pass  # the process has revoked the lease itself
+        except MetastoreError as error:
+            LOG.warning("could not revoke the leases of %s, so they will expire: %s", name, error)
+            return
 
 
 def _rotate_log(access: Access) -> None:

@@ -6,19 +6,19 @@ on that socket, and all of them are told the cause if startup fails.
 
 import os
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from metastore import __version__
-from metastore.base.private_files import DIRECTORY_MODE
+from metastore.base.private_files import DIRECTORY_MODE, share_new_files
 from metastore.base.system import sync_path
 from metastore.embedded import files
 from metastore.embedded.control import LOG, Control
+from metastore.embedded.host_machine import HostMachine
+from metastore.embedded.messages import Failed, LaterRelease, Start
 from metastore.embedded.permissions import Access, UnsafeFolder
-from metastore.health.releases import version_key
 from metastore.node.exit_codes import NodeExitCode, describe
 from metastore.node.opening import check_start
 from metastore.node.process import log_failure, run_node
@@ -47,106 +47,81 @@ class StillRefused(Exception):
     """Raised instead of starting with data and settings that the cluster has already rejected."""
 
 
-def run(
-    folder: Path, start: files.Start, lock: int, listener: socket.socket, *, is_replacement: bool
-) -> bool:
-    """Runs the node until it stops. Returns whether a successor has the lock and the socket."""
-    control = Host(folder, start, lock, listener).run()
-    # Settings that fail must not take a member away from its cluster.
-    if is_replacement and start.settings and not control.is_started:
-        control = Host(folder, start._replace(settings={}), lock, listener).run()
-    return control.has_successor
-
-
-def failure_or_none(start: files.Start) -> files.Message | None:
+def failure_or_none(start: Start) -> Failed | None:
     """Returns why this process could not run the node, as far as that can be determined while
     another node is running. Has no side effects."""
     try:
-        last = files.read_last_start(Path())
-        given = _merged(last, start)
-        _check_not_refused(given)
-        _check(_load(given, _config_or_none(last, start)))
+        _checked_settings(files.read_last_start(Path()), start)
     except Exception as error:
-        return _failure_of(error, logs=False)
+        return _failure_of(error)
     return None
 
 
 class Host:
-    """Runs the node once, with the remembered settings and the settings in `start`."""
+    """Runs the node once, with the remembered settings and the settings of the machine's start."""
 
     def __init__(
-        self, folder: Path, start: files.Start, lock: int, listener: socket.socket
+        self, folder: Path, machine: HostMachine, lock: int, listener: socket.socket
     ) -> None:
-        self._folder = folder
-        self._start = start
-        self._last = files.LastStart({}, "", "", [])
-        self._given: dict[str, str] = {}
-        self._control = Control(folder, lock, listener, start.version, self._differs)
-        self._is_unaccepted: Callable[[], bool] = bool  # whether no cluster has accepted the node
+        self._folder, self._machine, self._lock, self._listener = folder, machine, lock, listener
+        self._control: Control | None = None  # until the node has opened
 
-    def run(self) -> Control:
-        """Runs the node until it stops, and returns its Control."""
+    def run(self) -> tuple[Failed | None, list[socket.socket]]:
+        """Runs the node until it stops. Returns its failure, and the links of its users."""
         failure = None
         try:
-            files.prepare_files(Path())
-            self._last = files.read_last_start(Path())
-            self._given = _merged(self._last, self._start)
-            _check_not_copy_of_member(self._last, self._given)
-            _check_not_refused(self._given)
             self._run_node()
         except Exception as error:
-            failure = _failure_of(error, logs=True) | self._note_refusal(error)
-            failure["own_settings"] = self._start.own_settings
-            failure["version"] = max(self._start.version, __version__, key=version_key)
+            if isinstance(error, LaterRelease):
+                LOG.error("%s", error)
+            elif not isinstance(error, StillRefused | UnsafeFolder):
+                log_failure(error)
+            failure = self._note_refusal(error) or _failure_of(error)
         with suppress(OSError):
             files.correct_modes(Path())
-        self._control.end(failure)
-        return self._control
+        return failure, self._control.close() if self._control else []
 
-    def _note_refusal(self, error: Exception) -> files.Message:
+    def _note_refusal(self, error: Exception) -> Failed | None:
         """Records a refusal by the cluster, and forgets the settings that have led to it. Returns
-        what the users must know of this."""
-        details: files.Message = {}
-        if not self._control.is_started or not isinstance(error, (*FINAL_REFUSALS, JoinRefused)):
-            return details
+        the failure if the refusal is final."""
+        if self._control is None or not isinstance(error, (*FINAL_REFUSALS, JoinRefused)):
+            return None
+        failure, placing, node = None, _only(_PLACING, self._given), self._loop.node
         with suppress(OSError):  # the cluster then refuses the next start, too
             if isinstance(error, FINAL_REFUSALS):
                 text = (
                     f"{error}. The data_dir is `{files.DATA}` in this folder. To retry with the "
                     f"same data, delete {files.REFUSAL}"
                 )
-                refusal = {"settings": _only(_PLACING, self._given), "text": text}
-                files.write_json(Path(), files.REFUSAL, refusal)
-                details |= {"is_refused": True, "text": text}
-            if self._last.former is not None and self._is_unaccepted():
-                forgotten = _only(_PLACING, self._given)
-                former = files.LastStart(self._last.former, "", "", [], None, forgotten)
-                files.write_last_start(Path(), former._replace(folder=str(self._folder)))
-        return details
+                files.write_json(Path(), files.REFUSAL, files.Refusal(placing, text))
+                failure = Failed(text, _failure_of(error).error, is_refused=True)
+            is_unaccepted = node.is_enrolling or node.cluster.split_brain_guard.waits_for
+            if is_unaccepted and (former := self._last.former) is not None:
+                last = files.LastStart(former, "", "", [], None, placing, str(self._folder))
+                files.write_last_start(Path(), last)
+        return failure
 
     def _run_node(self) -> None:
-        self._config = _config_or_none(self._last, self._start)
-        settings = _load(self._given, self._config)
-        _check(settings)
+        share_new_files(Access.of(Path()).mode)
+        files.prepare_files(Path())
+        self._last = files.read_last_start(Path())
+        self._given, self._config, settings = _checked_settings(self._last, self._machine.start)
         _create_files(settings)
-        if settings.has_network and not is_this_machine(host := settings.own_member.addresses.host):
-            self._control.missing_host = host
+        host = settings.own_member.addresses.host if settings.has_network else ""
+        self._missing_host = host if host and not is_this_machine(host) else ""
         self._local = LocalClients(settings.connections_max, settings.request_limits.frame_bytes)
         run_node(settings, {}, self._on_open, self._local)
 
     def _on_open(self, loop: NodeLoop) -> None:
-        settings, board = loop.node.settings, loop.node.status_board
+        """Called again if the node is reopened."""
+        self._loop, settings, last = loop, loop.node.settings, self._last
         others = [str(m.addresses) for m in settings.members if m.node_id != settings.node_id]
         others += map(address_for_client, settings.join)
-        node, last = loop.node, self._last
         former, forgotten = last.former, last.forgotten
-        self._is_unaccepted = lambda: (
-            node.is_enrolling or bool(node.cluster.split_brain_guard.waits_for)
-        )
         if last.folder and _only(_OF_CLUSTER, last.settings) != _only(_OF_CLUSTER, self._given):
             former, forgotten = _without_empty(last.settings), None
             Path(files.REFUSAL).unlink(missing_ok=True)
-        bound = node.sockets.with_ports(settings.binds)
+        bound = loop.node.sockets.with_ports(settings.binds)
         started = files.LastStart(
             self._given,
             str(NodeAddress(*map(_seen_from_here, bound))) if settings.has_network else "",
@@ -162,14 +137,31 @@ class Host:
         if started != self._last:
             files.write_last_start(Path(), started)
         self._last = started
-        self._control.serve(started, board, self._local)
+        if self._control is None:
+            self._control = Control(
+                self._folder, self._machine, self._lock, self._listener, self._local, self._differs
+            )
+        self._control.serve(started, self._missing_host, loop.node.status_board)
 
-    def _differs(self, start: files.Start) -> bool:
+    def _differs(self, start: Start) -> bool:
         """Returns whether the settings of a user change those of the node."""
         return _without_empty(_merged(self._last, start)) != _without_empty(self._given)
 
 
-def _merged(last: files.LastStart, start: files.Start) -> dict[str, str]:
+def _checked_settings(
+    last: files.LastStart, start: Start
+) -> tuple[dict[str, str], dict[str, Any] | None, Settings]:
+    """Returns the given settings, the values in their file, and the resulting node settings. Raises
+    StillRefused, or the errors of exit_codes.py."""
+    given = _merged(last, start)
+    _check_not_copy_of_member(last, given)
+    _check_not_refused(given)
+    config = _config_or_none(given.get("config"), last, start)
+    _check(settings := _load(given, config))
+    return given, config, settings
+
+
+def _merged(last: files.LastStart, start: Start) -> dict[str, str]:
     """Returns the settings for this start. Empty values stay, as a record of a deliberate reset."""
     # The user of a member must never get a store of its own because the folder has lost its list.
     remembered = last.settings
@@ -208,15 +200,15 @@ def _check_not_copy_of_member(last: files.LastStart, settings: dict[str, str]) -
 def _check_not_refused(settings: dict[str, str]) -> None:
     """Raises StillRefused, or the errors of `files.read_json`."""
     with suppress(FileNotFoundError):
-        refusal = files.read_json(Path(files.REFUSAL))
-        if refusal["settings"] == _only(_PLACING, settings):
-            raise StillRefused(refusal["text"])
+        refusal = files.read_json(Path(files.REFUSAL), files.Refusal)
+        if refusal.settings == _only(_PLACING, settings):
+            raise StillRefused(refusal.text)
 
 
-def _config_or_none(last: files.LastStart, start: files.Start) -> dict[str, Any] | None:
+def _config_or_none(path: str | None, last: files.LastStart, start: Start) -> dict[str, Any] | None:
     """Returns the values in the settings file. If this user has not named the file and cannot read
     it, they are those of the last start. Raises NodeSettingsInvalid."""
-    if not (path := _merged(last, start).get("config")):
+    if not path:
         return None
     is_remembered = last.config is not None and path == last.settings.get("config")
     if is_remembered and "config" not in start.settings and not os.access(path, os.R_OK):
@@ -283,17 +275,11 @@ def _seen_from_here(socket_address: str) -> str:
     return str(parse_bind_address(socket_address).seen_from_here)
 
 
-def _failure_of(error: Exception, *, logs: bool) -> files.Message:
-    if isinstance(error, StillRefused):
-        return {"error": "NodeStopped", "text": str(error), "is_refused": True}
+def _failure_of(error: Exception) -> Failed:
+    if isinstance(error, StillRefused | LaterRelease):
+        return Failed(str(error), is_refused=isinstance(error, StillRefused))
     if isinstance(error, UnsafeFolder):
-        return {"error": "SettingsInvalid", "text": f"the folder {error}"}
-    if isinstance(error, files.LaterRelease):
-        if logs:
-            LOG.error("%s", error)
-        return {"error": "NodeStopped", "text": str(error)}
-    if logs:
-        log_failure(error)
+        return Failed(f"the folder {error}", "SettingsInvalid")
     code, text = describe(error)
     names = {NodeExitCode.CONFIGURATION: "SettingsInvalid", NodeExitCode.NETWORK: "BindFailed"}
-    return {"error": names.get(code, "NodeStopped"), "text": text}
+    return Failed(text, names.get(code, "NodeStopped"))

@@ -19,12 +19,15 @@ import time
 import traceback
 from contextlib import suppress
 from pathlib import Path
-from typing import NoReturn
+from typing import NoReturn, cast
 
+from metastore import __version__
 from metastore.base import file_locks
 from metastore.base.private_files import FILE_MODE, share_new_files
 from metastore.base.system import connect_to_file
-from metastore.embedded import files, permissions
+from metastore.embedded import files, links, messages, permissions
+from metastore.embedded.host_machine import Event, HostMachine, State
+from metastore.embedded.messages import Failed, Launch, Replace
 from metastore.embedded.permissions import Access, UnsafeFolder
 
 POLL_INTERVAL_S = 0.01
@@ -37,35 +40,109 @@ def main() -> NoReturn:
     This hides the node from servers that wait for any child, as gunicorn does. A failure is
     reported on the last line of output.
     """
-    try:  # the installation may have been downgraded while the user was running
-        launch = files.decode(os.environ.pop(files.LAUNCH_VARIABLE).encode())
-    except files.LaterRelease as error:
-        _fail("NodeStopped", str(error))
-    folder = Path(sys.argv[-1])
-    start, predecessor = files.Start.of(launch), None
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     try:
-        access = _enter(folder, launch["owner"])
-        if launch["replaces"]:
-            predecessor, lock, listener = _take_over(start, launch["wait_s"])
-        else:
-            lock, listener = _lock(launch["wait_s"]), _listen(access)
-        _detach(access)
+        launch = messages.decode_or_none(os.environ.pop(messages.LAUNCH_VARIABLE).encode())
+        NodeProcess(Path(sys.argv[-1]), cast(Launch, launch)).run()
     except UnsafeFolder as error:
-        _fail("SettingsInvalid", f"the folder {error}")
-    except OSError as error:
-        _fail("NodeStopped", str(error))
-    if predecessor is not None:
-        with predecessor, suppress(OSError):
-            predecessor.settimeout(None)
-            while predecessor.recv(4096):  # the link ends with the process of the former node
-                pass
-    _run(folder, start, lock, listener, is_replacement=predecessor is not None)
+        _fail(Failed(f"the folder {error}", "SettingsInvalid"))
+    except (OSError, messages.LaterRelease) as error:  # LaterRelease: a downgrade under the user
+        _fail(Failed(str(error)))
 
 
-def _fail(error: str, text: str, **more: object) -> NoReturn:
-    sys.exit(files.encode("failed", error=error, text=text, **more).decode().strip())
+def _fail(failure: Failed) -> NoReturn:
+    sys.exit(messages.encode(failure).decode().strip())
+
+
+class NodeProcess:
+    """Performs the steps of a HostMachine. Its methods raise UnsafeFolder or another OSError."""
+
+    def __init__(self, folder: Path, launch: Launch) -> None:
+        self._folder, self._wait_s = folder, launch.wait_s
+        self._access = _enter(folder, launch.owner)
+        self._machine = HostMachine(launch.start, __version__, replaces=launch.replaces)
+        # These links end with the process, so a user that sees their end finds the lock free.
+        self._users: list[socket.socket] = []
+
+    def run(self) -> NoReturn:
+        machine = self._machine
+        while machine.state is not State.EXITING:
+            match machine.state:
+                case State.LOCKING:
+                    machine.handle(self._take_lock())
+                case State.REQUESTING:
+                    machine.handle(self._take_over())
+                case State.SUCCEEDING:
+                    with self._predecessor as link, suppress(ConnectionError):
+                        link.settimeout(None)
+                        while link.recv(4096):  # the link ends with the process of the former node
+                            pass
+                    machine.handle(Event.DONE)
+                case State.STARTING:
+                    self._run_node()
+                case State.CLEANING_UP:
+                    _remove_socket(files.SOCKET)
+                    machine.handle(Event.DONE)
+        os._exit(0)
+
+    def _take_lock(self) -> Event:
+        self._lock = os.open(".", os.O_RDONLY | os.O_DIRECTORY)  # somebody could delete a lock file
+        deadline = time.monotonic() + self._wait_s
+        while not _try_lock(self._lock):
+            if links.connect_or_none(Path()) is not None:
+                return Event.NOT_NEEDED
+            if time.monotonic() > deadline:
+                raise OSError(
+                    "another process has locked the folder, but no node responded within "
+                    f"{self._wait_s:g} s. The folder may be on a network file system and in use on "
+                    "another machine, the process may be paused, or this user may not have "
+                    "permission to use the socket"
+                )
+            time.sleep(POLL_INTERVAL_S)
+        self._listener = _listen(self._access)
+        _detach(self._access)
+        return Event.DONE
+
+    def _take_over(self) -> Event:
+        from metastore.embedded import host
+
+        if (failure := host.failure_or_none(self._machine.start)) is not None:
+            _fail(failure)  # wrong settings must not stop the running node
+        if (link := links.connect_or_none(Path())) is None:
+            return Event.NOT_NEEDED
+        link.settimeout(self._wait_s)
+        links.send(link, Replace(self._machine.start))
+        try:
+            descriptors = socket.recv_fds(link, 1 << 16, 2)[1]
+        except ConnectionError:
+            return Event.NOT_NEEDED
+        if len(descriptors) != 2 or not os.path.samestat(os.fstat(descriptors[0]), os.stat(".")):
+            return Event.NOT_NEEDED
+        for descriptor in descriptors:
+            os.set_inheritable(descriptor, False)
+        self._predecessor, self._lock = link, descriptors[0]
+        self._listener = socket.socket(fileno=descriptors[1])
+        _detach(self._access)
+        return Event.DONE
+
+    def _run_node(self) -> None:
+        try:
+            from metastore.embedded.host import Host
+
+            host = Host(self._folder, self._machine, self._lock, self._listener)
+            failure, self._users = host.run()
+        except Exception as error:  # for example an incomplete installation
+            traceback.print_exc()
+            failure = Failed(repr(error))
+        if (failure := self._machine.on_end(failure)) is not None:
+            links.report(failure, self._listener, self._users)
+        _remove_socket(files.STATUS)
+
+
+def _remove_socket(name: str) -> None:
+    with suppress(OSError):
+        os.unlink(name)  # many tools cannot copy a socket
 
 
 def _enter(folder: Path, owner: int) -> Access:
@@ -79,24 +156,6 @@ def _enter(folder: Path, owner: int) -> Access:
     return access
 
 
-def _lock(wait_s: float) -> int:
-    """Returns the descriptor with the lock. Exits if another node listens."""
-    lock = os.open(".", os.O_RDONLY | os.O_DIRECTORY)  # somebody could delete a lock file
-    deadline = time.monotonic() + wait_s
-    while not _try_lock(lock):
-        if files.connect_or_none(Path()) is not None:
-            sys.exit()
-        if time.monotonic() > deadline:
-            raise OSError(
-                f"another process has locked the folder, but no node responded within {wait_s:g} "
-                "s. The folder may be on a network file system and in use on another machine, "
-                "the process may be paused, or this user may not have permission to use the "
-                "socket"
-            )
-        time.sleep(POLL_INTERVAL_S)
-    return lock
-
-
 def _try_lock(lock: int) -> bool:
     try:
         return file_locks.try_lock(lock)
@@ -107,9 +166,9 @@ def _try_lock(lock: int) -> bool:
 
 def _listen(access: Access) -> socket.socket:
     try:
-        listener = files.listen(files.SOCKET, access)
+        listener = links.listen(files.SOCKET, access)
         with socket.socket(socket.AF_UNIX) as probe:  # some file systems only pretend
-            connect_to_file(probe, Path(files.SOCKET), files.CONTROL)
+            connect_to_file(probe, Path(files.SOCKET), links.CONTROL)
     except OSError as error:
         reason = error.strerror or error
         if os.stat(".").st_mode & stat.S_ISVTX and os.path.lexists(files.SOCKET):
@@ -118,27 +177,6 @@ def _listen(access: Access) -> socket.socket:
         text = f"its file system does not support Unix sockets ({reason}); {LOCAL_DISK}"
         raise OSError(text) from None
     return listener
-
-
-def _take_over(start: files.Start, wait_s: float) -> tuple[socket.socket, int, socket.socket]:
-    """Returns a link to the running node, its lock and its socket. Exits if that node has ended, or
-    needs no successor any more. Wrong settings do not stop it."""
-    from metastore.embedded import host
-
-    if (failure := host.failure_or_none(start)) is not None:
-        _fail(**failure)
-    if (link := files.connect_or_none(Path())) is None:
-        sys.exit()
-    link.settimeout(wait_s)
-    files.send(link, "replace", start=start._asdict())
-    descriptors: list[int] = []
-    with suppress(ConnectionError):
-        descriptors = socket.recv_fds(link, 1 << 16, 2)[1]
-    if len(descriptors) != 2 or not os.path.samestat(os.fstat(descriptors[0]), os.stat(".")):
-        sys.exit()
-    for descriptor in descriptors:
-        os.set_inheritable(descriptor, False)
-    return link, descriptors[0], socket.socket(fileno=descriptors[1])
 
 
 def _detach(access: Access) -> None:
@@ -156,20 +194,3 @@ def _detach(access: Access) -> None:
     os.dup2(log, 1)
     os.dup2(log, 2)
     os.close(log)
-
-
-def _run(
-    folder: Path, start: files.Start, lock: int, listener: socket.socket, *, is_replacement: bool
-) -> NoReturn:
-    has_successor = False
-    try:
-        from metastore.embedded import host
-
-        has_successor = host.run(folder, start, lock, listener, is_replacement=is_replacement)
-    except Exception as error:  # for example an incomplete installation
-        traceback.print_exc()
-        files.refuse_waiting(listener, {"error": "NodeStopped", "text": repr(error)})
-    for name in (files.STATUS,) if has_successor else (files.STATUS, files.SOCKET):
-        with suppress(OSError):
-            os.unlink(name)  # many tools cannot copy a socket
-    os._exit(0)  # the links end with the process, so a user that sees their end finds the lock free

@@ -228,7 +228,7 @@ class FolderEnvironment(SocketEnvironment):
     def connect(self, endpoint: str, curve: CurveClient | None) -> Channel:
         attachment, is_own = self._attachment, endpoint == self._endpoint
         problem = attachment.problem()
-        if problem and (is_own or attachment.is_refused):
+        if problem and (is_own or attachment.machine.is_refused):
             raise CannotConnect(problem)
         if is_own and self._early and os.getpid() == self._process_id:
             return self._early.pop()

@@ -1,0 +1,116 @@
+"""The states of a process that runs a folder's node.
+
+launcher.py performs the step of each state, except while the node runs. The events then come from
+the control thread (control.py). The process may die or give up in any state.
+
+Only a process in STARTING, SERVING, STOPPING or HANDED_OVER uses the data. There is at most one,
+because a process gets there only with the folder's lock, and only after its predecessor has exited.
+"""
+
+from enum import Enum, auto
+
+from msgspec.structs import replace
+
+from metastore.embedded.messages import Attach, Failed, Handover, Outdated, Ready, Replace, Start
+from metastore.health.releases import version_key
+
+LINGER_S = 5.0  # a sole node outlives its last user by this time, so a reload does not restart it
+
+
+class State(Enum):
+    LOCKING = auto()  # waits for the folder's lock, and then listens
+    REQUESTING = auto()  # checks its settings, and asks the running node for the lock and socket
+    SUCCEEDING = auto()  # has received both, and waits until that node has exited
+    STARTING = auto()  # loads the data, while users wait on the socket
+    SERVING = auto()
+    STOPPING = auto()  # users that connect now wait for the next node
+    HANDED_OVER = auto()  # stops, too, but a successor has the lock and the socket
+    CLEANING_UP = auto()  # removes the socket
+    EXITING = auto()
+
+
+class Event(Enum):
+    DONE = auto()  # the step of the state has succeeded, or the node has ended
+    NOT_NEEDED = auto()  # another node listens, or the node to replace has not handed over
+    OPENED = auto()  # the node can serve requests
+    FALLBACK = auto()  # the new settings of a successor have failed
+    STOP = auto()
+    HANDOVER = auto()
+
+
+TRANSITIONS = {
+    State.LOCKING: {Event.DONE: State.STARTING, Event.NOT_NEEDED: State.EXITING},
+    State.REQUESTING: {Event.DONE: State.SUCCEEDING, Event.NOT_NEEDED: State.EXITING},
+    State.SUCCEEDING: {Event.DONE: State.STARTING},
+    State.STARTING: {
+        Event.OPENED: State.SERVING,
+        Event.FALLBACK: State.STARTING,
+        Event.DONE: State.CLEANING_UP,
+    },
+    State.SERVING: {
+        Event.STOP: State.STOPPING,
+        Event.HANDOVER: State.HANDED_OVER,
+        Event.DONE: State.CLEANING_UP,
+    },
+    State.STOPPING: {Event.DONE: State.CLEANING_UP},
+    State.HANDED_OVER: {Event.DONE: State.EXITING},
+    State.CLEANING_UP: {Event.DONE: State.EXITING},
+}
+
+
+class HostMachine:
+    """`start` and `replaces` come from the Launch message, and `version` is this process's."""
+
+    def __init__(self, start: Start, version: str, *, replaces: bool) -> None:
+        self.state = State.REQUESTING if replaces else State.LOCKING
+        # A user that was started before a downgrade must not replace the node again and again.
+        self.start = replace(start, version=max(start.version, version, key=version_key))
+        self._is_successor = replaces
+        self._successor: object = None  # its link
+        self._needed_at: float | None = None
+
+    def handle(self, event: Event) -> None:
+        self.state = TRANSITIONS[self.state][event]
+
+    def reply_or_none(
+        self, request: Attach | Replace, ready: Ready, *, differs: bool
+    ) -> Ready | Outdated | Handover | None:
+        """`ready` describes the node, and `differs` says whether the request changes its settings.
+        Raises ValueError for a malformed version."""
+        if self.state is not State.SERVING:
+            return None
+        wanted, own = version_key(request.start.version), version_key(self.start.version)
+        has_host = bool(ready.missing_host) and request.start.host == ready.missing_host
+        # An older version must not move the node, or the newer one would take it back each time.
+        if not (differs or wanted > own or (has_host and wanted == own)):
+            return ready
+        return Outdated(differs, ready.release) if isinstance(request, Attach) else Handover()
+
+    def on_stop(self, successor: object = None) -> None:
+        """Records that the node begins to stop. `successor` is the link that has got Handover."""
+        self.handle(Event.STOP if successor is None else Event.HANDOVER)
+        self._successor = successor
+
+    def on_disconnect(self, link: object, now: float) -> bool:
+        """Returns whether the driver may close a link whose peer has left. A successor seems to
+        leave when it forks, but still waits for its link to end with this process."""
+        self._needed_at = now
+        return link is not self._successor
+
+    def on_tick(self, now: float, *, is_needed: bool) -> bool:
+        """Returns whether the node must stop, because neither users nor other members need it."""
+        if is_needed or self._needed_at is None:
+            self._needed_at = now
+        return now >= self._needed_at + LINGER_S
+
+    def on_end(self, failure: Failed | None) -> Failed | None:
+        """Records the end of the node. Returns the failure for all users that are attached or are
+        waiting on the socket, unless the socket now belongs to a successor."""
+        state, start = self.state, self.start
+        # Settings that fail must not take a member away from its cluster.
+        if state is State.STARTING and self._is_successor and start.settings:
+            self.start = replace(start, settings={})
+            self.handle(Event.FALLBACK)
+        else:
+            self.handle(Event.DONE)
+        return replace(failure, start=start) if failure and state is not State.HANDED_OVER else None

@@ -1,0 +1,175 @@
+"""The states of a process that uses a folder.
+
+Each state names one step for the driver (attachment.py), which passes the step's outcome to
+`UserMachine.handle`. Closing the client or interrupting `open` is not an event, because the driver
+may stop in any state.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Any
+
+from msgspec.structs import replace
+
+from metastore.client.errors import BindFailed, MetastoreError, NodeStopped, SettingsInvalid
+from metastore.embedded.messages import Failed, Outdated, Ready, Start
+from metastore.health.findings import WARNING, Finding
+from metastore.health.releases import version_key
+
+ATTEMPTS_MAX = 40  # to connect, because the node can be stopping or be replaced at that moment
+RECOVERY_S = 30.0  # a node that was restarted after a failure may fail again within this time
+_ERRORS = {error.__name__: error for error in (SettingsInvalid, BindFailed, NodeStopped)}
+
+
+class State(Enum):
+    CONNECTING = auto()  # connects to the socket
+    STARTING = auto()  # starts a node, and waits until one listens
+    ASKING = auto()  # sends Attach, and waits for the reply
+    REPLACING = auto()  # starts a successor, and waits until the node has handed over
+    GIVING_UP = auto()  # looks in the log for the reason why no node has replied
+    ATTACHED = auto()  # reports its leases, and waits until the node fails or exits
+    FAILED = auto()  # waits until a call needs the node
+    REFUSED = auto()  # loses its leases, and waits until the folder has lost the refused data
+    DETACHED = auto()  # waits for the minimum time between two restarts
+
+
+class Event(Enum):
+    DONE = auto()  # the step of the state has succeeded
+    NO_NODE = auto()  # nobody listens on the socket, or the link has ended
+    OUTDATED = auto()
+    RETRY = auto()  # the outcome concerned another start than the one that this process now wants
+    NO_ATTEMPTS = auto()
+    FAILURE = auto()
+    REFUSAL = auto()  # by the cluster, for good
+
+
+TRANSITIONS = {
+    State.CONNECTING: {Event.DONE: State.ASKING, Event.NO_NODE: State.STARTING},
+    State.STARTING: {Event.DONE: State.CONNECTING},
+    State.ASKING: {
+        Event.DONE: State.ATTACHED,
+        Event.OUTDATED: State.REPLACING,
+        Event.NO_NODE: State.CONNECTING,
+        Event.RETRY: State.CONNECTING,
+    },
+    State.REPLACING: {Event.DONE: State.CONNECTING, Event.RETRY: State.CONNECTING},
+    State.GIVING_UP: {},
+    State.ATTACHED: {Event.NO_NODE: State.DETACHED, Event.FAILURE: State.DETACHED},
+    State.FAILED: {Event.DONE: State.DETACHED},
+    State.REFUSED: {Event.DONE: State.DETACHED},
+    State.DETACHED: {Event.DONE: State.CONNECTING},
+}
+IN_ANY_STATE = {
+    Event.NO_ATTEMPTS: State.GIVING_UP,
+    Event.FAILURE: State.FAILED,
+    Event.REFUSAL: State.REFUSED,
+}
+SETTLED = (State.ATTACHED, State.FAILED, State.REFUSED)  # `open` returns or raises
+LINKED = (State.ASKING, State.REPLACING, State.ATTACHED)  # other states must not keep a node alive
+
+Outcome = Event | Ready | Outdated | Failed | MetastoreError
+
+
+@dataclass
+class UserMachine:
+    node: str  # its name in messages
+    version: str  # of this process
+    may_replace: bool  # a node with matching settings
+    judge: Callable[[str, dict[str, Any]], Finding | None]  # `judge_release` for this version
+    has_host: Callable[[str], bool]  # whether the network of this process has a host
+    start: Start  # for Attach and Launch
+    state: State = State.CONNECTING
+    attempts: int = 1  # since `open`, or since the state DETACHED
+    error: MetastoreError | None = None  # why the previous node exited or did not start
+    warning: str = ""  # for the driver to log once
+    is_refused: bool = False  # from a refusal until a node has accepted this process again
+    _has_other_settings: bool = False  # than the node that is being replaced
+    _attached_at: float | None = None
+
+    def handle(self, outcome: Outcome, now: float) -> None:
+        """Moves to the next state. Raises ValueError or TypeError for a malformed message."""
+        event = self._event_of(outcome, now)
+        transitions = IN_ANY_STATE | TRANSITIONS[self.state]
+        if self.state is State.DETACHED:
+            # The folder has the settings by now, and another user may have changed them since.
+            self.start = Start({}, self.version if self.may_replace else "", self.start.known)
+            self.attempts = 1
+        elif transitions[event] is State.CONNECTING:
+            self.attempts += 1
+            event = Event.NO_ATTEMPTS if self.attempts > ATTEMPTS_MAX else event
+        self.state = transitions[event]
+
+    def problem(self) -> str:
+        """Returns why the node is not running, or ""."""
+        cause = "is starting" if self._attached_at is None else "exited and is being restarted"
+        return "" if self.state is State.ATTACHED else str(self.error or f"{self.node} {cause}")
+
+    def failure(self, now: float) -> str:
+        """Returns why the node is not running, or why it has just been restarted, or "".
+
+        A node accepts users before it applies its log. If it fails at an entry, it therefore seems
+        to be running for a moment after each restart."""
+        is_recent = self._attached_at is not None and now < self._attached_at + RECOVERY_S
+        restarted = f"{self.error} (the node has just been restarted)"
+        return self.problem() or (restarted if self.error and is_recent else "")
+
+    def _event_of(self, outcome: Outcome, now: float) -> Event:
+        match outcome:
+            case Ready():
+                return self._on_ready(outcome, now)
+            case Outdated():
+                return self._on_outdated(outcome)
+            case Failed() if self.state is State.ASKING and not self._would_fail_too(outcome):
+                return Event.RETRY
+            case Failed():
+                kind = _ERRORS.get(outcome.error, NodeStopped)
+                error = kind(f"{self.node} cannot run: {outcome.text}")
+                return self._on_error(error, is_refusal=outcome.is_refused)
+            case MetastoreError():
+                return self._on_error(outcome, is_refusal=False)
+            case Event.NO_NODE if self.state is State.ATTACHED:
+                self.error = None
+        return outcome
+
+    def _on_ready(self, ready: Ready, now: float) -> Event:
+        host = ready.missing_host
+        if host and self.start.version and not self.start.host and self.has_host(host):
+            self.start = replace(self.start, host=host)  # so that the node moves to this container
+            return Event.RETRY
+        if self.may_replace and (newer := self.judge(self.node, ready.release)):
+            self.warning = str(newer)
+        self.start = replace(self.start, known=ready.settings)
+        self._attached_at, self.is_refused = now, False
+        return Event.DONE
+
+    def _on_outdated(self, outdated: Outdated) -> Event:
+        self._has_other_settings = outdated.has_other_settings
+        # The successor would find out only after the running node has stopped.
+        if (newer := self.judge(self.node, outdated.release)) and newer.severity is WARNING:
+            self.error = NodeStopped(
+                f"{newer.text}. It is therefore not restarted with other settings; change them "
+                "with the newer version, or stop the node first (`metastore --dir FOLDER stop`)"
+            )
+            return Event.FAILURE
+        return Event.OUTDATED
+
+    def _on_error(self, error: MetastoreError, *, is_refusal: bool) -> Event:
+        if self.state is State.REPLACING and not (self._has_other_settings or is_refusal):
+            self.warning = (
+                f"keeping the running node, because this process cannot replace it: {error}"
+            )
+            self.start = replace(self.start, version="", host="")
+            return Event.RETRY
+        self.error = error
+        self.is_refused |= is_refusal
+        return Event.REFUSAL if is_refusal else Event.FAILURE
+
+    def _would_fail_too(self, failure: Failed) -> bool:
+        """Returns False if another user started the failed node, with other settings or with an
+        older version, which may be unable to read the data."""
+        if (other := failure.start) is None:
+            return True
+        is_older = version_key(other.version) < version_key(self.version)
+        has_settings = (other.settings, other.known) == (self.start.settings, self.start.known)
+        return has_settings and not is_older
