@@ -37,6 +37,19 @@ RAFT_MAY_IMPORT = {
     "typing",
 }
 
+# The state machines of a folder use neither I/O nor a clock.
+MACHINES = "src/metastore/embedded/*_machine.py"
+MACHINES_MAY_IMPORT = {
+    "collections",
+    "dataclasses",
+    "enum",
+    "metastore.client.errors",
+    "metastore.embedded.messages",
+    "metastore.health",
+    "msgspec",
+    "typing",
+}
+
 SYSTEM_MODULE = "src/metastore/base/system.py"  # the only module for calls that differ
 # Names that Python 3.11 lacks on macOS
 LINUX_NAMES = (
@@ -101,9 +114,10 @@ class Source:
 
 
 def check_core_imports(source: Source) -> Iterator[str]:
-    if source.is_core:
+    if source.is_core or source.path.match(MACHINES):
+        may_import = RAFT_MAY_IMPORT if source.is_core else MACHINES_MAY_IMPORT
         for name in source.imports:
-            if not any(f"{name}.".startswith(f"{allowed}.") for allowed in RAFT_MAY_IMPORT):
+            if not any(f"{name}.".startswith(f"{allowed}.") for allowed in may_import):
                 yield f"the core may not import {name}"
 
 

@@ -202,11 +202,11 @@ def _folder(folder: Path) -> Examples:
 def _control_protocol(_: Path) -> Examples:
     start = control.Start({"engine": "memory"}, "0.1.0", {"address": "a:1"}, "a")
     for message in (
-        control.Launch(start, True, 60.0, 1000, ["/app"]),
+        control.Launch(start, control.Outdated(True, {}), 60.0, 1000, ["/app"]),
         control.Attach(start),
         control.Ready("a:1", "secret", start.settings, {"version": "0.1.0"}, "a"),
         control.Outdated(True, {"version": "0.1.0"}),
-        control.Replace(start),
+        control.Replace(start, {"version": "0.1.0"}),
         control.Handover(),
         control.Leases([1]),
         control.Stop(),

@@ -40,7 +40,11 @@ def test_malformed_messages_end_only_their_own_link(programs: Programs) -> None:
     node = node_of(programs.folder)
     starts = [None, [], {"settings": {"name": 1}, "version": "", "known": {}}]
     starts += [{"settings": {}, "version": version, "known": {}} for version in (1, "9" * 9999)]
-    lines = [control_line(kind, start=start) for kind in ("attach", "replace") for start in starts]
+    lines = [
+        control_line(kind, start=one, release={})
+        for kind in ("attach", "replace")
+        for one in starts
+    ]
     lines += [b"[" * 100_000, b"17", b"{}", control_line("leases", ids=1), b"x" * (2 << 20)]
     for line in lines:
         with connect(programs) as link, suppress(ConnectionError):
@@ -71,7 +75,7 @@ def test_a_silent_connection_is_closed(programs: Programs, monkeypatch: pytest.M
 def test_the_lock_is_never_free_between_a_node_and_its_successor(programs: Programs) -> None:
     programs.open().close()
     with connect(programs) as link:
-        links.send(link, Replace(Start({}, "999", {})))
+        links.send(link, Replace(Start({}, "999", {}), own_release()))
         descriptors = socket.recv_fds(link, 4096, 2)[1]
         link.shutdown(socket.SHUT_WR)  # the node also sees an end when the successor detaches
         assert link.recv(1) == b""

@@ -216,7 +216,7 @@ class Attachment(ForkAware):
             # After a crash or a deployment, many workers get here at once, and one start is enough.
             if self._is_closed or (has_waited and machine.attempts <= SHARED_ATTEMPTS_MAX):
                 return Event.DONE
-            failure = self._launcher.run(machine.start, replaces=machine.state is State.REPLACING)
+            failure = self._launcher.run(machine.start, machine.replaces)
         return failure or Event.DONE
 
     def _ask(self, link: socket.socket) -> Outcome:
@@ -306,7 +306,7 @@ class Launcher:
         self._owner = permissions.check_same(self.folder, self._owner)
         return self._owner
 
-    def run(self, start: Start, *, replaces: bool = False) -> Failed | None:
+    def run(self, start: Start, replaces: Outdated | None = None) -> Failed | None:
         """Returns None once a node is listening, or else the failure. Raises NodeStopped,
         LaterRelease or OSError."""
         self._check_python()

@@ -80,6 +80,9 @@ class HostMachine:
         if self.state is not State.SERVING:
             return None
         wanted, own = version_key(request.start.version), version_key(self.start.version)
+        # Another successor was faster, and this one may be unable to read that release's data.
+        if isinstance(request, Replace) and request.release != ready.release:
+            return ready
         has_host = bool(ready.missing_host) and request.start.host == ready.missing_host
         # An older version must not move the node, or the newer one would take it back each time.
         if not (differs or wanted > own or (has_host and wanted == own)):

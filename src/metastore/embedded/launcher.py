@@ -59,9 +59,9 @@ class NodeProcess:
     """Performs the steps of a HostMachine. Its methods raise UnsafeFolder or another OSError."""
 
     def __init__(self, folder: Path, launch: Launch) -> None:
-        self._folder, self._wait_s = folder, launch.wait_s
+        self._folder, self._wait_s, self._replaces = folder, launch.wait_s, launch.replaces
         self._access = _enter(folder, launch.owner)
-        self._machine = HostMachine(launch.start, __version__, replaces=launch.replaces)
+        self._machine = HostMachine(launch.start, __version__, replaces=bool(launch.replaces))
         # These links end with the process, so a user that sees their end finds the lock free.
         self._users: list[socket.socket] = []
 
@@ -71,8 +71,8 @@ class NodeProcess:
             match machine.state:
                 case State.LOCKING:
                     machine.handle(self._take_lock())
-                case State.REQUESTING:
-                    machine.handle(self._take_over())
+                case State.REQUESTING if self._replaces:
+                    machine.handle(self._take_over(Replace(machine.start, self._replaces.release)))
                 case State.SUCCEEDING:
                     with self._predecessor as link, suppress(ConnectionError):
                         link.settimeout(None)
@@ -104,15 +104,15 @@ class NodeProcess:
         _detach(self._access)
         return Event.DONE
 
-    def _take_over(self) -> Event:
+    def _take_over(self, request: Replace) -> Event:
         from metastore.embedded import host
 
-        if (failure := host.failure_or_none(self._machine.start)) is not None:
+        if (failure := host.failure_or_none(request.start)) is not None:
             _fail(failure)  # wrong settings must not stop the running node
         if (link := links.connect_or_none(Path())) is None:
             return Event.NOT_NEEDED
         link.settimeout(self._wait_s)
-        links.send(link, Replace(self._machine.start))
+        links.send(link, request)
         try:
             descriptors = socket.recv_fds(link, 1 << 16, 2)[1]
         except ConnectionError:

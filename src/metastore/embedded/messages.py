@@ -41,16 +41,6 @@ class Message(msgspec.Struct, frozen=True, kw_only=True, tag_field="kind", tag=s
     protocol: int = CONTROL_PROTOCOL_VERSION
 
 
-class Launch(Message, frozen=True):
-    """From a user to the process that it starts, in LAUNCH_VARIABLE."""
-
-    start: Start
-    replaces: bool  # whether to take over from the running node
-    wait_s: float  # for the lock, or for the reply of the running node
-    owner: int  # of the folder, when the user checked it
-    import_path: list[str]
-
-
 class Attach(Message, frozen=True):
     """From a user. The node replies with Ready, Outdated or Failed."""
 
@@ -75,10 +65,21 @@ class Outdated(Message, frozen=True):
     release: dict[str, Any]
 
 
-class Replace(Message, frozen=True):
-    """From that successor. The node replies with Handover, or with Ready if it is up to date."""
+class Launch(Message, frozen=True):
+    """From a user to the process that it starts, in LAUNCH_VARIABLE."""
 
     start: Start
+    replaces: Outdated | None  # the reply of the running node, if the process is its successor
+    wait_s: float  # for the lock, or for the reply of the running node
+    owner: int  # of the folder, when the user checked it
+    import_path: list[str]
+
+
+class Replace(Message, frozen=True):
+    """From a successor. The node replies with Handover, or with Ready if it stays."""
+
+    start: Start
+    release: dict[str, Any]  # of the node that the user has decided to replace
 
 
 class Handover(Message, frozen=True):

@@ -8,7 +8,7 @@ may stop in any state.
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Any
+from typing import Any, cast
 
 from msgspec.structs import replace
 
@@ -80,11 +80,11 @@ class UserMachine:
     has_host: Callable[[str], bool]  # whether the network of this process has a host
     start: Start  # for Attach and Launch
     state: State = State.CONNECTING
+    replaces: Outdated | None = None  # for Launch; None except in the state REPLACING
     attempts: int = 1  # since `open`, or since the state DETACHED
     error: MetastoreError | None = None  # why the previous node exited or did not start
     warning: str = ""  # for the driver to log once
     is_refused: bool = False  # from a refusal until a node has accepted this process again
-    _has_other_settings: bool = False  # than the node that is being replaced
     _attached_at: float | None = None
 
     def handle(self, outcome: Outcome, now: float) -> None:
@@ -98,6 +98,7 @@ class UserMachine:
         elif transitions[event] is State.CONNECTING:
             self.attempts += 1
             event = Event.NO_ATTEMPTS if self.attempts > ATTEMPTS_MAX else event
+        self.replaces = cast(Outdated, outcome) if event is Event.OUTDATED else None
         self.state = transitions[event]
 
     def problem(self) -> str:
@@ -144,7 +145,6 @@ class UserMachine:
         return Event.DONE
 
     def _on_outdated(self, outdated: Outdated) -> Event:
-        self._has_other_settings = outdated.has_other_settings
         # The successor would find out only after the running node has stopped.
         if (newer := self.judge(self.node, outdated.release)) and newer.severity is WARNING:
             self.error = NodeStopped(
@@ -155,7 +155,7 @@ class UserMachine:
         return Event.OUTDATED
 
     def _on_error(self, error: MetastoreError, *, is_refusal: bool) -> Event:
-        if self.state is State.REPLACING and not (self._has_other_settings or is_refusal):
+        if self.replaces and not (self.replaces.has_other_settings or is_refusal):
             self.warning = (
                 f"keeping the running node, because this process cannot replace it: {error}"
             )
