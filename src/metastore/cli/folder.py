@@ -20,6 +20,7 @@ from metastore.cli.options import global_options
 from metastore.client.errors import NodeStopped
 from metastore.client.target import URL_VARIABLE
 from metastore.embedded import files, links, messages, permissions
+from metastore.embedded.attachment import LAUNCHER
 
 STOP_S_MAX = 60.0
 POLL_INTERVAL_S = 0.02
@@ -208,7 +209,7 @@ def node_process_hint(folder: Path) -> str:
         return ""
     with suppress(psutil.Error, OSError, ValueError, OverflowError):
         process = psutil.Process(process_id)
-        if files.LAUNCHER in process.cmdline() and folder.samefile(process.cwd()):
+        if LAUNCHER in process.cmdline() and folder.samefile(process.cwd()):
             if process.status() == psutil.STATUS_STOPPED:
                 return f". Its process {process_id} is stopped; run `kill -CONT {process_id}`"
             return f". Its process ID is {process_id}"
