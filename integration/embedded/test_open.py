@@ -9,8 +9,11 @@ import socket
 import stat
 import subprocess
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import psutil
 import pytest
@@ -447,3 +450,48 @@ def test_a_client_that_is_closed_during_a_restart_starts_no_further_node(
         if thread.name == "metastore-folder":
             thread.join()
     assert nodes_below(programs.folder) == []
+
+
+def test_open_ends_in_a_child_that_gevent_has_forked_during_the_call(programs: Programs) -> None:
+    program = programs.start("""
+        from gevent import monkey; monkey.patch_all()
+        import os, gevent, metastore
+        from metastore.embedded.attachment import Attachment
+        parent, ask = os.getpid(), Attachment._ask
+        def fork_and_ask(self, link):  # as if another greenlet forked during this step
+            if os.getpid() == parent and os.fork():
+                os.wait(), os._exit(0)
+            return ask(self, link)
+        Attachment._ask = fork_and_ask
+        print(metastore.open("data", timeout_s=60).counter("n").add(), flush=True)
+    """)
+    assert next_line(program) == "1"
+
+
+def test_an_interrupted_restart_after_a_fork_leaves_one_thread(programs: Programs) -> None:
+    program = programs.start("""
+        import os, pathlib, threading
+        from metastore.embedded.attachment import Attachment
+        from metastore.testing.waiting import eventually
+        os.mkdir("data", 0o700)
+        attachment = Attachment(pathlib.Path("data"), {})
+        if os.fork():
+            os.wait(), os._exit(0)
+        attachment._restart()  # an interrupt right after this call makes the next use repeat it
+        machine = attachment.machine
+        eventually("it is attached", lambda: not attachment.problem(), 60)
+        eventually("one thread is left", lambda: threading.active_count() == 2, 10)
+        print(attachment.machine is machine)
+    """)
+    assert next_line(program) == "True"
+
+
+def test_the_wait_for_another_start_passes_on_the_error_of_a_signal_handler(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    interrupted = Mock(wraps=time, sleep=Mock(side_effect=TimeoutError))
+    with (tmp_path / files.LOG).open("w") as log:
+        file_locks.lock(log.fileno())
+        monkeypatch.setattr(attachment, "time", interrupted)
+        with pytest.raises(TimeoutError), attachment._start_lock(tmp_path):
+            pass

@@ -81,6 +81,10 @@ class Attachment(ForkAware):
         try:
             while self.machine.state not in SETTLED:
                 self._step(self._process_id)
+                if os.getpid() != self._process_id:  # a fork has copied this greenlet
+                    abandon(self._link)
+                    self._process_id = os.getpid()
+                    self._reset(settings, {})
         except BaseException:
             self._close_link()
             raise
@@ -100,10 +104,13 @@ class Attachment(ForkAware):
         self._restart_at = 0.0
         self._has_settled = threading.Event()
         self._is_needed = threading.Event()
+        self._driver = threading.Lock()  # held for good by the thread that drives the machine
+        self._reset_in = os.getpid()
 
     def _restart(self) -> None:
-        abandon(self._link)
-        self._reset({}, self.machine.start.known)
+        if self._reset_in != os.getpid():  # an interrupted call is repeated
+            abandon(self._link)
+            self._reset({}, self.machine.start.known)
         self._keep_attached()
 
     def problem(self) -> str:
@@ -148,6 +155,8 @@ class Attachment(ForkAware):
             thread.start()
 
     def _run(self, process_id: int) -> None:
+        if not self._driver.acquire(blocking=False):
+            return
         while self._continues(process_id):
             if failure := self._step(process_id):
                 LOG.error("%s", failure)
@@ -280,13 +289,16 @@ def _start_lock(folder: Path) -> Iterator[bool]:
     only saves work: of several nodes, the lock of the folder would let one run."""
     has_waited, deadline = False, time.monotonic() + START_LOCK_S_MAX
     with ExitStack() as stack:
-        with suppress(OSError):  # the folder is new, or its file system has no locks
+        try:
             descriptor = os.open(folder / files.LOG, os.O_RDONLY | permissions.UNTRUSTED_FLAGS)
             stack.callback(os.close, descriptor)
             while not file_locks.try_lock(descriptor) and time.monotonic() < deadline:
                 has_waited = True
                 time.sleep(POLL_INTERVAL_S)
             stack.callback(file_locks.unlock, descriptor)
+        except OSError as error:  # the folder is new, or its file system has no locks
+            if error.errno is None:  # from a signal handler
+                raise
         yield has_waited and time.monotonic() < deadline
 
 
