@@ -105,7 +105,7 @@ def _new_file(directory: int, name: str) -> tuple[str, BinaryIO]:
         file = _open_in(directory, temporary, os.O_CREAT | os.O_EXCL)
         with suppress(OSError):  # without locks in the file system, no process removes such files
             file_locks.lock(file.fileno())
-        if os.access(temporary, os.F_OK, dir_fd=directory, effective_ids=True):
+        if os.fstat(file.fileno()).st_nlink:
             return temporary, file
         file.close()  # another process removed the file before the lock was set
 

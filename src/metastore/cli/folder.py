@@ -71,6 +71,12 @@ def enter_data_directory(ctx: click.Context, data_dir: Path) -> Path:
     data_dir = data_dir.absolute()
     _change_directory(ctx, data_dir)
     _become_owner(ctx)
+    if not all(os.access(name, os.W_OK, effective_ids=True) for name in os.listdir()):
+        user, shown = os.geteuid(), shlex.quote(str(data_dir))
+        ctx.fail(
+            f"root acts as the owner of {data_dir}, but user {user} cannot write the files in it; "
+            f"run `chown -R {user} {shown}`, or `chown root {shown}` if the node runs as root"
+        )
     return _name_of_working_directory(data_dir)
 
 

@@ -108,3 +108,16 @@ def test_root_restores_and_recovers_as_the_owner_of_the_data_directory() -> None
         assert done.exit_code == 0, done.output
         assert {path.stat().st_uid for path in Path("home").rglob("*")} == {EVE}
     assert "home/before-recovery" in done.stdout
+
+
+def test_recover_explains_the_files_of_root_in_the_directory_of_another_user() -> None:
+    """A container that runs as root leaves such files in a bind mount."""
+    assert (
+        command("restore private/backup --data-dir data --node-id 1 --members 1,2").exit_code == 0
+    )
+    os.chown("data", EVE, EVE)
+    refused = command("recover data --node-id 1 --force --yes")
+    assert refused.exit_code != 0
+    assert "chown root" in refused.output
+    os.chown("data", 0, 0)
+    assert command("recover data --node-id 1 --force --yes").exit_code == 0
