@@ -61,6 +61,14 @@ def test_two_exit_stacks_of_one_thread_release_their_own_acquisitions(store: Loc
         assert [one.is_held for one in held] == [False, True, False]
 
 
+def test_another_thread_can_close_an_exit_stack_with_several_blocks(store: LocalCluster) -> None:
+    shared, stack = store.client().semaphore("handed over", 2), ExitStack()
+    held = [stack.enter_context(shared) for _ in range(2)]
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(stack.close).result()
+    assert not any(one.is_held for one in held)
+
+
 class Wrapper:
     """An application's own context manager around a lock."""
 

@@ -5,6 +5,7 @@ its own key in the store, so the threads of one process wait in the same queue a
 """
 
 import sys
+from contextlib import AsyncExitStack, ExitStack
 from datetime import timedelta
 from types import FrameType
 from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar, Unpack
@@ -128,6 +129,8 @@ class BaseLock(ProcessBound, Generic[Held]):
             return direct[-1]
         wrapper, statement = frame.f_locals.get("self"), _statement_of(frame)
         wrapped = [] if wrapper is None else [one for one in blocks if one.wrapper is wrapper]
+        if wrapped and isinstance(wrapper, ExitStack | AsyncExitStack):
+            return wrapped[-1]  # a stack ends its blocks in reverse order, whoever closes it
         caller = self._caller()
         own = [one for one in wrapped if one.statement is statement]
         if own := own or [one for one in wrapped if one.caller == caller]:
