@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from itertools import islice
+from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
@@ -16,6 +17,7 @@ from metastore import (
     ClientMisused,
     InvalidRequest,
     TimedOut,
+    Unavailable,
     aio,
     ops,
 )
@@ -23,6 +25,7 @@ from metastore.client.log import LOG
 from metastore.client.recipes.mirror import UPDATE_S_MAX
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
+from metastore.transport.encryption.secret import create_secret_file
 
 
 @pytest.fixture
@@ -296,3 +299,13 @@ def test_an_asyncio_mirror_waits_for_a_quorum(caplog: pytest.LogCaptureFixture) 
         cluster.client().put("config/port", "80")
         cluster.kill(1)
         asyncio.run(asyncio.wait_for(main(cluster), 60))
+
+
+def test_a_mirror_does_not_wait_with_a_wrong_secret(tmp_path: Path) -> None:
+    create_secret_file(other := tmp_path / "secret")
+    with (
+        LocalCluster(1, secret=True) as cluster,
+        Client(cluster.endpoints[0].split("@")[-1], secret_file=other, timeout_s=1) as client,
+        pytest.raises(Unavailable, match="secret"),
+    ):
+        client.mirror("config/", timeout_s=60)

@@ -189,12 +189,15 @@ def test_a_tenant_can_neither_keep_alive_nor_block_the_lease_of_another_tenant(
 def test_a_mirror_does_not_wait_with_a_refused_token(
     cluster: LocalCluster, operator: Client
 ) -> None:
-    with client_of(cluster, add_token(operator, "mirror", read="mirror/")) as client:
+    keys = add_token(operator, "mirror", read="mirror/")
+    with client_of(cluster, keys) as client:
         with pytest.raises(PermissionDenied, match="may not read"):
             client.mirror("other/", timeout_s=WAIT_S)
         operator.admin.token_revoke("mirror")
         with pytest.raises(PermissionDenied, match="revoked"):
             client.mirror("mirror/", timeout_s=WAIT_S)
+    with client_of(cluster, keys) as later, pytest.raises(PermissionDenied, match="revoked"):
+        later.mirror("mirror/", timeout_s=WAIT_S)
 
 
 def test_a_node_that_is_cut_off_serves_local_reads_by_what_it_knows(

@@ -1050,6 +1050,7 @@ class Client(BaseClient):
         Raises:
             TimedOut: The store had no quorum within `timeout_s`.
             PermissionDenied: The token is refused, or may not read the keys.
+            Unavailable: The nodes refuse the connection, for example because the secret is wrong.
         """
         return Mirror(self, prefix, timeout_s)
 
@@ -1180,6 +1181,9 @@ class BlockingBackend(Backend):
     ) -> dict[str, dict[str, Any]]:
         client = self._client
         return client._environment.ask_statuses(addresses, limit_s, client._security)
+
+    def is_refused(self) -> bool:
+        return self.discovery.is_refused
 
     def caller(self) -> object:
         return threading.current_thread()

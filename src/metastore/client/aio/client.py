@@ -751,6 +751,9 @@ class AsyncBackend(Backend):
             client._environment.ask_statuses, addresses, limit_s, client._security
         )
 
+    def is_refused(self) -> bool:
+        return self.discovery.is_refused
+
     def caller(self) -> object:
         # A weak reference, because a task keeps its result in memory, which can be a message.
         with suppress(RuntimeError):  # a thread without a loop can check a lock

@@ -89,6 +89,11 @@ class Discovery:
         """The addresses of the given endpoints as text, with commas."""
         return ",".join(map(address_for_client, self.given))
 
+    @property
+    def is_refused(self) -> bool:
+        """Whether a node keeps refusing this client, and no other node has accepted it."""
+        return math.inf in list(self._refusing.values()) and not self._node_of
+
     def endpoints(self) -> tuple[str, ...]:
         """Returns all endpoints that the client can try: first the given ones, then those that
         nodes have reported."""

@@ -77,6 +77,10 @@ class Backend(LockQueueBackend, Protocol):
     def now(self) -> float:
         return self.renewer.now()
 
+    def is_refused(self) -> bool:
+        """Returns whether the nodes keep refusing the client's secret or token."""
+        return False
+
     def caller(self) -> object:
         """Identifies the current thread or asyncio task."""
         ...

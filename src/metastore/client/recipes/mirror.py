@@ -12,7 +12,6 @@ import threading
 from abc import abstractmethod
 from collections.abc import (
     AsyncGenerator,
-    Awaitable,
     Callable,
     ItemsView,
     Iterable,
@@ -128,15 +127,17 @@ class _Copy(ProcessBound, ForkAware, Mapping[str, KeyValue]):
     async def _update(self) -> None:
         """Calls `_catch_up`, in one thread or coroutine at a time."""
 
-    async def _wait_for_quorum(self, update: Callable[[], Awaitable[None]]) -> None:
+    async def _wait_for_quorum(self) -> None:
         """Repeats the first update until it succeeds. An exception at startup would end the
         application and, in a container, its node, so a new cluster might never get a quorum."""
         began, has_warned = self._backend.now(), False
         prefix = self._prefix.decode(errors="replace")
         while True:
             try:
-                return await update()
+                return await self._update()
             except Unavailable as error:
+                if self._backend.is_refused():
+                    raise
                 if self._backend.now() - began >= self._timeout_s:
                     text = f"the keys under {prefix!r} were not read within {self._timeout_s:g} s"
                     raise TimedOut(f"{text}: {error}") from error
@@ -270,7 +271,7 @@ class Mirror(_Copy):
         super().__init__(client, prefix, timeout_s)
         self._lock = threading.RLock()
         self._is_updating = False
-        run(self._wait_for_quorum(self._update))
+        run(self._wait_for_quorum())
 
     @property
     def is_current(self) -> bool:
@@ -380,8 +381,9 @@ class AsyncMirror(_Copy, AsyncOnly):
         Raises:
             TimedOut: The mirror was not open, and the store had no quorum within `timeout_s`.
         """
+        self._follow_fork()
         self._is_closed = False
-        await self._update()
+        await (self._wait_for_quorum() if self._task is None else self._update())
         self._access(len)
 
     def changes(
@@ -422,17 +424,11 @@ class AsyncMirror(_Copy, AsyncOnly):
 
     async def _update(self) -> None:
         self._follow_fork()
-        if self._task is None:
-            await self._wait_for_quorum(self._catch_up_alone)
-        else:
-            await self._catch_up_alone()
+        async with self._lock:
+            await self._catch_up()
         if self._task is None and not self._is_closed:
             self._task, self._error = asyncio.create_task(self._follow()), None
             self._task.add_done_callback(self._on_task_ended)
-
-    async def _catch_up_alone(self) -> None:
-        async with self._lock:
-            await self._catch_up()
 
     async def _follow(self) -> None:
         while not (self._is_closed or self._error):
