@@ -16,12 +16,8 @@ from sortedcontainers import SortedList
 from metastore.engines.contract import FromLaterRelease, LeaseChange, StorageDamaged
 from metastore.engines.meta_rows import decode_owner, encode_owner, in_order
 from metastore.engines.records import Sliced
-from metastore.engines.validation import (
-    LEASE_TTL_MAX_S,
-    NO_SUCH_LEASE,
-    TOO_MANY_LEASES,
-    TTL_TOO_LARGE,
-)
+from metastore.engines.validation import NO_SUCH_LEASE, TOO_MANY_LEASES, TTL_TOO_LARGE
+from metastore.transport.protocol import rules
 from metastore.transport.protocol.operations import (
     LeaseCheckpoint,
     LeaseExpire,
@@ -47,13 +43,7 @@ from metastore.transport.protocol.results import (
 )
 from metastore.transport.protocol.schema import LEASE_EXISTS
 
-# The minimum of etcd with its default election timeout. A shorter TTL is raised to this value.
-LEASE_TTL_MIN_S = 2
-LEASES_MAX = 500_000  # about 200 MB
-SHARED_LEASES_EXTRA = 50_000  # so that keys with a TTL cannot use up the leases of locks
-EMPTIED_AT_ONCE = 2_000  # leases; part of the rules of the replicated state
 LISTED_KEYS_MAX = 20_000  # a lease with more keys keeps them in a SortedList
-CHOSEN_LEASE_MIN = 1 << 53  # ids that the store chooses are at least this large, as in etcd
 
 LEASE_ROW = b"lease/"
 LEASED_ROW = b"leased/"
@@ -181,12 +171,12 @@ class Leases:
 
     @property
     def is_full(self) -> bool:
-        return len(self._leases) >= LEASES_MAX
+        return len(self._leases) >= rules.LEASES_MAX
 
     def add_own(self, ttl_s: int, revision: int) -> int:
         """Adds the lease for a key with a TTL that is put at `revision`. Returns its id."""
         lease = self.unused_id(revision, -len(self._leases))
-        self.add(lease, max(ttl_s, LEASE_TTL_MIN_S), is_own=True)
+        self.add(lease, max(ttl_s, rules.LEASE_TTL_MIN_S), is_own=True)
         return lease
 
     def remove_emptied(self, entry_bytes: int) -> None:
@@ -195,7 +185,7 @@ class Leases:
 
         The limit is higher than the number of puts in the entry. Only a large delete leaves leases
         for later entries, because removing all of them would block the node."""
-        left = EMPTIED_AT_ONCE + entry_bytes // 8
+        left = rules.EMPTIED_AT_ONCE + entry_bytes // rules.PUT_BYTES_MIN
         while self.emptied and left:
             lease = heappop(self.emptied)
             if (found := self._leases.get(lease)) is not None and found.is_emptied:
@@ -205,7 +195,7 @@ class Leases:
     def unused_id(self, first: int, second: int) -> int:
         """Returns an id that depends only on the two numbers, the salt and the table."""
         mixed = _mix(first ^ _mix(second ^ self.salt))
-        while mixed >> 1 < CHOSEN_LEASE_MIN or self.exists(mixed >> 1):
+        while mixed >> 1 < rules.CHOSEN_LEASE_MIN or self.exists(mixed >> 1):
             mixed = _mix(mixed)
         return mixed >> 1
 
@@ -356,14 +346,14 @@ class LeaseOperations:
         `index` is the index of the log entry. `position` is the operation's position in it.
         The chosen id depends on both, so it is the same on every replica."""
         lease, ttl_s = operation.lease, operation.ttl_s
-        if ttl_s > LEASE_TTL_MAX_S:
+        if ttl_s > rules.LEASE_TTL_MAX_S:
             return TTL_TOO_LARGE
         if self._leases.exists(lease):
             return Failure(Code.FAILED_PRECONDITION, LEASE_EXISTS)
-        extra = SHARED_LEASES_EXTRA if isinstance(operation, SharedLeaseGrant) else 0
-        if len(self._leases) >= LEASES_MAX + extra:
+        extra = rules.SHARED_LEASES_EXTRA if isinstance(operation, SharedLeaseGrant) else 0
+        if len(self._leases) >= rules.LEASES_MAX + extra:
             return TOO_MANY_LEASES
-        ttl_s = max(ttl_s, LEASE_TTL_MIN_S)
+        ttl_s = max(ttl_s, rules.LEASE_TTL_MIN_S)
         if lease == 0:
             lease = self._leases.unused_id(index, position)
         self._leases.add(lease, ttl_s, index)

@@ -17,6 +17,7 @@ import msgpack
 from metastore.base.decoding import decode
 from metastore.engines.contract import FromLaterRelease, StorageDamaged
 from metastore.engines.timeline import Timeline
+from metastore.transport.protocol import rules
 from metastore.transport.protocol.operations import Alarm
 
 MetaRow: TypeAlias = tuple[bytes, bytes]
@@ -29,7 +30,7 @@ SCALARS_ROW = b"scalars"
 class Scalars(NamedTuple):
     """The single values of the state machine. The defaults are the values of an empty store."""
 
-    revision: int = 1
+    revision: int = rules.FIRST_REVISION
     compacted_revision: int = 0
     size_bytes: int = 0
     live_bytes: int = 0

@@ -14,21 +14,13 @@ from metastore.engines.contract import Event, KeySpan, StorageDamaged
 from metastore.engines.leases import Leases
 from metastore.engines.meta_rows import Scalars
 from metastore.engines.reading.range_counts import OldCounts
-from metastore.engines.reading.ranges import (
-    LIMIT_MAX,
-    PAGE_BYTES,
-    SLICE_KEYS,
-    old_records,
-    pages,
-    read_range,
-)
+from metastore.engines.reading.ranges import old_records, pages, read_range
 from metastore.engines.reading.response_budget import (
     Kept,
     ReadUnfinished,
     ResponseBudget,
 )
 from metastore.engines.reading.write_costs import (
-    BYTES_PER_WORK_UNIT,
     PlainOperation,
     WriteBudget,
     first_records,
@@ -39,7 +31,6 @@ from metastore.engines.records import (
     KEY,
     LEASE,
     MOD,
-    RECORD_OVERHEAD_BYTES,
     SLICE_COST_OF_READ,
     SLICE_COST_OF_SEARCH,
     VALUE,
@@ -59,6 +50,7 @@ from metastore.engines.validation import (
     NO_SUCH_LEASE,
     put_refusal,
 )
+from metastore.transport.protocol import rules
 from metastore.transport.protocol.operations import (
     AtomicOperation,
     Compact,
@@ -79,17 +71,12 @@ from metastore.transport.protocol.results import (
     StoreOk,
 )
 
-FIRST_REVISION = 1  # the revision of an empty store; the first write has revision 2
 # The number of changes that a physical Compact processes before its reply. The rest is processed in
 # the background, because a long history would block the loop of every node.
 COMPACT_AT_ONCE_CHANGES = 1_000
 DELETED_AT_ONCE = 500  # keys in one slice; takes about 2 ms in memory, and 10 ms with RocksDB
 BYTES_PER_KEY = 4096  # deleting values of this size counts as one more key of the slice
 KEY_COPIES = 6  # how often RocksDB writes a key to delete it, which matters for very long keys
-# The work of ranges in a write; see write_costs.py. A counted key weighs as much as these bytes. An
-# old revision costs more, because its count must read the later changes.
-COUNT_WORK, OLD_RANGE_WORK = 3, 500
-COUNTED_KEY_BYTES, OLD_COUNTED_KEY_BYTES = 2 << 10, 64 << 10
 EVENTS_MAX = 1_000  # a delete adds no events beyond this number; see `unreported`
 # Small operations can replace or delete large values, which the events and the unwritten changes of
 # an engine then hold in memory. After so many bytes, both are released.
@@ -175,11 +162,11 @@ class KeySpace:
         after its limit. RocksDB loads the values of these records, so they must be visited here."""
         key, end, flags = operation.key, operation.range_end, operation.flags
         is_old = bool(end) and operation.revision > 0
-        is_limited = 0 < operation.limit < LIMIT_MAX and not operation.reads_whole_range
+        is_limited = 0 < operation.limit < rules.LIMIT_MAX and not operation.reads_whole_range
         reads_more = bool(flags & Flag.COUNT_ONLY or (end and is_limited))
         if is_old or reads_more:
             budget.check_work()
-            self.add_work(OLD_RANGE_WORK if is_old else COUNT_WORK + puts_before)
+            self.add_work(rules.OLD_RANGE_WORK if is_old else rules.COUNT_WORK + puts_before)
         if not reads_more:
             return
         items: Iterable[KeyValue | int]
@@ -187,12 +174,14 @@ class KeySpace:
         if operation.revision > 0:
             items = old_records(self.records, key, end, operation.revision)
         else:
-            items = chain.from_iterable(pages(self.records, key, end, limit or SLICE_KEYS))
+            items = chain.from_iterable(pages(self.records, key, end, limit or rules.SLICE_KEYS))
         # Counted by record, because the pages of an old revision differ between replicas.
-        key_bytes, size = OLD_COUNTED_KEY_BYTES if is_old else COUNTED_KEY_BYTES, 0
-        for item in first_records(items, limit or LIMIT_MAX):
+        key_bytes, size = rules.OLD_COUNTED_KEY_BYTES if is_old else rules.COUNTED_KEY_BYTES, 0
+        for item in first_records(items, limit or rules.LIMIT_MAX):
             if not isinstance(item, int):
-                units, size = divmod(size + key_bytes + record_bytes(item), BYTES_PER_WORK_UNIT)
+                units, size = divmod(
+                    size + key_bytes + record_bytes(item), rules.BYTES_PER_WORK_UNIT
+                )
                 self.add_work(units)
             self.left_in_slice -= SLICE_COST_OF_READ * (item if isinstance(item, int) else 1)
             if self.left_in_slice <= 0:
@@ -206,14 +195,14 @@ class KeySpace:
         read the same large value from the disk."""
         record = self._get(key)
         self.left_in_slice -= SLICE_COST_OF_READ
-        if record is not None and (size := len(record[VALUE])) >= BYTES_PER_WORK_UNIT:
-            self.add_work(size // BYTES_PER_WORK_UNIT)
+        if record is not None and (size := len(record[VALUE])) >= rules.BYTES_PER_WORK_UNIT:
+            self.add_work(size // rules.BYTES_PER_WORK_UNIT)
         return record
 
     def examined(self, records: Sequence[KeyValue]) -> None:
         """Counts records that the caller has read, as `examine` does."""
         self.left_in_slice -= len(records) * SLICE_COST_OF_READ
-        self.add_work(total_bytes(records) // BYTES_PER_WORK_UNIT)
+        self.add_work(total_bytes(records) // rules.BYTES_PER_WORK_UNIT)
 
     def add_work(self, units: int) -> None:
         """Counts work against the slice and `write_budget`. Never raises."""
@@ -238,7 +227,7 @@ class KeySpace:
             revision = self._revision_after(self._has_changed(key, previous))
         if previous is None:
             record: KeyValue = (key, value, revision, revision, 1, lease)
-            self.live_bytes += len(key) + len(value) + RECORD_OVERHEAD_BYTES
+            self.live_bytes += len(key) + len(value) + rules.RECORD_OVERHEAD_BYTES
             if lease:
                 self._leases.attach(lease, key)
         else:
@@ -255,7 +244,7 @@ class KeySpace:
         self._put(record, previous)
         self.put_count += 1
         self.revision = revision
-        self.size_bytes += len(key) + len(value) + RECORD_OVERHEAD_BYTES
+        self.size_bytes += len(key) + len(value) + rules.RECORD_OVERHEAD_BYTES
         if self.events is not None:
             self.events.append((record, previous))
         return PutOk(revision, previous if flags & Flag.PREV_KV else None)
@@ -332,7 +321,7 @@ class KeySpace:
         deleted_count = 0
         previous: list[KeyValue] = []
         for deleted in pages(self.records, operation.key, operation.range_end, self._slice_keys):
-            if total_bytes(deleted) <= PAGE_BYTES:
+            if total_bytes(deleted) <= rules.PAGE_BYTES:
                 yield from self.delete_at(deleted, revision)
             else:  # a slice must be able to end between large records
                 for record in deleted:
@@ -344,7 +333,7 @@ class KeySpace:
 
     def delete_leased(self, lease: int) -> Sliced[None]:
         """Deletes all keys of the lease, in key order and at one revision."""
-        revision, limit = self.revision + 1, min(SLICE_KEYS, self._slice_keys)
+        revision, limit = self.revision + 1, min(rules.SLICE_KEYS, self._slice_keys)
         while keys := self._leases.keys_of(lease)[:limit]:
             deleted, size = [], 0
             for record in map(self._get, keys):
@@ -353,7 +342,7 @@ class KeySpace:
                         f"the lease {lease} lists a key that is not attached to it"
                     )
                 deleted.append(record)
-                if (size := size + record_bytes(record)) > PAGE_BYTES:
+                if (size := size + record_bytes(record)) > rules.PAGE_BYTES:
                     break
             self.delete_count += len(deleted)  # etcd deletes them one by one
             yield from self.delete_at(deleted, revision)
@@ -415,7 +404,9 @@ class KeySpace:
             return IN_THE_FUTURE
         if 0 < revision < self.compacted_revision:
             return COMPACTED_AWAY
-        budget = self.budget if kept is None else ResponseBudget(LIMIT_MAX, LIMIT_MAX, kept)
+        budget = (
+            self.budget if kept is None else ResponseBudget(rules.LIMIT_MAX, rules.LIMIT_MAX, kept)
+        )
         result = read_range(
             self.records,
             operation,

@@ -16,7 +16,6 @@ from metastore.base.decoding import decode
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.meta_rows import MetaRow
 from metastore.engines.mvcc import KeySpace
-from metastore.engines.reading.ranges import FIRST_PAGE_KEYS, PAGE_BYTES
 from metastore.engines.records import (
     KEY,
     SLICE_COST_OF_SEARCH,
@@ -25,17 +24,11 @@ from metastore.engines.records import (
     Sliced,
     total_bytes,
 )
+from metastore.transport.protocol import rules
 from metastore.transport.protocol.operations import prefix_end
-from metastore.transport.protocol.queue_keys import INDEX_KEY_BYTES, TAKEN, parse_index_key
+from metastore.transport.protocol.queue_keys import TAKEN, parse_index_key
 
 CURSOR_ROW = b"cursor/"
-# These limits are rules of the replicated state.
-PAGE_KEYS_MAX = 64
-SKIP_WORK = 2  # see write_costs.py; one request skips about 32,000 index keys at most
-CURSOR_SKIPS_MIN = 8  # a search that skips fewer index keys is cheaper than a cursor
-CURSOR_CHANGES_MAX = 10_000
-CURSORS_MAX = 1_000
-FREED_MAX = 64
 
 
 class Cursor(NamedTuple):
@@ -51,7 +44,7 @@ class Cursor(NamedTuple):
     @property
     def changes_max(self) -> int:
         """Reading more changes than this to update the cursor would cost more than it saves."""
-        return min(self.skipped, CURSOR_CHANGES_MAX)
+        return min(self.skipped, rules.CURSOR_CHANGES_MAX)
 
     def is_stale(self, revision: int) -> bool:
         return 2 * (revision - self.revision) > self.changes_max
@@ -68,7 +61,7 @@ class Cursors:
         return self._cursors.get(name)
 
     def put(self, name: bytes, cursor: Cursor) -> None:
-        if len(self._cursors) >= CURSORS_MAX and name not in self._cursors:
+        if len(self._cursors) >= rules.CURSORS_MAX and name not in self._cursors:
             # Many cheap cursors of one tenant must not displace the one that another depends on.
             worth = (
                 (not old.is_stale(cursor.revision), old.skipped, old_name)
@@ -146,11 +139,11 @@ class Search:
         """Stores the cursor. Must be called after the changes of the claim."""
         if not self._has_begun:
             return
-        if self._skipped < CURSOR_SKIPS_MIN:
+        if self._skipped < rules.CURSOR_SKIPS_MIN:
             self._cursors.remove(self._name)
         else:
             # An invalid key can be very long. Any earlier position is correct, too.
-            position = self._position[: INDEX_KEY_BYTES + 1]
+            position = self._position[: rules.INDEX_KEY_BYTES + 1]
             freed = tuple(index_key for index_key in self._freed if index_key < position)
             self._cursors.put(
                 self._name, Cursor(self._keys.revision, position, self._skipped, freed)
@@ -176,7 +169,7 @@ class Search:
                 self.head = FreeIndexKey(record, index_key, *(parsed or (b"", 0, 0)))
                 return
             self._pass_key()
-            keys.add_work(SKIP_WORK)
+            keys.add_work(rules.SKIP_WORK)
             if keys.left_in_slice <= 0:
                 yield from keys.end_slice()
 
@@ -186,10 +179,10 @@ class Search:
         page = self._keys.records.select(start, end, self._page_keys)
         self._keys.examined(page)
         self._keys.left_in_slice -= SLICE_COST_OF_SEARCH / 2
-        if total_bytes(page) < PAGE_BYTES:
-            self._page_keys = min(max(2 * self._page_keys, self._wanted), PAGE_KEYS_MAX)
+        if total_bytes(page) < rules.PAGE_BYTES:
+            self._page_keys = min(max(2 * self._page_keys, self._wanted), rules.PAGE_KEYS_MAX)
         else:
-            self._page_keys = min(self._page_keys, FIRST_PAGE_KEYS)
+            self._page_keys = min(self._page_keys, rules.FIRST_PAGE_KEYS)
         self._page = page[::-1]
         return bool(page)
 
@@ -228,7 +221,7 @@ class Search:
         for index_key in sorted(freed):
             if index_key >= position:
                 break
-            if len(self._freed) == FREED_MAX or len(index_key) > INDEX_KEY_BYTES:
+            if len(self._freed) == rules.FREED_MAX or len(index_key) > rules.INDEX_KEY_BYTES:
                 position = index_key
                 break
             self._freed.append(index_key)

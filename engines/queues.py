@@ -11,14 +11,13 @@ from metastore.engines.alarms import Alarms
 from metastore.engines.leases import Leases
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.queue_search import Cursors, FreeIndexKey, Search
-from metastore.engines.reading.write_costs import WORK_MAX
 from metastore.engines.records import CREATE, KEY, LEASE, VALUE, KeyValue, Sliced
 from metastore.engines.validation import NO_KEY, NO_SUCH_LEASE, invalid
-from metastore.transport.protocol.operations import CLAIMED_MAX, Alarm, Claim, Ending, Put, Settle
+from metastore.transport.protocol import rules
+from metastore.transport.protocol.operations import Alarm, Claim, Ending, Put, Settle
 from metastore.transport.protocol.queue_keys import (
     BODIES,
     DUE,
-    INDEX_KEY_BYTES,
     READY,
     TAKEN,
     TIMED,
@@ -32,10 +31,6 @@ from metastore.transport.protocol.queue_keys import (
 )
 from metastore.transport.protocol.results import ClaimOk, Result, SettleOk
 
-CLAIM_BYTES_MAX = 1 << 20  # of all messages of a claim, unless it has only one
-NOTE_BYTES_MAX = 1 << 20  # workers write shorter notes; a claim drops a longer one
-MESSAGE_WORK = 16  # see write_costs.py; one request claims about 4,000 messages at most
-PROMOTED_MAX = CLAIMED_MAX  # delayed messages that one claim moves to the due ones
 NOT_AN_INDEX_KEY = invalid("not a valid index key of a queue")
 
 
@@ -85,12 +80,14 @@ class QueueOperations:
         keys = self._keys
         moves: list[tuple[FreeIndexKey, bytes]] = []
         total = 0
-        while (free := timed.head) and free.due_ms <= keys.now_ms and len(moves) < PROMOTED_MAX:
+        while (
+            (free := timed.head) and free.due_ms <= keys.now_ms and len(moves) < rules.PROMOTED_MAX
+        ):
             value = join_value(*_claims_and_note(free.record))
-            total += (size := 2 * (len(queue) + INDEX_KEY_BYTES) + len(value))
-            if (moves and total > CLAIM_BYTES_MAX) or not self._fits(size):
+            total += (size := 2 * (len(queue) + rules.INDEX_KEY_BYTES) + len(value))
+            if (moves and total > rules.CLAIM_BYTES_MAX) or not self._fits(size):
                 break
-            keys.add_work(MESSAGE_WORK)
+            keys.add_work(rules.MESSAGE_WORK)
             moves.append((free, value))
             yield from timed.advance()
         revision = keys.revision + 1
@@ -116,13 +113,13 @@ class QueueOperations:
             if free.message_id:
                 body = keys.examine(operation.queue + BODIES + free.message_id)
             # The claim writes two keys and the note, and returns the note and the body.
-            size = 2 * (len(operation.queue) + INDEX_KEY_BYTES)
+            size = 2 * (len(operation.queue) + rules.INDEX_KEY_BYTES)
             if body is not None:
                 size += len(_claims_and_note(free.record)[1]) + len(body[VALUE])
             total += size
-            if (chosen and total > CLAIM_BYTES_MAX) or not self._fits(size):
+            if (chosen and total > rules.CLAIM_BYTES_MAX) or not self._fits(size):
                 break
-            keys.add_work(MESSAGE_WORK)
+            keys.add_work(rules.MESSAGE_WORK)
             chosen.append((free, body))
             yield from search.advance()
         return chosen
@@ -155,7 +152,7 @@ class QueueOperations:
         message_id, _, priority = parsed
         # Large bodies must not use up the work of a request that only returns messages. The next
         # claim then checks the body instead.
-        is_cheap = keys.write_budget is None or keys.write_budget.work_left > WORK_MAX // 2
+        is_cheap = keys.write_budget is None or keys.write_budget.work_left > rules.WORK_MAX // 2
         if is_cheap or ending in (Ending.DONE, Ending.DEAD):
             read = keys.records.get if ending == Ending.DONE else keys.examine
             body = read(queue + BODIES + message_id)
@@ -184,4 +181,4 @@ def _order_of_head(search: Search) -> tuple[int, ...]:
 
 def _claims_and_note(index_key: KeyValue) -> tuple[int, bytes]:
     claims, note = split_value(index_key[VALUE])
-    return claims, note if len(note) <= NOTE_BYTES_MAX else b""
+    return claims, note if len(note) <= rules.NOTE_BYTES_MAX else b""

@@ -19,19 +19,10 @@ from typing import NamedTuple
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import KEY, SLICE_COST_OF_SEARCH, VALUE, KeyValue, Sliced
 from metastore.engines.validation import invalid
-from metastore.transport.protocol.operations import (
-    HIT_INDEX,
-    HIT_NAME_BYTES_MAX,
-    Hit,
-    Put,
-    prefix_end,
-)
-from metastore.transport.protocol.queue_keys import TIME_MS_MAX
+from metastore.transport.protocol import rules
+from metastore.transport.protocol.operations import HIT_INDEX, Hit, Put, prefix_end
 from metastore.transport.protocol.results import Code, Failure, HitOk, Result
 
-VISITS_MAX = 8  # of one hit, which adds at most one entry
-COUNT_MAX = (1 << 63) - 1
-NEVER_MS = 10**16 - 1
 NO_NAME = invalid("a rate limit requires a prefix and a name that does not start with '~'")
 TOO_MANY_COUNTERS = Failure(
     Code.RESOURCE_EXHAUSTED,
@@ -40,7 +31,7 @@ TOO_MANY_COUNTERS = Failure(
 
 _COUNTER = re.compile(rb"(\d{1,16}) ([1-9]\d{0,15}) (\d{1,16}) (\d{1,19}) (\d{1,19})")
 _SUMMARY = re.compile(rb"(\d{1,18}) (\d{1,16}) (\d{1,16}) (\d{1,15})")
-_ENTRY = re.compile(rb"(\d{16})([^~].{0,%d})" % (HIT_NAME_BYTES_MAX - 1), re.DOTALL)
+_ENTRY = re.compile(rb"(\d{16})([^~].{0,%d})" % (rules.HIT_NAME_BYTES_MAX - 1), re.DOTALL)
 
 
 class Counter(NamedTuple):
@@ -89,7 +80,7 @@ def hit(keys: KeySpace, operation: Hit) -> Sliced[Result]:
         windows = 1 if operation.limit is None else 2
         counter = counter._replace(
             expires_ms=counter.start_ms + windows * counter.window_ms,
-            current=min(counter.current + amount, COUNT_MAX),
+            current=min(counter.current + amount, rules.INTEGER_MAX),
         )
         if stored is None:
             if index.is_full(operation.counters_max):
@@ -116,9 +107,11 @@ class Index:
         self._revision = revision
         record = keys.examine(self._key)
         found = _SUMMARY.fullmatch(record[VALUE]) if record else None
-        self._stored = Summary(*map(int, found.groups())) if found else Summary(0, NEVER_MS, 0, 0)
+        self._stored = (
+            Summary(*map(int, found.groups())) if found else Summary(0, rules.NEVER_MS, 0, 0)
+        )
         self._entries, self._first_ms, latest_ms, offset_ms = self._stored
-        self._offset_ms = min(max(offset_ms, latest_ms - keys.now_ms), TIME_MS_MAX)
+        self._offset_ms = min(max(offset_ms, latest_ms - keys.now_ms), rules.TIME_MS_MAX)
         self._now_ms = keys.now_ms + self._offset_ms
 
     def is_full(self, counters_max: int) -> bool:
@@ -131,7 +124,7 @@ class Index:
             return True
         keys = self._keys
         start, end = (b"%s%016d" % (self._key, ms) for ms in (self._first_ms, self._now_ms + 1))
-        due = keys.records.select(start, end, VISITS_MAX)
+        due = keys.records.select(start, end, rules.VISITS_MAX)
         keys.examined(due)
         names = (one[KEY][len(start) :] for one in due)
         counters = (_counter_or_none(keys.examine(self._prefix + name)) for name in names)
@@ -151,16 +144,16 @@ class Index:
         if self._first_ms > self._now_ms:
             return
         start, end = b"%s%016d" % (self._key, self._first_ms), prefix_end(self._key)
-        for visits in range(VISITS_MAX + 1):
+        for visits in range(rules.VISITS_MAX + 1):
             if not (page := keys.records.select(start, end, 1)):
-                self._entries, self._first_ms = 0, NEVER_MS
+                self._entries, self._first_ms = 0, rules.NEVER_MS
                 return
             keys.examined(page)
             keys.left_in_slice -= SLICE_COST_OF_SEARCH / 2
             start = page[0][KEY]
             if entry := _ENTRY.fullmatch(start, len(self._key)):
                 self._first_ms = int(entry[1])
-            if visits == VISITS_MAX or self._first_ms > self._now_ms:
+            if visits == rules.VISITS_MAX or self._first_ms > self._now_ms:
                 return
             yield from keys.delete_at(page, self._revision)
             self._entries = max(0, self._entries - 1)
@@ -199,7 +192,11 @@ def _counter_or_none(record: KeyValue | None) -> Counter | None:
     if found is None:
         return None
     counter = Counter(*map(int, found.groups()))
-    if max(counter.start_ms, counter.window_ms) > TIME_MS_MAX:
+    if max(counter.start_ms, counter.window_ms) > rules.TIME_MS_MAX:
         return None
     is_valid = counter.start_ms < counter.expires_ms <= counter.start_ms + 2 * counter.window_ms
-    return counter if is_valid and max(counter.previous, counter.current) <= COUNT_MAX else None
+    return (
+        counter
+        if is_valid and max(counter.previous, counter.current) <= rules.INTEGER_MAX
+        else None
+    )

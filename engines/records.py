@@ -9,6 +9,8 @@ from collections.abc import Generator, Iterable, Iterator, Sequence
 from operator import itemgetter
 from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
+from metastore.transport.protocol import rules
+
 T = TypeVar("T")
 
 Sliced: TypeAlias = Generator[None, None, T]
@@ -32,10 +34,6 @@ CREATE: Final = 2
 MOD: Final = 3
 VERSION: Final = 4
 LEASE: Final = 5
-
-# The bytes that a version takes in addition to its key and value, on average over the engines. This
-# overhead is part of the size that the quota limits.
-RECORD_OVERHEAD_BYTES = 64
 
 
 def at_once(work: Sliced[T]) -> T:
@@ -66,13 +64,13 @@ class OldPage(NamedTuple):
 
 
 def record_bytes(record: KeyValue) -> int:
-    return len(record[KEY]) + len(record[VALUE]) + RECORD_OVERHEAD_BYTES
+    return len(record[KEY]) + len(record[VALUE]) + rules.RECORD_OVERHEAD_BYTES
 
 
 def total_bytes(records: Sequence[KeyValue]) -> int:
     """Returns the sum of `record_bytes`, without a call of Python code for each record."""
     keys, values = map(itemgetter(KEY), records), map(itemgetter(VALUE), records)
-    return sum(map(len, keys)) + sum(map(len, values)) + len(records) * RECORD_OVERHEAD_BYTES
+    return sum(map(len, keys)) + sum(map(len, values)) + len(records) * rules.RECORD_OVERHEAD_BYTES
 
 
 def mark_newest(versions: Iterable[KeyValue]) -> Iterator[tuple[KeyValue, bool]]:

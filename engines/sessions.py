@@ -13,6 +13,7 @@ from typing import Final
 
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.meta_rows import decode_owner, encode_owner, in_order
+from metastore.transport.protocol import rules
 from metastore.transport.protocol.results import Code, Failure
 from metastore.transport.protocol.schema import (
     REPLY_TOO_LARGE,
@@ -20,12 +21,6 @@ from metastore.transport.protocol.schema import (
     SESSION_NOT_FOUND,
     encode_results,
 )
-
-SESSIONS_MAX = 10_000  # above this, the least recently used session is evicted
-REPLIES_MAX = 1024  # per session; above this, the lowest sequence number counts as answered
-REPLY_BYTES_MAX = 64 * 1024  # of one stored reply; a longer reply is replaced by _NOT_KEPT
-KEPT_BYTES_MAX = 128 * 1024 * 1024  # of all sessions; above this, eviction as for SESSIONS_MAX
-KEPT_OVERHEAD_BYTES = 128  # memory that a stored reply needs in addition to its bytes
 
 SESSION_ROW = b"session/"
 REPLY_ROW = b"reply/"
@@ -91,7 +86,7 @@ class SessionTable:
         if session is None:
             session = self._sessions[session_id] = StoredSession(owner)
             session.moment = self._moment
-            if len(self._sessions) > SESSIONS_MAX:
+            if len(self._sessions) > rules.SESSIONS_MAX:
                 self._forget_oldest()
         self._use(session_id, session, used)
 
@@ -124,17 +119,17 @@ class SessionTable:
         session = self._to_change_or_none(session_id)
         if session is None:  # the command closed its own session
             return
-        if len(reply) > REPLY_BYTES_MAX:
+        if len(reply) > rules.REPLY_BYTES_MAX:
             reply = _NOT_KEPT
         self._put(session, sequence, reply)
         if self.changed_rows is not None:
             self.changed_rows[REPLY_ROW + _REPLY_NAME.pack(session_id, sequence)] = reply
-        if len(session.replies) > REPLIES_MAX:
+        if len(session.replies) > rules.REPLIES_MAX:
             self._drop_answered(session_id, session, min(session.replies) + 1)
             self._note(session_id, session)
         # The current session was used last, so it is not evicted here. REPLIES_MAX and
         # REPLY_BYTES_MAX limit the size of one session.
-        while self.bytes_kept > KEPT_BYTES_MAX and len(self._sessions) > 1:
+        while self.bytes_kept > rules.KEPT_BYTES_MAX and len(self._sessions) > 1:
             self._forget_oldest()
 
     # Conversion to and from meta rows
@@ -195,7 +190,7 @@ class SessionTable:
 
     def _put(self, session: StoredSession, sequence: int, reply: bytes) -> None:
         session.replies[sequence] = reply
-        cost = len(reply) + KEPT_OVERHEAD_BYTES
+        cost = len(reply) + rules.KEPT_OVERHEAD_BYTES
         session.bytes_kept += cost
         self.bytes_kept += cost
 
@@ -222,7 +217,7 @@ class SessionTable:
             reply = replies.pop(sequence, None)
             if reply is None:
                 continue
-            cost = len(reply) + KEPT_OVERHEAD_BYTES
+            cost = len(reply) + rules.KEPT_OVERHEAD_BYTES
             session.bytes_kept -= cost
             self.bytes_kept -= cost
             if self.changed_rows is not None:

@@ -27,13 +27,10 @@ from metastore.engines.queues import QueueOperations
 from metastore.engines.rate_limits import hit
 from metastore.engines.reading.ranges import encode_read_results
 from metastore.engines.reading.response_budget import BudgetExceeded
-from metastore.engines.reading.write_costs import (
-    ENTRY_COST_MAX,
-    READS_TOO_MUCH,
-    WriteBudget,
-)
+from metastore.engines.reading.write_costs import READS_TOO_MUCH, WriteBudget
 from metastore.engines.records import SLICE_COST_OF_OPERATION, Records, Sliced, at_once
 from metastore.engines.sessions import REPLY_ROW, SESSION_ROW, SessionTable
+from metastore.transport.protocol import rules
 from metastore.transport.protocol.auth_ops import CallerHeader, TokenHeader
 from metastore.transport.protocol.operations import (
     Add,
@@ -225,7 +222,7 @@ class State:
     def _answer(self, operations: Sequence[Operation], budget: WriteBudget) -> Sliced[bytes]:
         """Carries out one request and returns its reply. A request with a SessionHeader is carried
         out only once."""
-        is_entry_full = self.entry_cost >= ENTRY_COST_MAX
+        is_entry_full = self.entry_cost >= rules.ENTRY_COST_MAX
         table, self.leases.next_owner = self._table, ADMINISTRATOR
         # A token comes before the session, because only its owner may get the stored replies.
         if type(token := operations[0]) is TokenHeader:

@@ -9,9 +9,7 @@ store creates a million revisions per second (docs/decisions/0030).
 from typing import NamedTuple
 
 from metastore.base.decoding import Unsigned
-
-TIME_US_MAX = (1 << 53) - (1 << 48)  # JSON and JavaScript keep numbers below 2^53 exact
-BLIND_JUMP = 1_000_000  # if the clock is behind the revision, and thus of no use
+from metastore.transport.protocol import rules
 
 
 class Timeline(NamedTuple):
@@ -25,8 +23,8 @@ class Timeline(NamedTuple):
 
     def begin(self, wall_ms: int, revision: int) -> tuple["Timeline", int]:
         """Returns the timeline that starts at this time, and its first revision."""
-        now_us = min(wall_ms * 1000, TIME_US_MAX)
+        now_us = min(wall_ms * 1000, rules.TIME_US_MAX)
         begun = Timeline(self.lineage, max(now_us, self.began_us + 1))
         if self.keeps_revision:
             return begun, revision
-        return begun, now_us if now_us > revision else revision + BLIND_JUMP
+        return begun, now_us if now_us > revision else revision + rules.BLIND_JUMP

@@ -54,6 +54,7 @@ from metastore.engines.validation import (
     txn_refusal,
     writes_twice,
 )
+from metastore.transport.protocol import rules
 from metastore.transport.protocol.operations import (
     Add,
     AtomicOperation,
@@ -82,10 +83,6 @@ from metastore.transport.protocol.results import (
     TxnOk,
 )
 from metastore.transport.protocol.schema import put
-
-NUMBERS = range(-(1 << 63), 1 << 63)
-KEYS_PER_REVISION = 10_000  # of a sequence, so that its numbers grow with the revision
-TAKEN_NAME_WORK = 4  # for each number of a sequence that a plain put has taken; see write_costs.py
 
 _NUMBER = re.compile(rb"-?[0-9]{1,19}")
 
@@ -127,7 +124,7 @@ class Resolver:
     def __init__(self, keys: "TxnKeys") -> None:
         self.is_used = False
         self._keys = keys
-        self._number = (keys.revision + 1) * KEYS_PER_REVISION
+        self._number = (keys.revision + 1) * rules.KEYS_PER_REVISION
 
     def resolve(self, operation: AtomicOperation) -> Resolved:
         """Raises OperationRefused or BudgetExceeded."""
@@ -160,7 +157,7 @@ class Resolver:
             self._number += 1
             if self._keys.examine(key) is None:  # a plain put can have taken the name
                 return key
-            self._keys.add_work(TAKEN_NAME_WORK)
+            self._keys.add_work(rules.TAKEN_NAME_WORK)
             self._keys.check_work()
 
     def _add(self, key: bytes, amount: int) -> tuple[Put, int]:
@@ -169,7 +166,7 @@ class Resolver:
         if record is not None and not _NUMBER.fullmatch(record[VALUE]):
             raise OperationRefused(NOT_A_NUMBER)
         number = amount if record is None else int(record[VALUE]) + amount
-        if number not in NUMBERS:
+        if not rules.INTEGER_MIN <= number <= rules.INTEGER_MAX:
             raise OperationRefused(NUMBER_TOO_LARGE)
         lease = 0 if record is None else record[LEASE]
         return put(key, b"%d" % number, lease=lease), number

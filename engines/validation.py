@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from metastore.engines.reading.ranges import NO_END
-from metastore.transport.protocol import schema
+from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.operations import (
     AtomicOperation,
     DeleteRange,
@@ -30,7 +30,6 @@ from metastore.transport.protocol.schema import (
     LEASE_TTL_TOO_LARGE,
 )
 
-LEASE_TTL_MAX_S = 9_000_000_000  # the maximum of etcd
 NO_SUCH_LEASE = Failure(Code.NOT_FOUND, LEASE_NOT_FOUND)
 IN_THE_FUTURE = Failure(Code.OUT_OF_RANGE, FUTURE_REVISION)
 COMPACTED_AWAY = Failure(Code.OUT_OF_RANGE, COMPACTED)
@@ -103,7 +102,7 @@ def atomic_refusal(operation: AtomicOperation) -> Failure | None:
     if isinstance(operation, ExtendedPut):
         if operation.lease and operation.ttl_s:
             return NEEDLESS_LEASE
-        return TTL_TOO_LARGE if operation.ttl_s > LEASE_TTL_MAX_S else None
+        return TTL_TOO_LARGE if operation.ttl_s > rules.LEASE_TTL_MAX_S else None
     return None
 
 

@@ -10,11 +10,8 @@ import msgpack
 
 from metastore.base.decoding import decode
 from metastore.engines.contract import FromLaterRelease, StorageDamaged
+from metastore.transport.protocol import rules
 from metastore.transport.protocol.auth_ops import Permission
-
-FIRST_AUTH_REVISION = 1  # as in etcd; each change adds 1
-ROLE_BYTES_MAX = 1 << 20  # the maximum size of one encoded role or user
-AUTH_BYTES_MAX = 64 << 20  # the maximum size of all encoded roles, users and tokens
 
 ADMINISTRATOR = ""  # as the owner of a lease or a session; no user has this name
 
@@ -52,7 +49,7 @@ class AuthTables:
     empty. `tokens` is by public key. Other modules must not modify the tables directly."""
 
     def __init__(self) -> None:
-        self.revision = FIRST_AUTH_REVISION
+        self.revision = rules.FIRST_AUTH_REVISION
         self.is_enabled = False
         self.token_secret = b""  # signs the tokens of etcd's Authenticate, which are not stored
         self.users: dict[str, User] = {}
@@ -73,11 +70,11 @@ class AuthTables:
         for prefix, name, value in changes:
             row, before = prefix + name.encode(), tables[prefix].get(name)
             old, new = (None if one is None else _encode(one) for one in (before, value))
-            if len(new or b"") > max(ROLE_BYTES_MAX, len(old or b"")):
+            if len(new or b"") > max(rules.ROLE_BYTES_MAX, len(old or b"")):
                 return False
             size_bytes += _size_bytes(row, new) - _size_bytes(row, old)
             meta_rows[row] = new
-        if size_bytes > max(AUTH_BYTES_MAX, self._size_bytes):
+        if size_bytes > max(rules.AUTH_BYTES_MAX, self._size_bytes):
             return False
         self._size_bytes = size_bytes
         for prefix, name, value in changes:
@@ -167,7 +164,7 @@ class AuthTables:
             self.changed_rows[SCALARS_ROW] = _encode(self._scalars())
 
 
-_SCALARS_AT_FIRST = (FIRST_AUTH_REVISION, False, b"")
+_SCALARS_AT_FIRST = (rules.FIRST_AUTH_REVISION, False, b"")
 
 
 def _rows(

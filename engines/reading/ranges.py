@@ -25,6 +25,7 @@ from metastore.engines.records import (
     Records,
     total_bytes,
 )
+from metastore.transport.protocol import rules
 from metastore.transport.protocol.operations import (
     FilteredRange,
     Flag,
@@ -39,17 +40,11 @@ _RECORD_START = {0x96}  # the first byte of a msgpack array with six elements
 _array_start: Callable[[int], bytes] = msgpack.Packer().pack_array_header
 
 NO_END = b"\x00"  # as range_end, this selects all keys from `key` on
-# The number of records that are read at once if a ResponseBudget limits the read. The number is
-# small because a single value can be as large as a request.
-SLICE_KEYS = 100
-FIRST_PAGE_KEYS = 10  # of `pages`, which reads more at once only after a page below PAGE_BYTES
-PAGE_BYTES = 1 << 20
 # The key count of an old revision is the newest count without the keys that were added since. Few
 # changes or few keys are counted in one call, and everything else in slices.
 FEW_CHANGES = 1_000
 FEW_KEYS = 2_000  # a page of the client has no more
 SLICE_VISITS = 1_000  # of keys at an old revision, most of which may have been deleted before
-LIMIT_MAX = 1 << 62  # more than the possible number of keys; itertools.islice refuses 1 << 63
 
 _FIELD = {
     SortTarget.KEY: KEY,
@@ -110,18 +105,18 @@ def select(
 
 
 def pages(
-    records: Records, key: bytes, range_end: bytes, keys_max: int = SLICE_KEYS
+    records: Records, key: bytes, range_end: bytes, keys_max: int = rules.SLICE_KEYS
 ) -> Iterator[list[KeyValue]]:
     """Yields the newest records in pages of at most `keys_max`, so that a large range is never
     in memory as a whole. The caller may delete the keys of a page."""
-    limit = min(keys_max, FIRST_PAGE_KEYS)
+    limit = min(keys_max, rules.FIRST_PAGE_KEYS)
     while page := select(records, key, range_end, 0, limit):
         yield page
         if len(page) < limit or not range_end:
             return
         key = page[-1][KEY] + b"\0"  # the smallest key after the last one
-        is_small = total_bytes(page) < PAGE_BYTES
-        limit = min(keys_max, SLICE_KEYS if is_small else FIRST_PAGE_KEYS)
+        is_small = total_bytes(page) < rules.PAGE_BYTES
+        limit = min(keys_max, rules.SLICE_KEYS if is_small else rules.FIRST_PAGE_KEYS)
 
 
 def old_records(
@@ -135,7 +130,9 @@ def old_records(
     rest: bytes | None = key
     end = None if range_end == NO_END else range_end
     while rest is not None:
-        found, rest, visited = records.select_at(rest, end, revision, FIRST_PAGE_KEYS, SLICE_VISITS)
+        found, rest, visited = records.select_at(
+            rest, end, revision, rules.FIRST_PAGE_KEYS, SLICE_VISITS
+        )
         yield from found
         yield visited
 
@@ -204,7 +201,7 @@ def _count_few_or_none(
     """Counts the keys at `revision`. Returns None if more than FEW_KEYS must be visited."""
     found, visits_left = 0, FEW_KEYS
     while visits_left > 0:
-        page = records.select_at(key, end, revision, SLICE_KEYS, visits_left)
+        page = records.select_at(key, end, revision, rules.SLICE_KEYS, visits_left)
         found += len(page.records)
         if page.rest is None:
             return found
@@ -230,7 +227,7 @@ def read_range(
     or sorted, all examined records count, not only the returned ones. With a `budget`, also raises
     ReadUnfinished."""
     key, range_end, flags = operation.key, operation.range_end, operation.flags
-    limit, revision = min(operation.limit, LIMIT_MAX), operation.revision
+    limit, revision = min(operation.limit, rules.LIMIT_MAX), operation.revision
     if revision < 0 or revision == newest:
         revision = 0
     if budget is not None:
@@ -285,7 +282,7 @@ def select_within(
     if revision and range_end:
         return _select_old_within(budget, records, key, range_end, revision, wanted, strips)
     found: list[KeyValue] = []
-    slice_keys = SLICE_KEYS
+    slice_keys = rules.SLICE_KEYS
     while True:
         limit = min(slice_keys, wanted - len(found)) if wanted else slice_keys
         part = select(records, key, range_end, revision, limit)
@@ -307,7 +304,7 @@ def _encoded_within(
     end = None if range_end == NO_END else range_end
     found = EncodedRecords()
     while True:
-        limit = min(SLICE_KEYS, wanted - len(found)) if wanted else SLICE_KEYS
+        limit = min(rules.SLICE_KEYS, wanted - len(found)) if wanted else rules.SLICE_KEYS
         rows = records.select_encoded(key, end, limit)
         if rows is None:
             return None
@@ -333,7 +330,7 @@ def _select_old_within(
     kept: Kept = {} if budget.kept is None else budget.kept
     found, rest = kept.get(request, ([], key))
     budget.take(found)
-    slice_keys = SLICE_KEYS
+    slice_keys = rules.SLICE_KEYS
     while rest is not None and not 0 < wanted <= len(found):
         if budget.must_pause:
             raise ReadUnfinished
@@ -352,10 +349,10 @@ def _select_old_within(
 def _next_slice_keys(budget: ResponseBudget, stripped: list[KeyValue]) -> int:
     """Returns the size of the slice after one whose values are not returned. RocksDB loads these
     values nevertheless, and only the time limits them. Raises ReadTooSlow."""
-    if total_bytes(stripped) < PAGE_BYTES:
-        return SLICE_KEYS
+    if total_bytes(stripped) < rules.PAGE_BYTES:
+        return rules.SLICE_KEYS
     budget.check_time()
-    return FIRST_PAGE_KEYS
+    return rules.FIRST_PAGE_KEYS
 
 
 def _without_values(found: list[KeyValue]) -> list[KeyValue]:

@@ -9,12 +9,10 @@ from typing import Final, TypeAlias
 from msgspec import structs
 
 from metastore.engines.records import KEY, VALUE, KeyValue, OldPage
+from metastore.transport.protocol import rules
 from metastore.transport.protocol.results import Result, TimeToLiveOk
 from metastore.transport.protocol.schema import encode_results
 
-# The maximum overhead of a record in a reply, in addition to its key and value: four numbers and
-# their encoding.
-FRAMING_BYTES: Final = 48
 # A request may count this many ranges over several turns. It counts all others in one turn, because
 # it would have to count the first ones again when their counts are replaced by later ones.
 SLICED_RANGES_MAX: Final = 8
@@ -126,17 +124,17 @@ class ResponseBudget:
 
         Most reads return one record. For these, this method takes half the time of `take`."""
         self.keys_left -= 1
-        self.bytes_left -= len(record[KEY]) + len(record[VALUE]) + FRAMING_BYTES
+        self.bytes_left -= len(record[KEY]) + len(record[VALUE]) + rules.FRAMING_BYTES
         if self.keys_left < 0 or self.bytes_left < 0:
             raise BudgetExceeded
 
     def take(self, records: Sequence[KeyValue]) -> None:
         held = sum([len(record[KEY]) + len(record[VALUE]) for record in records])
-        self._spend(len(records), held + len(records) * FRAMING_BYTES)
+        self._spend(len(records), held + len(records) * rules.FRAMING_BYTES)
 
     def take_encoded(self, records: Sequence[bytes]) -> None:
         """Counts records in the encoding of a reply, and the fields around them."""
-        self._spend(len(records), sum(map(len, records)) + FRAMING_BYTES)
+        self._spend(len(records), sum(map(len, records)) + rules.FRAMING_BYTES)
 
     def take_lists(self, result: Result) -> None:
         """Counts a result that lists leases, users, roles or the keys of a lease. Only the bytes
@@ -146,7 +144,7 @@ class ResponseBudget:
         )
         if type(result) is TimeToLiveOk and (size := sum(map(len, result.keys))) > self.bytes_left:
             self._spend(0, size)  # raises before gigabytes of keys are encoded
-        self._spend(0, len(encode_results((result,))) + listed * FRAMING_BYTES)
+        self._spend(0, len(encode_results((result,))) + listed * rules.FRAMING_BYTES)
 
     def _spend(self, keys: int, size_bytes: int) -> None:
         self.keys_left -= keys

@@ -13,9 +13,10 @@ from typing import TypeAlias
 
 from sortedcontainers import SortedList
 
-from metastore.engines.reading.ranges import LIMIT_MAX, NO_END, SLICE_KEYS, old_records, pages
+from metastore.engines.reading.ranges import NO_END, old_records, pages
 from metastore.engines.reading.response_budget import BudgetExceeded, ResponseBudget
 from metastore.engines.records import VALUE, KeyValue, Records
+from metastore.transport.protocol import rules
 from metastore.transport.protocol.operations import (
     DeleteRange,
     Flag,
@@ -23,20 +24,11 @@ from metastore.transport.protocol.operations import (
     Range,
 )
 
-READ_BYTES_MAX = 16 << 20
-READ_KEYS_MAX = 100_000  # as many as in the reply of a read
-# Reads that are not returned count as work. One unit is about the time in which RocksDB looks up
-# one key or reads BYTES_PER_WORK_UNIT, so the limit is about a third of a second.
-WORK_MAX = 65_536
-BYTES_PER_WORK_UNIT = 4_096
-SEARCH_WORK = 12  # the start of a range
 SEARCH_VISITS = 48  # a search takes as long as visiting this many keys
-# A cost of 1 is the limit of one request. A leader fills an entry up to an estimated cost of 1.
-ENTRY_COST_MAX = 2.0
 READS_TOO_MUCH = (
-    f"this write request would also read or return more than {READ_KEYS_MAX} keys or "
-    f"{READ_BYTES_MAX >> 20} MiB, or compare or count too many keys; move the reads to a separate "
-    "request, split the request, or delete without prev_kv"
+    f"this write request would also read or return more than {rules.READ_KEYS_MAX} keys or "
+    f"{rules.READ_BYTES_MAX >> 20} MiB, or compare or count too many keys; move the reads "
+    "to a separate request, split the request, or delete without prev_kv"
 )
 
 PlainOperation: TypeAlias = Put | DeleteRange | Range
@@ -50,8 +42,8 @@ class WriteBudget(ResponseBudget):
 
     def __init__(self, is_overdue: Callable[[], bool] | None = None) -> None:
         """Creates a budget. `is_overdue` is allowed only for the leader's estimate."""
-        super().__init__(READ_BYTES_MAX, READ_KEYS_MAX, None, is_overdue)
-        self.work_left = WORK_MAX
+        super().__init__(rules.READ_BYTES_MAX, rules.READ_KEYS_MAX, None, is_overdue)
+        self.work_left = rules.WORK_MAX
 
     def take(self, records: Sequence[KeyValue]) -> None:
         """Also raises ReadTooSlow, because the leader's estimate runs in one step."""
@@ -73,7 +65,9 @@ class WriteBudget(ResponseBudget):
     @property
     def cost(self) -> float:
         """The used share of the bytes or of the keys, whichever is larger."""
-        return 1.0 - min(self.bytes_left / READ_BYTES_MAX, self.keys_left / READ_KEYS_MAX)
+        return 1.0 - min(
+            self.bytes_left / rules.READ_BYTES_MAX, self.keys_left / rules.READ_KEYS_MAX
+        )
 
 
 def records_read(
@@ -117,8 +111,8 @@ def _read_by(
     limit, revision = operation.limit, operation.revision
     if operation.flags & Flag.COUNT_ONLY:
         return
-    if not 0 < limit < LIMIT_MAX or operation.reads_whole_range:
-        limit = LIMIT_MAX
+    if not 0 < limit < rules.LIMIT_MAX or operation.reads_whole_range:
+        limit = rules.LIMIT_MAX
     if revision > 0:
         yield from first_records(old_records(records, key, range_end, revision), limit)
         return
@@ -156,13 +150,13 @@ def _remaining(
     key: bytes,
     range_end: bytes,
     deleted: Sequence[tuple[bytes, bytes]],
-    page_keys: int = SLICE_KEYS,
+    page_keys: int = rules.SLICE_KEYS,
 ) -> Iterator[KeyValue | int]:
     """Yields the records of the range in key order, without those in the `deleted` ranges."""
 
     def search(start: bytes, stop: bytes) -> Iterator[KeyValue | int]:
         budget.check_work()
-        budget.work_left -= SEARCH_WORK if stop else 1
+        budget.work_left -= rules.SEARCH_WORK if stop else 1
         yield SEARCH_VISITS
         yield from chain.from_iterable(pages(records, start, stop, page_keys))
 

@@ -6,7 +6,6 @@ from typing import Any
 
 from metastore.engines.tests.state_machine import Machine
 from metastore.transport.protocol.auth_ops import (
-    SECRET_BYTES,
     AuthDisable,
     AuthEnable,
     AuthStatus,
@@ -21,6 +20,7 @@ from metastore.transport.protocol.auth_ops import (
 )
 from metastore.transport.protocol.operations import LeaseGrant, Operation, SessionOpen
 from metastore.transport.protocol.results import Code
+from metastore.transport.protocol.rules import SECRET_BYTES
 from metastore.transport.protocol.schema import put
 
 READ, WRITE, BOTH = Permission

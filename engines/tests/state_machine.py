@@ -15,7 +15,6 @@ from metastore.engines.records import KEY, MOD, KeyValue, visible
 from metastore.engines.state import State
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import (
-    SECRET_BYTES,
     AuthDisable,
     AuthEnable,
     CredentialsGet,
@@ -56,6 +55,7 @@ from metastore.transport.protocol.operations import (
     Unquarantine,
 )
 from metastore.transport.protocol.results import Code, Failure
+from metastore.transport.protocol.rules import SECRET_BYTES
 
 TERM = 3
 ALL = (b"\x00", b"\x00")

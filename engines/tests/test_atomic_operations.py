@@ -6,7 +6,6 @@ import pytest
 from msgspec import structs
 
 from metastore.client import ops
-from metastore.engines import leases
 from metastore.engines.tests.state_machine import SEEN, Machine
 from metastore.engines.validation import (
     KEY_TWICE,
@@ -15,6 +14,7 @@ from metastore.engines.validation import (
     NUMBER_TOO_LARGE,
     TOO_MANY_LEASES,
 )
+from metastore.transport.protocol import rules
 from metastore.transport.protocol.operations import (
     LeaseExpire,
     SessionHeader,
@@ -104,7 +104,7 @@ def test_the_own_lease_of_a_key_ends_when_the_key_no_longer_uses_it(
 def test_keys_with_a_ttl_leave_leases_for_locks(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(leases, "LEASES_MAX", 1)
+    monkeypatch.setattr(rules, "LEASES_MAX", 1)
     assert machine.run(ops.put("a", "", ttl_s=5), ops.put("b", "", ttl_s=5))[1] == structs.astuple(
         TOO_MANY_LEASES
     )
@@ -114,7 +114,7 @@ def test_keys_with_a_ttl_leave_leases_for_locks(
 def test_the_leases_of_many_deleted_keys_with_a_ttl_end_over_several_entries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(leases, "EMPTIED_AT_ONCE", 5)
+    monkeypatch.setattr(rules, "EMPTIED_AT_ONCE", 5)
     machine, restarted = Machine(), Machine()
     for one in (machine, restarted):
         one.run(*(ops.put(f"k{number}", "", ttl_s=60) for number in range(20)))

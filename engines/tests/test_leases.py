@@ -4,12 +4,11 @@ leader.
 
 import pytest
 
-from metastore.engines import leases
 from metastore.engines.contract import LeaseChange, StorageDamaged
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.state import State
 from metastore.engines.tests.state_machine import SEEN, Machine, loaded
-from metastore.transport.protocol import schema
+from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.operations import (
     LeaseCheckpoint,
     LeaseExpire,
@@ -45,7 +44,7 @@ def changes(machine: Machine) -> list[tuple[int, int]]:
 
 @pytest.mark.parametrize("ttl_s", [-5, 0, 1, 2])
 def test_a_short_ttl_is_raised_to_the_minimum(machine: Machine, ttl_s: int) -> None:
-    assert machine.one(LeaseGrant(7, ttl_s)) == (0, 1, 7, leases.LEASE_TTL_MIN_S)
+    assert machine.one(LeaseGrant(7, ttl_s)) == (0, 1, 7, rules.LEASE_TTL_MIN_S)
 
 
 def test_the_longest_ttl_is_granted_and_a_longer_one_is_not(machine: Machine) -> None:
@@ -64,7 +63,7 @@ def test_an_id_in_use_is_refused_and_its_lease_stays(machine: Machine) -> None:
 def test_more_leases_than_the_limit_are_refused(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(leases, "LEASES_MAX", 1)
+    monkeypatch.setattr(rules, "LEASES_MAX", 1)
     grant(machine, 7)
     refusal = (Code.RESOURCE_EXHAUSTED, "metastore: too many leases")
     assert machine.one(LeaseGrant(8, 30)) == refusal
@@ -77,7 +76,7 @@ def test_generated_lease_ids_are_positive_distinct_and_equal_on_every_replica() 
     chosen = [result[2] for result in Machine(5).run(*operations)]
     assert chosen == [result[2] for result in Machine(5).run(*operations)]
     assert len(set(chosen)) == 100
-    assert all(leases.CHOSEN_LEASE_MIN <= lease < 1 << 63 for lease in chosen)
+    assert all(rules.CHOSEN_LEASE_MIN <= lease < 1 << 63 for lease in chosen)
     assert set(chosen).isdisjoint(result[2] for result in Machine(6).run(*operations))
 
 

@@ -9,14 +9,13 @@ import pytest
 from msgspec import structs
 
 from metastore.base.decoding import unpack
-from metastore.engines import queue_search, queues
+from metastore.engines import queue_search
 from metastore.engines.contract import LogRecord
-from metastore.engines.reading import write_costs
 from metastore.engines.state import State
 from metastore.engines.tests.engines_under_test import run
 from metastore.engines.tests.state_machine import Machine
 from metastore.engines.validation import NO_SUCH_LEASE
-from metastore.transport.protocol import schema
+from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.operations import (
     Claim,
     Compact,
@@ -27,7 +26,8 @@ from metastore.transport.protocol.operations import (
     Operation,
     Settle,
 )
-from metastore.transport.protocol.queue_keys import PRIORITY_MAX, PRIORITY_MIN, TAKEN, ready_key
+from metastore.transport.protocol.queue_keys import TAKEN, ready_key
+from metastore.transport.protocol.rules import PRIORITY_MAX, PRIORITY_MIN
 
 QUEUE = b"q/#"
 LEASE = 7
@@ -96,7 +96,7 @@ def test_due_messages_are_claimed_by_priority_and_then_by_their_waiting_time(
 def test_a_claim_promotes_a_limited_number_of_delayed_messages_and_the_next_one_continues(
     machine: Timed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(queues, "PROMOTED_MAX", 10)
+    monkeypatch.setattr(rules, "PROMOTED_MAX", 10)
     machine.run(*[add(b"usual", 1)] * 25, add(b"urgent", 2, priority=1))
     machine.now_ms += 2
     assert [machine.bodies(1)[0] for _ in range(4)] == [b"usual", b"usual", b"urgent", b"usual"]
@@ -108,7 +108,7 @@ def test_the_promotion_of_delayed_messages_counts_as_work(
 ) -> None:
     machine.run(*[add(delay_ms=1)] * 100)
     machine.now_ms += 1
-    monkeypatch.setattr(write_costs, "WORK_MAX", 10 * queues.MESSAGE_WORK)
+    monkeypatch.setattr(rules, "WORK_MAX", 10 * rules.MESSAGE_WORK)
     assert machine.run(*[Claim(QUEUE, 1, LEASE)] * 20)[-1][3] == machine.now_ms
     assert len(machine.state.keys.records.select(QUEUE + b"due/", QUEUE + b"due0", 100)) == 11
 
@@ -176,7 +176,7 @@ def test_a_claim_is_limited_in_bytes_but_returns_at_least_one_message(machine: T
 def test_no_content_of_the_queues_gets_a_claim_or_a_release_refused(
     store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(write_costs, "READ_BYTES_MAX", 3_000_000)
+    monkeypatch.setattr(rules, "READ_BYTES_MAX", 3_000_000)
     names = [b"q%d/" % number for number in range(5)]
     for name in names:
         run(store, Enqueue(name, bytes(900_000), 0, 0, 0, False))
@@ -201,7 +201,7 @@ def test_no_content_of_the_queues_gets_a_claim_or_a_release_refused(
 def test_a_request_skips_a_limited_number_of_claimed_messages_and_the_next_one_continues(
     store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(write_costs, "WORK_MAX", 100 * queue_search.SKIP_WORK)
+    monkeypatch.setattr(rules, "WORK_MAX", 100 * rules.SKIP_WORK)
     index_keys = [ready_key(b"%020d" % number, 0) for number in range(250)]
     run(
         store, *(schema.put(QUEUE + part + one, b"") for one in index_keys for part in (b"", TAKEN))
@@ -249,8 +249,8 @@ def test_a_cursor_never_hides_a_free_message(
     store: Any, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Within the work limit, the results must equal those of a search from the first place."""
-    monkeypatch.setattr(queue_search, "CURSOR_SKIPS_MIN", 0)
-    monkeypatch.setattr(queue_search, "FREED_MAX", 1 + seed)
+    monkeypatch.setattr(rules, "CURSOR_SKIPS_MIN", 0)
+    monkeypatch.setattr(rules, "FREED_MAX", 1 + seed)
     rng, restarted, index_keys = random.Random(seed), Machine(), [b""]
     for index in range(1, 600):
         claim, revision = Claim(QUEUE, rng.randrange(4), 0), restarted.state.keys.revision
@@ -275,7 +275,7 @@ def test_a_cursor_never_hides_a_free_message(
 def test_small_cursors_do_not_displace_a_large_one(
     machine: Timed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(queue_search, "CURSORS_MAX", 2)
+    monkeypatch.setattr(rules, "CURSORS_MAX", 2)
     others = [b"other%d/" % number for number in range(3)]
     machine.run(*[add()] * 100, *[Enqueue(name, b"", 0, 0, 0, False) for name in others] * 10)
     machine.run(Claim(QUEUE, 100, LEASE), *(Claim(name, 10, LEASE) for name in others))

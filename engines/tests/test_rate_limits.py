@@ -6,12 +6,12 @@ from typing import Any
 import pytest
 
 from metastore.base.decoding import unpack
-from metastore.engines.rate_limits import VISITS_MAX
 from metastore.engines.records import KEY
 from metastore.engines.tests.state_machine import Machine
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import Hit, Operation
 from metastore.transport.protocol.results import Code
+from metastore.transport.protocol.rules import VISITS_MAX
 
 
 class Limited(Machine):

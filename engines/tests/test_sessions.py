@@ -5,13 +5,11 @@ from typing import Any
 
 import pytest
 
-from metastore.engines import sessions
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.sessions import KEPT_OVERHEAD_BYTES
 from metastore.engines.state import State
 from metastore.engines.tests.state_machine import Machine
-from metastore.transport.protocol import schema
+from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.operations import (
     LeaseGrant,
     Operation,
@@ -20,6 +18,7 @@ from metastore.transport.protocol.operations import (
     SessionOpen,
 )
 from metastore.transport.protocol.results import Code
+from metastore.transport.protocol.rules import KEPT_OVERHEAD_BYTES
 
 NOT_FOUND = ((Code.FAILED_PRECONDITION, schema.SESSION_NOT_FOUND),)
 ANSWERED = ((Code.FAILED_PRECONDITION, schema.SESSION_ANSWERED),)
@@ -138,7 +137,7 @@ def test_a_repeated_command_with_a_too_large_reply_gets_an_error(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     machine.one(schema.put(b"large", bytes(100)))
-    monkeypatch.setattr(sessions, "REPLY_BYTES_MAX", 99)
+    monkeypatch.setattr(rules, "REPLY_BYTES_MAX", 99)
     operations = (PUT, schema.range_(b"large"))
     assert command(machine, 1, *operations)[0] == (0, 3, None)
     assert command(machine, 1, *operations) == TOO_LARGE
@@ -153,7 +152,7 @@ def test_a_reply_of_the_largest_size_is_kept_whole(
 ) -> None:
     first = command(machine, 1)
     size_bytes = len(schema.encode_results(first))
-    monkeypatch.setattr(sessions, "REPLY_BYTES_MAX", size_bytes)
+    monkeypatch.setattr(rules, "REPLY_BYTES_MAX", size_bytes)
     second = command(machine, 2)
     assert command(machine, 2) == second
 
@@ -161,7 +160,7 @@ def test_a_reply_of_the_largest_size_is_kept_whole(
 def test_the_least_recently_used_session_is_evicted_first(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sessions, "SESSIONS_MAX", 3)
+    monkeypatch.setattr(rules, "SESSIONS_MAX", 3)
     for session in (2, 3):
         machine.one(SessionOpen(session))
     command(machine, 1, session=1)
@@ -178,7 +177,7 @@ def test_the_least_recently_used_session_is_evicted_first(
 def test_a_repeated_command_counts_as_a_use_of_its_session(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sessions, "SESSIONS_MAX", 2)
+    monkeypatch.setattr(rules, "SESSIONS_MAX", 2)
     command(machine, 1)
     machine.one(SessionOpen(2))
     command(machine, 1)
@@ -190,7 +189,7 @@ def test_a_repeated_command_counts_as_a_use_of_its_session(
 def test_sessions_opened_in_one_entry_are_evicted_in_their_order_of_use(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(sessions, "SESSIONS_MAX", 2)
+    monkeypatch.setattr(rules, "SESSIONS_MAX", 2)
     machine = Machine()
     machine.run(SessionOpen(9), SessionOpen(1))
     machine.reload()
@@ -202,7 +201,7 @@ def test_sessions_opened_in_one_entry_are_evicted_in_their_order_of_use(
 def test_a_command_whose_reply_was_evicted_is_refused_and_not_applied_again(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sessions, "REPLIES_MAX", 3)
+    monkeypatch.setattr(rules, "REPLIES_MAX", 3)
     for sequence in (4, 1, 3, 2):
         command(machine, sequence)
     assert command(machine, 1) == ANSWERED
@@ -218,18 +217,18 @@ def test_the_least_recently_used_session_is_evicted_if_replies_need_too_many_byt
     machine.one(SessionOpen(2))
     command(machine, 1, session=1)
     command(machine, 1, session=2)
-    monkeypatch.setattr(sessions, "KEPT_BYTES_MAX", machine.state.sessions.bytes_kept)
+    monkeypatch.setattr(rules, "KEPT_BYTES_MAX", machine.state.sessions.bytes_kept)
     command(machine, 2, session=2)
     assert command(machine, 2, session=1) == NOT_FOUND
     # The session in use is never evicted. Its size has a limit of its own.
-    monkeypatch.setattr(sessions, "KEPT_BYTES_MAX", 0)
+    monkeypatch.setattr(rules, "KEPT_BYTES_MAX", 0)
     kept = command(machine, 3, session=2)
     assert command(machine, 3, session=2) == kept
 
 
 def test_the_largest_possible_session_fits_into_the_limit_for_all_sessions() -> None:
-    one_reply = sessions.REPLY_BYTES_MAX + KEPT_OVERHEAD_BYTES
-    assert sessions.REPLIES_MAX * one_reply <= sessions.KEPT_BYTES_MAX
+    one_reply = rules.REPLY_BYTES_MAX + KEPT_OVERHEAD_BYTES
+    assert rules.REPLIES_MAX * one_reply <= rules.KEPT_BYTES_MAX
 
 
 def test_session_replies_and_their_size_are_kept_after_a_reload(machine: Machine) -> None:

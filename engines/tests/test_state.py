@@ -7,14 +7,13 @@ from typing import get_args
 import pytest
 
 from metastore.base.decoding import unpack
-from metastore.engines import sessions
 from metastore.engines import state as state_module
 from metastore.engines.contract import EntryUnreadable, StorageDamaged
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.meta_rows import SCALARS_ROW, MetaRow
 from metastore.engines.state import State
 from metastore.engines.tests.state_machine import TERM, Machine, random_entries, visible_versions
-from metastore.transport.protocol import schema
+from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.operations import (
     Compact,
     FilteredRange,
@@ -70,8 +69,8 @@ def test_a_reloaded_state_gives_the_same_replies_as_a_state_that_was_never_reloa
 @pytest.mark.parametrize("seed", range(12))
 def test_the_changed_rows_add_up_to_meta_rows(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     if seed % 2:  # small limits, so that sessions and replies are evicted often
-        monkeypatch.setattr(sessions, "SESSIONS_MAX", 3)
-        monkeypatch.setattr(sessions, "REPLIES_MAX", 2)
+        monkeypatch.setattr(rules, "SESSIONS_MAX", 3)
+        monkeypatch.setattr(rules, "REPLIES_MAX", 2)
     machine = Machine()
     kept = dict(machine.state.meta_rows())
     machine.state.collect_changed_rows()

@@ -2,7 +2,8 @@
 
 import pytest
 
-from metastore.engines.timeline import BLIND_JUMP, TIME_US_MAX, Timeline
+from metastore.engines.timeline import Timeline
+from metastore.transport.protocol.rules import BLIND_JUMP, TIME_US_MAX
 
 
 @pytest.mark.parametrize(

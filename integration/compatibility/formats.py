@@ -32,7 +32,15 @@ from metastore.transport.encryption.curve_keys import keys_of
 from metastore.transport.encryption.secret import Secret
 from metastore.transport.encryption.tokens import Token, format_url
 from metastore.transport.peers import peer_handshake
-from metastore.transport.protocol import envelope, member_ops, operations, results, schema, versions
+from metastore.transport.protocol import (
+    envelope,
+    member_ops,
+    operations,
+    results,
+    rules,
+    schema,
+    versions,
+)
 from metastore.transport.snapshots import snapshot_frames
 
 GOLDEN = Path(__file__).with_name("golden")
@@ -44,6 +52,7 @@ class Example(NamedTuple):
     Attributes:
         read_reply: Decodes a reply to a client, to which a later release may append fields.
         allows_new_keys: Whether it is a JSON object whose readers ignore unknown keys.
+        is_text: Whether the golden file shows it as text.
     """
 
     name: str
@@ -51,8 +60,11 @@ class Example(NamedTuple):
     fields: list[str] | None = None
     read_reply: Callable[[bytes], object] | None = None
     allows_new_keys: bool = False
+    is_text: bool = False
 
-    def to_json(self) -> dict[str, object]:
+    def to_json(self) -> object:
+        if self.is_text:
+            return self.data.decode()
         return ({"fields": self.fields} if self.fields else {}) | {"hex": self.data.hex()}
 
 
@@ -110,6 +122,12 @@ def _operations(_: Path) -> Examples:
     state = empty_state().state
     for name, entry in zip(history.STEPS, history.entries(), strict=True):
         yield Example(f"entry and replies: {name}", pack((entry.data, state.apply(entry))))
+
+
+def _rules(_: Path) -> Examples:
+    for name, value in vars(rules).items():
+        if name.isupper():
+            yield Example(name, repr(value).encode(), is_text=True)
 
 
 def _result_reader(kind: Any) -> Callable[[bytes], object]:
@@ -222,6 +240,7 @@ def _control_protocol(_: Path) -> Examples:
 FORMATS = {
     "client-protocol": Format("PROTOCOL_VERSION", envelope.PROTOCOL_VERSION, _client_protocol),
     "operations": Format("CLUSTER_VERSION_MAX", versions.CLUSTER_VERSION_MAX, _operations),
+    "rules": Format("CLUSTER_VERSION_MAX", versions.CLUSTER_VERSION_MAX, _rules),
     "peer-protocol": Format(
         "PEER_PROTOCOL_VERSION", peer_handshake.PEER_PROTOCOL_VERSION, _peer_protocol
     ),

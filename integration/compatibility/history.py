@@ -9,10 +9,10 @@ from collections.abc import Sequence
 from metastore.engines.contract import LogRecord
 from metastore.transport.protocol import auth_ops as auth
 from metastore.transport.protocol import operations as op
-from metastore.transport.protocol import queue_keys, schema
+from metastore.transport.protocol import queue_keys, rules, schema
 
 TERM, NOW_MS = 2, 1_800_000_000_000
-_TOKEN, _REVOKED = "t" * auth.KEY_CHARACTERS, "r" * auth.KEY_CHARACTERS
+_TOKEN, _REVOKED = "t" * rules.KEY_CHARACTERS, "r" * rules.KEY_CHARACTERS
 _EVERYTHING = schema.range_(b"\0", b"\0")
 _LEASE = 7
 

@@ -2,7 +2,8 @@
 
     python -m integration.compatibility.write_golden
 
-The files are the encodings of each format's current version, and the data of this release.
+The files are the encodings of each format's current version, the results of the golden log, and the
+data of this release.
 """
 
 import io
@@ -14,7 +15,7 @@ import tempfile
 from pathlib import Path
 
 from integration import module_command
-from integration.compatibility import stored_data
+from integration.compatibility import golden_log, stored_data
 from integration.compatibility.formats import FORMATS, GOLDEN, golden_file
 from integration.support.node_processes import NodeProcesses
 from metastore import __version__
@@ -94,6 +95,8 @@ def main() -> None:
             if not golden_file(name).exists():
                 examples = {one.name: one.to_json() for one in format_.examples(empty())}
                 _write(golden_file(name), json.dumps(examples, indent=1).encode() + b"\n")
+        if not golden_log.RESULTS_FILE.exists():
+            _write(golden_log.RESULTS_FILE, golden_log.all_results(empty))
         if not (release := GOLDEN / "data" / __version__).exists():
             files = _data_directory(empty(), "rocksdb") | _data_directory(empty(), "memory")
             for name, data in (files | _folder(empty())).items():

@@ -15,7 +15,7 @@ from metastore.engines.memory.store import empty_state
 from metastore.node.access.admission import operations_to_allow
 from metastore.transport import handshakes, status_socket
 from metastore.transport.errors import Malformed
-from metastore.transport.protocol import auth_ops, envelope, member_ops, schema
+from metastore.transport.protocol import envelope, member_ops, rules, schema
 from metastore.transport.protocol.auth_ops import (
     AuthDisable,
     AuthEnable,
@@ -73,7 +73,7 @@ KV = (b"a", b"value", 3, 4, 2, 0)
 _MEMBER = (2, "tcp://127.0.0.1:12001", "tcp://127.0.0.1:12002")
 _PLACES = ("tcp://a:1", "tcp://a:2", "tcp://a:3", "tcp://a:4")
 
-_TOKEN = "k" * auth_ops.KEY_CHARACTERS
+_TOKEN = "k" * rules.KEY_CHARACTERS
 _TOKEN_ADD = TokenAdd("web", _TOKEN, ((2, b"a", b"b"),), ())
 _ROOT = (UserHeader("root", 99, 0),)
 AUTH_OPERATIONS: tuple[tuple[Operation, ...], ...] = (
@@ -82,7 +82,7 @@ AUTH_OPERATIONS: tuple[tuple[Operation, ...], ...] = (
         UserGrant("root", "root"),
         RoleAdd("r"),
         RoleGrant("r", 2, b"a", b"c"),
-        AuthEnable(b"s" * auth_ops.SECRET_BYTES),
+        AuthEnable(b"s" * rules.SECRET_BYTES),
     ),
     (*_ROOT, ListUsers(), RoleGet("r"), schema.range_(b"a")),
     (*_ROOT, RoleRevoke("r", b"a", b"c"), AuthDisable()),

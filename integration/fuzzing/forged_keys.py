@@ -16,12 +16,11 @@ from unittest.mock import patch
 from integration.fuzzing.dependent_requests import EntryFinding
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.store import MemoryStore
-from metastore.engines.reading import write_costs
 from metastore.engines.records import at_once
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.store import Store
 from metastore.engines.tests.engines_under_test import TERM, digest_of, install
-from metastore.transport.protocol import schema
+from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.operations import (
     Add,
     Claim,
@@ -36,13 +35,8 @@ from metastore.transport.protocol.operations import (
     Operation,
     Settle,
 )
-from metastore.transport.protocol.queue_keys import (
-    PRIORITY_MAX,
-    PRIORITY_MIN,
-    RANK_DIGITS,
-    TAKEN,
-    TIME_MS_MAX,
-)
+from metastore.transport.protocol.queue_keys import RANK_DIGITS, TAKEN
+from metastore.transport.protocol.rules import PRIORITY_MAX, PRIORITY_MIN, TIME_MS_MAX
 
 SEQUENCES, ENTRIES = 3, 60  # of one round, and of one sequence
 LEASE = 7
@@ -164,8 +158,8 @@ def play_round(seed: str, folder: Path) -> None:
         with ExitStack() as stack:
             # With a low limit, the results also show whether all replicas count the same work.
             forger = Forger(seed)
-            work_max = forger.rng.choice((write_costs.WORK_MAX, 40, 600))
-            stack.enter_context(patch.object(write_costs, "WORK_MAX", work_max))
+            work_max = forger.rng.choice((rules.WORK_MAX, 40, 600))
+            stack.enter_context(patch.object(rules, "WORK_MAX", work_max))
             _play(forger, folder, stack)
     except EntryFinding:
         raise

@@ -21,7 +21,7 @@ from integration.fuzzing.all_targets import all_targets
 from integration.fuzzing.decoding import Finding, input_of
 from integration.fuzzing.mutation import Parts
 from integration.fuzzing.targets import Broken, Target, check
-from metastore.engines import rate_limits
+from metastore.transport.protocol import rules
 
 TARGETS = all_targets()
 INPUTS = int(os.environ.get("METASTORE_FUZZ_INPUTS", "150"))  # for each decoder
@@ -108,7 +108,7 @@ def test_forged_internal_keys_leave_a_valid_state_on_both_engines(
 def test_the_fuzzer_finds_a_counter_that_a_hit_writes_and_deletes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rate_limits, "TIME_MS_MAX", rate_limits.NEVER_MS)  # removes the range check
+    monkeypatch.setattr(rules, "TIME_MS_MAX", rules.NEVER_MS)  # removes the range check
     with pytest.raises(Finding, match="a key changed twice in one revision"):  # noqa: PT012
         for seed in range(50):
             (tmp_path / str(seed)).mkdir()

@@ -32,7 +32,7 @@ from metastore.engines.snapshots.snapshot_format import (
 from metastore.engines.snapshots.verification import verify
 from metastore.engines.state import State
 from metastore.engines.store import Store
-from metastore.engines.timeline import TIME_US_MAX, Timeline
+from metastore.engines.timeline import Timeline
 from metastore.node.member_record import MemberRecord, Membership, first_membership, membership_of
 from metastore.node.membership.address_book import to_record
 from metastore.node.offline.contents import Progress, ReadingFiles
@@ -42,6 +42,7 @@ from metastore.node.raft.model import NO_NODE
 from metastore.node.settings.values import NODE_ID_MAX, number_from, parse_member, split_list
 from metastore.node.storage.identity import DataDirectory, Identity, new_data_directory
 from metastore.transport.protocol.member_ops import Role
+from metastore.transport.protocol.rules import TIME_US_MAX
 from metastore.transport.snapshots.partial_file import digest_of
 
 START_MAX = 1 << 62

@@ -26,8 +26,8 @@ from metastore.transport.addresses import parse_bind_address
 from metastore.transport.peers.contract import PeerCarrier
 from metastore.transport.peers.peer_handshake import BootstrapId, PeerRefusal
 from metastore.transport.protocol.member_ops import Enrollment, Role
+from metastore.transport.protocol.rules import FIRST_REVISION
 
-FIRST_REVISION = 1  # of a store without any writes
 LEADERLESS_TIMEOUTS = 2  # election timeouts without a leader before a node registers again
 
 

@@ -6,6 +6,7 @@ queue_keys                    the keys that the operations on queues read and wr
 administration                which operations leave a log line, and what it shows
 schema                        encodes and decodes requests and results, and refuses malformed ones
 versions                      the cluster version that each operation needs
+rules                         the constants that determine the replicated state
 envelope                      the frames that carry requests, results, watches and backups
 raft_status                   the record that the status socket sends
 """

@@ -12,6 +12,12 @@ from msgspec import Meta
 
 from metastore.transport.protocol.operations import Header, Int64, Operation, Rights
 from metastore.transport.protocol.results import StoreOk
+from metastore.transport.protocol.rules import (
+    KEY_CHARACTERS,
+    NAME_CHARACTERS_MAX,
+    PASSWORD_HASH_BYTES_MAX,
+    SECRET_BYTES,
+)
 
 
 class Need(IntEnum):
@@ -32,10 +38,6 @@ class Permission(IntEnum):
 
 
 ROOT = "root"  # the user that must exist while auth is on, and the role that allows everything
-SECRET_BYTES = 32
-KEY_CHARACTERS = 40  # of the public key of a token, in Z85
-NAME_CHARACTERS_MAX = 1024  # of a user or a role
-PASSWORD_HASH_BYTES_MAX = 1024
 
 USER_EMPTY = "etcdserver: user name is empty"
 ROLE_EMPTY = "etcdserver: role name is empty"

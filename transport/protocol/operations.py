@@ -15,7 +15,6 @@ from typing import Annotated, ClassVar, Final, NamedTuple, Protocol, TypeAlias, 
 from msgspec import Meta, Struct
 
 from metastore.base.decoding import Unsigned
-from metastore.transport.protocol.queue_keys import PRIORITY_MAX, PRIORITY_MIN, TIME_MS_MAX
 from metastore.transport.protocol.results import (
     AddOk,
     AlarmsOk,
@@ -35,15 +34,20 @@ from metastore.transport.protocol.results import (
     TimeToLiveOk,
     TxnOk,
 )
+from metastore.transport.protocol.rules import (
+    CLAIMED_MAX,
+    HIT_NAME_BYTES_MAX,
+    HIT_PREFIX_BYTES_MAX,
+    PRIORITY_MAX,
+    PRIORITY_MIN,
+    TIME_MS_MAX,
+)
 
 FIRST_VERSION = 1  # of a cluster, see versions.py
 
 Int64: TypeAlias = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
 Milliseconds: TypeAlias = Annotated[int, Meta(ge=0, le=TIME_MS_MAX)]
 
-CLAIMED_MAX = 250  # messages in one Claim
-HIT_NAME_BYTES_MAX = 256
-HIT_PREFIX_BYTES_MAX = 1_024
 HIT_INDEX = b"~"  # after the prefix, the keys with which the store finds expired counters
 
 

@@ -22,13 +22,15 @@ interpret notes; see activity/queues.py.
 import re
 from typing import NamedTuple
 
+from metastore.transport.protocol.rules import (
+    PRIORITY_MAX,
+    TIME_MS_MAX,
+)
+
 BODIES, TAKEN, DEAD = b"bodies/", b"taken/", b"dead/"
 INDEX_KINDS = DUE, READY, TIMED = b"due/", b"ready/", b"timed/"
-INDEX_KEY_BYTES = 46  # the length of the longest index key
-PRIORITY_MIN, PRIORITY_MAX = -100, 100  # the range of Django's tasks
 RANK_DIGITS = 3
 SHORT_NOTE_BYTES = 320  # a full store accepts such notes without a limit, so that workers go on
-TIME_MS_MAX = 10**15 - 1
 
 _RANK, _ID, _MS = rb"(?P<rank>[0-9]{3})", rb"(?P<id>[0-9]{20})", rb"(?P<ms>[0-9]{15})"
 _INDEX_KEYS = (

@@ -51,9 +51,8 @@ from metastore.transport.protocol.operations import (
     TxnStep,
 )
 from metastore.transport.protocol.results import Failure, Result, StoreOk, TxnOk
+from metastore.transport.protocol.rules import NESTING_MAX, OPERATIONS_MAX
 
-OPERATIONS_MAX = 4096  # per request, without the header that a node adds for a token
-NESTING_MAX = 16  # levels of transactions inside transactions
 PROBLEM_CHARACTERS_MAX = 200  # of the reason in an error, which can quote a value
 
 KEY_NOT_PROVIDED = "etcdserver: key is not provided"

@@ -18,7 +18,7 @@ from metastore.engines.tests.auth_machine import (
     revision_of,
 )
 from metastore.engines.tests.state_machine import Machine
-from metastore.transport.protocol import auth_ops
+from metastore.transport.protocol import auth_ops, rules
 from metastore.transport.protocol.auth_ops import (
     AuthDisable,
     AuthEnable,
@@ -193,7 +193,7 @@ def test_an_auth_operation_over_the_size_limit_is_refused_and_changes_nothing(
     machine = Machine()
     machine.run(UserAdd("user", b""), RoleAdd("role"))
     before = list(machine.state.meta_rows())
-    monkeypatch.setattr(tables, "AUTH_BYTES_MAX", 36)
+    monkeypatch.setattr(rules, "AUTH_BYTES_MAX", 36)
     assert machine.one(operation) == (Code.RESOURCE_EXHAUSTED, TOO_LARGE)
     assert list(machine.state.meta_rows()) == before
     assert done(machine.one(UserDelete("user")))
@@ -203,7 +203,7 @@ def test_an_auth_operation_over_the_size_limit_is_refused_and_changes_nothing(
 def test_revoked_permissions_and_deleted_roles_free_their_space(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(tables, "AUTH_BYTES_MAX", 60)
+    monkeypatch.setattr(rules, "AUTH_BYTES_MAX", 60)
     machine = Machine()
     for _ in range(20):
         machine.reload()
@@ -223,7 +223,7 @@ def test_permissions_can_be_revoked_and_roles_deleted_above_the_size_limit(
         UserAdd("u", b""),
         UserGrant("u", "r"),
     )
-    monkeypatch.setattr(tables, "AUTH_BYTES_MAX", 0)
+    monkeypatch.setattr(rules, "AUTH_BYTES_MAX", 0)
     assert done(machine.one(RoleRevoke("r", b"k", b"")))
     assert machine.read(RoleGet("r"))[2] == ()
     assert done(machine.one(RoleDelete("r")))
@@ -239,7 +239,7 @@ def test_the_roles_of_a_user_are_sorted() -> None:
 
 
 def test_the_size_of_a_single_role_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tables, "ROLE_BYTES_MAX", 30)
+    monkeypatch.setattr(rules, "ROLE_BYTES_MAX", 30)
     machine = Machine()
     machine.run(RoleAdd("r"))
     assert done(machine.one(RoleGrant("r", 0, b"k" * 15, b"")))
@@ -253,12 +253,12 @@ def test_a_replica_that_was_restarted_reaches_the_limit_with_the_same_change(
     """Otherwise one replica would have a user that another one has refused."""
 
     def accepts(made: tables.AuthTables, bytes_max: int) -> bool:
-        monkeypatch.setattr(tables, "AUTH_BYTES_MAX", bytes_max)
+        monkeypatch.setattr(rules, "AUTH_BYTES_MAX", bytes_max)
         return made.put_user("bob", tables.User(b"hash", 1, ()))
 
     for bytes_max in range(20, 120):
         running, restarted = tables.AuthTables(), tables.AuthTables()
-        monkeypatch.setattr(tables, "AUTH_BYTES_MAX", 1 << 20)
+        monkeypatch.setattr(rules, "AUTH_BYTES_MAX", 1 << 20)
         assert running.put_user("ann", tables.User(b"hash", 1, ()))
         running.enable(SECRET)
         restarted.load(running.meta_rows())

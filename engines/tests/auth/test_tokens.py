@@ -4,7 +4,7 @@ import pytest
 from msgspec import structs
 
 from metastore.base.decoding import unpack
-from metastore.engines.auth import authorizer, tables
+from metastore.engines.auth import authorizer
 from metastore.engines.tests.auth_machine import (
     BOTH,
     READ,
@@ -17,7 +17,7 @@ from metastore.engines.tests.auth_machine import (
     with_token,
 )
 from metastore.engines.tests.state_machine import Machine
-from metastore.transport.protocol import schema
+from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.auth_ops import (
     CredentialsGet,
     ListTokens,
@@ -113,7 +113,7 @@ def test_a_refused_token_changes_nothing(text: str, monkeypatch: pytest.MonkeyPa
     machine.run(token_add("web", JOBS), UserAdd("operator", b""))
     machine.run(UserGrant("operator", "web"))
     # There is budget for the role and the user, but not for the token as well.
-    monkeypatch.setattr(tables, "AUTH_BYTES_MAX", machine.state.auth._size_bytes + 70)
+    monkeypatch.setattr(rules, "AUTH_BYTES_MAX", machine.state.auth._size_bytes + 70)
     before = list(machine.state.meta_rows())
     assert text in machine.one(REFUSED[text])[1]
     assert list(machine.state.meta_rows()) == before
@@ -238,7 +238,7 @@ def test_not_even_a_token_of_root_can_name_another_user_or_read_credentials(
 
 
 def test_the_header_of_a_token_does_not_count_towards_the_limit_of_operations() -> None:
-    machine, reads = with_tenants(Machine()), [range_(b"k")] * schema.OPERATIONS_MAX
+    machine, reads = with_tenants(Machine()), [range_(b"k")] * rules.OPERATIONS_MAX
     assert done(*with_token(machine, "a", *reads))
     assert not done(*with_token(machine, "a", *reads, range_(b"k")))
 

@@ -18,7 +18,7 @@ from metastore.engines.contract import (
     StorageFailed,
 )
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.records import RECORD_OVERHEAD_BYTES, record_bytes, tombstone
+from metastore.engines.records import record_bytes, tombstone
 from metastore.engines.state import State
 from metastore.engines.tests.auth_machine import (
     BOTH,
@@ -73,6 +73,7 @@ from metastore.transport.protocol.operations import (
     SessionOpen,
 )
 from metastore.transport.protocol.results import Code
+from metastore.transport.protocol.rules import RECORD_OVERHEAD_BYTES
 from metastore.transport.protocol.schema import (
     COMPACTED,
     FUTURE_REVISION,

@@ -12,15 +12,11 @@ import pytest
 
 from metastore.base.decoding import unpack
 from metastore.engines.reading import ranges, response_budget, write_costs
-from metastore.engines.reading.response_budget import (
-    FRAMING_BYTES,
-    Kept,
-    ReadUnfinished,
-    ResponseBudget,
-)
+from metastore.engines.reading.response_budget import Kept, ReadUnfinished, ResponseBudget
 from metastore.engines.records import OldPage
 from metastore.engines.tests.engines_under_test import ALL, read, run, run_each
 from metastore.engines.tests.key_spaces import empty_keys
+from metastore.transport.protocol import rules
 from metastore.transport.protocol.auth_ops import ListUsers, UserAdd
 from metastore.transport.protocol.operations import (
     LeaseGrant,
@@ -29,6 +25,7 @@ from metastore.transport.protocol.operations import (
     ListLeases,
     Operation,
 )
+from metastore.transport.protocol.rules import FRAMING_BYTES
 from metastore.transport.protocol.schema import (
     delete_range,
     encode_request,
@@ -47,7 +44,7 @@ def filled(store: Any) -> Any:
 
 
 def test_a_delete_costs_only_the_keys_that_it_returns(store: Any, monkeypatch: Any) -> None:
-    monkeypatch.setattr(write_costs, "READ_KEYS_MAX", 2)
+    monkeypatch.setattr(rules, "READ_KEYS_MAX", 2)
     filled(store)
     assert store.cost_of([delete_range(*ALL), LeaseRevoke(7)]) == 0
     assert store.cost_of([delete_range(b"a", b"b", prev_kv=True)]) == 0.5
@@ -75,7 +72,7 @@ def test_overlapping_deletes_of_a_transaction_are_charged_once_for_each_key() ->
 def test_a_transaction_costs_what_its_more_expensive_branch_does(
     store: Any, monkeypatch: Any
 ) -> None:
-    monkeypatch.setattr(write_costs, "READ_KEYS_MAX", 8)
+    monkeypatch.setattr(rules, "READ_KEYS_MAX", 8)
     filled(store)
     one, all_ = range_(b"a", b"b"), range_(*ALL)
     nested = txn((), [txn((), [one], [all_])], [one])
@@ -92,9 +89,9 @@ def test_lists_of_leases_or_users_in_a_write_request_have_a_read_cost(
 ) -> None:
     filled(store)
     run_each(store, UserAdd("u", b""))
-    one = store.cost_of([put(b"a", b""), listing]) * write_costs.READ_BYTES_MAX
+    one = store.cost_of([put(b"a", b""), listing]) * rules.READ_BYTES_MAX
     assert one > FRAMING_BYTES
-    monkeypatch.setattr(write_costs, "READ_BYTES_MAX", 10 * one)
+    monkeypatch.setattr(rules, "READ_BYTES_MAX", 10 * one)
     assert store.cost_of([put(b"a", b""), *[listing] * 10]) == 1
     assert store.cost_of([put(b"a", b""), *[listing] * 11]) == math.inf
 

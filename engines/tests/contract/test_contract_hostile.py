@@ -12,7 +12,7 @@ from metastore.engines.memory.store import load_state
 from metastore.engines.reading import ranges, response_budget, write_costs
 from metastore.engines.records import Sliced
 from metastore.engines.tests.engines_under_test import ALL, TERM, export, read, run, save
-from metastore.transport.protocol import schema
+from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.operations import (
     Add,
     CompareResult,
@@ -81,8 +81,8 @@ def test_a_second_change_of_a_key_supersedes_the_first_in_a_new_revision(
 def test_a_request_cannot_read_a_large_value_again_and_again(
     store: Any, operation: Operation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(write_costs, "WORK_MAX", 250)
-    run(store, put(b"q/a", b""), put(LARGE_KEY, bytes(100 * write_costs.BYTES_PER_WORK_UNIT)))
+    monkeypatch.setattr(rules, "WORK_MAX", 250)
+    run(store, put(b"q/a", b""), put(LARGE_KEY, bytes(100 * rules.BYTES_PER_WORK_UNIT)))
     *results, last = run(store, *[operation] * 5, put(b"plain", b""))
     is_refused = [write_costs.READS_TOO_MUCH in str(result[1]) for result in results]
     assert is_refused == [False] * 3 + [True] * 2
@@ -93,7 +93,7 @@ def test_a_request_cannot_read_a_large_value_again_and_again(
 def test_a_sequence_skips_a_limited_number_of_taken_names(
     store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(write_costs, "WORK_MAX", 100)
+    monkeypatch.setattr(rules, "WORK_MAX", 100)
     first = (store.revision + 2) * 10_000
     run(store, txn([], [put(b"q/bodies/%020d" % (first + n), b"") for n in range(100)]))
     assert run(store, Enqueue(b"q/", b"", 0, 0, 0, False))[0][0] == Code.INVALID_ARGUMENT
@@ -143,7 +143,7 @@ KEYS = [b"k/%02d" % number for number in range(30)]
 def test_the_reads_of_a_transaction_are_charged_with_its_own_writes(
     store: Any, existing: list[bytes], steps: list[Operation], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(write_costs, "WORK_MAX", 400)
+    monkeypatch.setattr(rules, "WORK_MAX", 400)
     run(store, *(put(key, b"") for key in [b"other", *existing]))
     revision = store.revision
     assert write_costs.READS_TOO_MUCH in run(store, txn([], steps))[0][1]
@@ -158,7 +158,7 @@ def test_a_range_in_a_write_skips_the_deleted_keys_of_an_old_revision_in_slices(
     monkeypatch.setattr(ranges, "SLICE_VISITS", 3)
     monkeypatch.setattr(response_budget, "VISITED_AT_ONCE", 3)
     operations = [put(b"x", b""), range_(b"k/", b"l", revision=store.revision)]
-    monkeypatch.setattr(write_costs, "READ_KEYS_MAX", 20)
+    monkeypatch.setattr(rules, "READ_KEYS_MAX", 20)
     assert store.cost_of(operations) > 1, "the put makes the revision an old one"
     entry = LogRecord(TERM, 2, 0, schema.encode_batch([schema.encode_request(operations)]))
     assert len(list(store.apply_in_slices([entry], 500))) >= 10

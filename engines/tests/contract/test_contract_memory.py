@@ -10,6 +10,7 @@ from metastore.engines.contract import SKIPPED, LogRecord
 from metastore.engines.reading import write_costs
 from metastore.engines.records import at_once
 from metastore.engines.tests.engines_under_test import ALL, TERM, apply_data, run
+from metastore.transport.protocol import rules
 from metastore.transport.protocol.operations import (
     ExtendedPut,
     Flag,
@@ -38,7 +39,7 @@ MARK = put(b"mark", b"")
 
 @pytest.fixture(autouse=True)
 def _room_for_two_of_three_values(store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(write_costs, "READ_BYTES_MAX", 2_500)
+    monkeypatch.setattr(rules, "READ_BYTES_MAX", 2_500)
     monkeypatch.setattr(mvcc, "REPLACED_BYTES_MAX", 1_500)
     run(store, LeaseGrant(7, 60), SessionOpen(9), put(b"a", b""))
     run(store, *(put(key, LARGE) for key in KEYS), put(b"z" + LARGE, b"", lease=7))

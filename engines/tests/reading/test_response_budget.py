@@ -8,11 +8,11 @@ import pytest
 from metastore.base.decoding import unpack
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.memory.store import MemoryStore
-from metastore.engines.reading import ranges
-from metastore.engines.reading.ranges import SLICE_KEYS, EncodedRecords
-from metastore.engines.reading.response_budget import FRAMING_BYTES, BudgetExceeded, ResponseBudget
+from metastore.engines.reading.ranges import EncodedRecords
+from metastore.engines.reading.response_budget import BudgetExceeded, ResponseBudget
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.tests.engines_under_test import ALL, run, run_each
+from metastore.transport.protocol import rules
 from metastore.transport.protocol.operations import (
     CompareResult,
     CompareTarget,
@@ -23,6 +23,7 @@ from metastore.transport.protocol.operations import (
     SortOrder,
     SortTarget,
 )
+from metastore.transport.protocol.rules import FRAMING_BYTES, SLICE_KEYS
 from metastore.transport.protocol.schema import (
     compare,
     delete_range,
@@ -139,7 +140,7 @@ def test_bytes_that_are_not_a_record_never_reach_a_reply() -> None:
 
 @pytest.mark.rocksdb
 def test_both_engines_send_the_same_bytes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ranges, "SLICE_KEYS", 7)
+    monkeypatch.setattr(rules, "SLICE_KEYS", 7)
     stores = [
         filled(MemoryStore(tmp_path / "memory", node_id=1)),
         filled(RocksStore(tmp_path / "rocksdb", node_id=1)),

@@ -16,10 +16,8 @@ from google.protobuf.message import DecodeError
 from metastore.base.external_sort import ExternalSorter
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
-from metastore.engines.leases import LEASE_TTL_MIN_S, LEASES_MAX
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.meta_rows import MetaRow
-from metastore.engines.mvcc import FIRST_REVISION
 from metastore.engines.records import (
     CREATE,
     KEY,
@@ -35,13 +33,18 @@ from metastore.engines.records import (
 )
 from metastore.engines.snapshots.snapshot_format import Order, SnapshotHeader, write_snapshot
 from metastore.engines.state import State
-from metastore.engines.validation import LEASE_TTL_MAX_S
 from metastore.etcd.protocol.messages import leasepb, mvcc
 from metastore.node.member_record import Membership
 from metastore.node.offline.contents import Progress
 from metastore.node.offline.etcd import buckets
 from metastore.node.offline.etcd.auth import read_auth
 from metastore.node.offline.etcd.bolt import BoltReader
+from metastore.transport.protocol.rules import (
+    FIRST_REVISION,
+    LEASE_TTL_MAX_S,
+    LEASE_TTL_MIN_S,
+    LEASES_MAX,
+)
 
 _PROGRESS_CHANGES = 1000
 _META = {buckets.CONSISTENT_INDEX, buckets.TERM, buckets.FINISHED_COMPACT}

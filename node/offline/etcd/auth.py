@@ -11,11 +11,12 @@ everyone who has the file, so a gateway gives the cluster a new secret.
 
 from collections.abc import Iterable, Iterator
 
-from metastore.engines.auth.tables import FIRST_AUTH_REVISION, AuthTables, Grant, User
+from metastore.engines.auth.tables import AuthTables, Grant, User
 from metastore.etcd.protocol.messages import auth as authpb
 from metastore.node.offline.etcd import buckets
 from metastore.node.offline.etcd.bolt import BoltReader, BoltWriter
 from metastore.transport.protocol.auth_ops import Permission
+from metastore.transport.protocol.rules import FIRST_AUTH_REVISION
 
 ENABLED = b"authEnabled"
 REVISION = b"authRevision"

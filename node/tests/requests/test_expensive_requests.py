@@ -16,7 +16,7 @@ from metastore.node.tests.sole_node import CLIENT, Bench
 from metastore.transport.client_socket import ClientMessage
 from metastore.transport.errors import Malformed
 from metastore.transport.limits import TXN_ITEMS_MAX, RequestLimits
-from metastore.transport.protocol import envelope, schema
+from metastore.transport.protocol import envelope, rules, schema
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 from metastore.transport.protocol.operations import CompareResult, CompareTarget, Operation
 from metastore.transport.protocol.schema import put, range_, txn
@@ -85,9 +85,9 @@ def test_one_range_is_refused_only_if_it_loads_large_values_in_vain(
     bench.do(*(put(b"v%d" % number, bytes(value_bytes)) for number in range(100)))
     revision = bench.node.store.revision if is_old else 0
     bench.do(put(b"other", b""))
-    monkeypatch.setattr(ranges, "SLICE_KEYS", 2)
-    monkeypatch.setattr(ranges, "FIRST_PAGE_KEYS", 2)
-    monkeypatch.setattr(ranges, "PAGE_BYTES", 1000)
+    monkeypatch.setattr(rules, "SLICE_KEYS", 2)
+    monkeypatch.setattr(rules, "FIRST_PAGE_KEYS", 2)
+    monkeypatch.setattr(rules, "PAGE_BYTES", 1000)
     slow_down(bench, monkeypatch, uses_cpu=True)
     reply = reply_to(bench, range_(b"v", b"w", revision=revision, keys_only=True))
     assert isinstance(reply, envelope.Error if value_bytes else envelope.Results)

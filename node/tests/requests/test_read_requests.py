@@ -8,7 +8,7 @@ from msgspec import structs
 
 from metastore.base.decoding import unpack
 from metastore.engines.auth.authorizer import DENIED, NO_NAME
-from metastore.engines.reading.response_budget import FRAMING_BYTES, ReadUnfinished
+from metastore.engines.reading.response_budget import ReadUnfinished
 from metastore.node.raft.messages import (
     Heartbeat,
     HeartbeatReply,
@@ -24,7 +24,6 @@ from metastore.node.tests.driven_node import Runtime, ask, errors, get, put, res
 from metastore.transport.limits import UNSENT_BYTES_MAX
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.auth_ops import (
-    SECRET_BYTES,
     AuthEnable,
     AuthStatus,
     ListUsers,
@@ -43,6 +42,7 @@ from metastore.transport.protocol.operations import (
     SessionHeader,
 )
 from metastore.transport.protocol.results import Code
+from metastore.transport.protocol.rules import FRAMING_BYTES, SECRET_BYTES
 
 MakeRuntime = Callable[..., Runtime]
 THREE = (1, 2, 3)

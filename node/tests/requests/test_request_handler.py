@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from metastore.engines.reading import write_costs
 from metastore.node.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -22,7 +21,7 @@ from metastore.node.settings.schema import Settings
 from metastore.node.tests.driven_node import CLIENT, Runtime, ask, errors, put, results
 from metastore.node.tests.leader_messages import append, normal
 from metastore.transport.client_socket import ClientMessage
-from metastore.transport.protocol import envelope, schema
+from metastore.transport.protocol import envelope, rules, schema
 from metastore.transport.protocol.envelope import ErrorCode, Hello, Results
 
 MakeRuntime = Callable[..., Runtime]
@@ -276,7 +275,7 @@ MAX = 3
 @pytest.fixture
 def node(alone: Runtime, monkeypatch: pytest.MonkeyPatch) -> Runtime:
     """A leader whose store contains as many keys as one write may read."""
-    monkeypatch.setattr(write_costs, "READ_KEYS_MAX", MAX)
+    monkeypatch.setattr(rules, "READ_KEYS_MAX", MAX)
     for number in range(MAX):
         ask(alone, number, put(number))
     alone.settle()
@@ -331,7 +330,7 @@ def test_a_write_that_also_reads_too_much_is_refused(node: Runtime, request_: An
 def test_a_write_that_its_entry_has_no_room_for_can_be_sent_again(
     alone: Runtime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(write_costs, "READ_BYTES_MAX", 1_200)
+    monkeypatch.setattr(rules, "READ_BYTES_MAX", 1_200)
     for number in range(5):
         ask(alone, number, schema.encode_request([schema.put(b"a", bytes(1_000), prev_kv=True)]))
     alone.settle()
@@ -353,7 +352,7 @@ def test_a_put_that_keeps_its_value_waits_while_the_history_is_too_large(node: R
 def test_a_write_that_returns_too_many_bytes_is_refused(
     alone: Runtime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(write_costs, "READ_BYTES_MAX", 1_000)
+    monkeypatch.setattr(rules, "READ_BYTES_MAX", 1_000)
     ask(alone, 1, schema.encode_request([schema.put(b"a", bytes(1_000))]))
     alone.settle()
     alone.answers()
@@ -369,7 +368,7 @@ def test_a_new_leader_checks_writes_only_after_it_has_applied_all_older_entries(
 ) -> None:
     """Before that, a read of a million keys looks cheap."""
     node = make_runtime((1, 2, 3))
-    monkeypatch.setattr(write_costs, "READ_KEYS_MAX", MAX)
+    monkeypatch.setattr(rules, "READ_KEYS_MAX", MAX)
     node.step(append([normal(index, put(index)) for index in range(2, MAX + 3)]))
     node.settle()
     node.lead()

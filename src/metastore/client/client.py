@@ -84,12 +84,12 @@ from metastore.client.results import (
 from metastore.client.system_environment import SocketEnvironment
 from metastore.client.target import Target, find_target
 from metastore.client.watch import Event, EventKind, Feed, Watch, make_stream, open_watch
-from metastore.transport.protocol import schema
+from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.envelope import ReadLevel
 
 TIMEOUT_S = 5.0
 # Each request leaves space for a session header, which counts as one operation.
-OPERATIONS_MAX = schema.OPERATIONS_MAX - 1
+OPERATIONS_MAX = rules.OPERATIONS_MAX - 1
 REQUEST_BYTES_MAX = schema.REQUEST_BYTES_MAX - HEADER_BYTES_MAX
 
 

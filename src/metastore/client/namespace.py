@@ -24,7 +24,6 @@ from metastore.client.results import (
 )
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import (
-    HIT_PREFIX_BYTES_MAX,
     Add,
     Compare,
     DeleteRange,
@@ -41,6 +40,7 @@ from metastore.transport.protocol.operations import (
     Txn,
     prefix_end,
 )
+from metastore.transport.protocol.rules import HIT_PREFIX_BYTES_MAX
 
 _Ranged = TypeVar("_Ranged", bound=Range | DeleteRange | Compare)
 

@@ -29,8 +29,6 @@ from metastore.client.comparisons import Comparison
 from metastore.client.errors import InvalidRequest
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import (
-    HIT_NAME_BYTES_MAX,
-    HIT_PREFIX_BYTES_MAX,
     Add,
     Alarm,
     AlarmChange,
@@ -52,7 +50,12 @@ from metastore.transport.protocol.operations import (
     Unquarantine,
 )
 from metastore.transport.protocol.operations import Operation as Operation
-from metastore.transport.protocol.queue_keys import PRIORITY_MAX, PRIORITY_MIN
+from metastore.transport.protocol.rules import (
+    HIT_NAME_BYTES_MAX,
+    HIT_PREFIX_BYTES_MAX,
+    PRIORITY_MAX,
+    PRIORITY_MIN,
+)
 
 COUNTERS_MAX = 250_000  # of rate limits below one prefix
 

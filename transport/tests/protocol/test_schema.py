@@ -56,9 +56,8 @@ from metastore.transport.protocol.operations import (
     is_read_only,
 )
 from metastore.transport.protocol.results import Failure, PutOk, RangeOk, StoreOk, TxnOk
+from metastore.transport.protocol.rules import NESTING_MAX, OPERATIONS_MAX
 from metastore.transport.protocol.schema import (
-    NESTING_MAX,
-    OPERATIONS_MAX,
     MalformedRequest,
     MalformedResults,
     StoreOperation,

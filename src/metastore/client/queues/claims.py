@@ -22,8 +22,9 @@ from metastore.client.results import (
     decode_only,
     raise_if_refused,
 )
-from metastore.transport.protocol.operations import CLAIMED_MAX, Claim, Operation, Settle
+from metastore.transport.protocol.operations import Claim, Operation, Settle
 from metastore.transport.protocol.queue_keys import TAKEN
+from metastore.transport.protocol.rules import CLAIMED_MAX
 
 ENDINGS_MAX = 1000  # in one request
 NOTES_BYTES_MAX = 256 << 10  # a request takes no further ending after so many bytes

@@ -18,7 +18,7 @@ from metastore import (
 )
 from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.client.tests.scripted_watches import client_of
-from metastore.transport.protocol import schema
+from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.operations import Put
 from metastore.transport.protocol.results import Code
 
@@ -185,7 +185,7 @@ def test_an_invalid_request_raises_an_error_and_is_not_repeated(cluster: Any) ->
     ("operations", "words"),
     [
         ([], "at least one"),
-        ([schema.put(b"a", b"")] * schema.OPERATIONS_MAX, "too many"),
+        ([schema.put(b"a", b"")] * rules.OPERATIONS_MAX, "too many"),
         ([schema.put(b"a", bytes(schema.REQUEST_BYTES_MAX))], "split large values"),
     ],
 )

@@ -30,13 +30,9 @@ from metastore.etcd.access.tokens import (
 )
 from metastore.etcd.calls import ApiError, Caller, Refused, Status, UserIdentity
 from metastore.etcd.node_client import NodeClient
-from metastore.transport.protocol.auth_ops import (
-    AUTH_NOT_ENABLED,
-    SECRET_BYTES,
-    USER_EMPTY,
-    AuthEnable,
-)
+from metastore.transport.protocol.auth_ops import AUTH_NOT_ENABLED, USER_EMPTY, AuthEnable
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.rules import SECRET_BYTES
 
 _OPTIONS = ("pub-key", "priv-key", "sign-method", "ttl")
 

@@ -14,7 +14,6 @@ from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
 from metastore.transport.protocol.auth_ops import (
     PERMISSION_NOT_GIVEN,
-    SECRET_BYTES,
     USER_EMPTY,
     AuthChange,
     AuthDisable,
@@ -38,6 +37,7 @@ from metastore.transport.protocol.auth_ops import (
 )
 from metastore.transport.protocol.operations import Returning
 from metastore.transport.protocol.results import StoreOk
+from metastore.transport.protocol.rules import SECRET_BYTES
 
 # etcd stores any number as the type, but such a permission would have no effect.
 PERMISSION_UNKNOWN = "metastore: unknown permission type"

@@ -48,7 +48,8 @@ from metastore.client.queues.consumer import Consumer
 from metastore.client.queues.message import MalformedMessage
 from metastore.client.results import KeyValue, RangeResult
 from metastore.integrations.urls import SCHEME, SharedStore, shared_store
-from metastore.transport.protocol.queue_keys import BODIES, PRIORITY_MAX, PRIORITY_MIN
+from metastore.transport.protocol.queue_keys import BODIES
+from metastore.transport.protocol.rules import PRIORITY_MAX, PRIORITY_MIN
 
 _PACKAGE = "django.tasks" if django.VERSION >= (6,) else "django_tasks"
 try:

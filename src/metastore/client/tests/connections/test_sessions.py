@@ -18,7 +18,7 @@ from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.routing import Session, add_header
 from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.client.tests.scripted_watches import client_of
-from metastore.transport.protocol import schema
+from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.auth_ops import UserHeader
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.operations import (
@@ -252,7 +252,7 @@ def test_a_session_id_is_not_reused_after_a_failed_opening() -> None:
     assert first.operations != second.operations
 
 
-@pytest.mark.parametrize("count", [1, 14, 15, 16, 17, schema.OPERATIONS_MAX - 1])
+@pytest.mark.parametrize("count", [1, 14, 15, 16, 17, rules.OPERATIONS_MAX - 1])
 def test_a_session_header_can_be_added_to_an_encoded_request(count: int) -> None:
     operations = [schema.put(b"%d" % number, b"v") for number in range(count)]
     largest = (1 << 63) - 1

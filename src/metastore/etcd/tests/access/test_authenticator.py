@@ -16,13 +16,13 @@ from metastore.etcd.failures import TIMED_OUT
 from metastore.etcd.tests.access.access_setup import CHEAP, SECRET, Setup, logged_in, refused
 from metastore.transport.protocol.auth_ops import (
     AUTH_NOT_ENABLED,
-    SECRET_BYTES,
     AuthEnable,
     CredentialsOk,
     UserFlag,
 )
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.results import StoreOk
+from metastore.transport.protocol.rules import SECRET_BYTES
 
 
 async def test_with_auth_disabled_callers_cause_no_requests_and_tokens_are_refused() -> None:

@@ -1,0 +1,314 @@
+"""The golden log: entries whose replies and final state must be the same in every release.
+
+Each part starts with an empty store. The ORDINARY parts stay far below the budget of a request, so
+their results do not depend on how work is counted. Each EXHAUSTING part uses up one budget. Never
+change a released part; add another one.
+"""
+
+import json
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from hashlib import blake2b
+from pathlib import Path
+
+from integration.compatibility import history
+from integration.compatibility.formats import GOLDEN
+from metastore.base.decoding import pack, unpack
+from metastore.engines.snapshots.digests import DIGEST_FORMAT
+from metastore.engines.tests.engines_under_test import ENGINES, apply_data, digest_of
+from metastore.transport.protocol import auth_ops as auth
+from metastore.transport.protocol import operations as op
+from metastore.transport.protocol import queue_keys
+from metastore.transport.protocol.operations import CompareResult, CompareTarget, Flag
+from metastore.transport.protocol.results import Code
+from metastore.transport.protocol.schema import (
+    compare,
+    delete_range,
+    encode_batch,
+    encode_internal,
+    encode_request,
+    filtered_range,
+    put,
+    range_,
+    txn,
+)
+from metastore.transport.protocol.versions import CLUSTER_VERSION_MAX
+
+RESULTS_FILE = GOLDEN / "log" / f"cluster-{CLUSTER_VERSION_MAX}-digest-{DIGEST_FORMAT}.json"
+Entries = Iterator[bytes]
+
+_KEYS = (b"k/", b"k0")
+_QUEUE = b"q/"
+_MIB = bytes(1 << 20)
+
+
+def _request(*operations: op.Operation, after_ms: int = 0) -> bytes:
+    return encode_batch([encode_request(operations)], history.NOW_MS + after_ms)
+
+
+def _leader(*operations: op.Operation) -> bytes:
+    return encode_internal(history.TERM, operations)
+
+
+def _key(number: int) -> bytes:
+    return b"k/%05d" % number
+
+
+def _fill(count: int, value: bytes = b"v") -> bytes:
+    return _request(*(put(_key(number), value) for number in range(count)))
+
+
+def _exists(key: bytes, range_end: bytes = b"") -> op.Compare:
+    return compare(CompareTarget.VERSION, CompareResult.GREATER, key, 0, range_end)
+
+
+def _enqueue(value: bytes = b"m", delay_ms: int = 0, priority: int = 0) -> op.Operation:
+    return op.Enqueue(_QUEUE, value, delay_ms, 0, priority, False)
+
+
+def _settle(revision: int, ending: op.Ending, delay_ms: int = 0, note: bytes = b"n") -> op.Settle:
+    """Settles the claim, with the lease 1, of the message that was added at this revision."""
+    index_key = queue_keys.ready_key(b"%020d" % (revision * 10_000), history.NOW_MS)
+    return op.Settle(_QUEUE, index_key, 1, 1 << 40, ending, delay_ms, note)
+
+
+def _keys() -> Entries:
+    yield _fill(150)
+    yield _request(op.LeaseGrant(1, 60), put(_key(1), b"z", lease=1, prev_kv=True))
+    yield _request(put(_key(1), b"", ignore_value=True, ignore_lease=True), put(_key(1), b"y"))
+    everything = range_(*_KEYS, limit=5)
+    yield _request(
+        delete_range(_key(20), _key(40), prev_kv=True),
+        delete_range(b"missing"),
+        everything,
+        range_(*_KEYS, revision=30, limit=3),
+        range_(*_KEYS, count_only=True),
+        range_(*_KEYS, limit=2, keys_only=True, no_count=True),
+        filtered_range(everything, min_mod_revision=100, max_create_revision=120),
+        *(
+            filtered_range(everything, sort_order=order, sort_target=target)
+            for order in op.SortOrder
+            for target in op.SortTarget
+        ),
+    )
+    for target in CompareTarget:
+        operand = b"v" if target == CompareTarget.VALUE else 1
+        yield _request(
+            *(
+                txn([compare(target, result, key, operand, end)], [op.Add(b"held", 1, 0)])
+                for result in CompareResult
+                for key, end in ((_key(1), b""), (b"missing", b""), _KEYS)
+            )
+        )
+    nested = txn([_exists(b"new")], [], [delete_range(_key(2), prev_kv=True), everything])
+    yield _request(txn([_exists(_key(1))], [put(b"new", b"1"), nested, _enqueue()]))
+    sequential = op.ExtendedPut(b"s/", b"", 0, Flag.SEQUENTIAL, 0)
+    absent = op.ExtendedPut(b"new", b"2", 0, Flag.IF_ABSENT | Flag.PREV_KV, 0)
+    yield _request(sequential, txn([], [sequential, sequential]), absent)
+    yield _request(op.Compact(100, False), range_(*_KEYS, revision=100), put(_key(3), b"w"))
+    yield _request(op.Compact(160, True), delete_range(_key(100), b"\0"))
+    yield _leader(op.Compact(165, False))
+
+
+def _refusals() -> Entries:
+    yield _request(op.SessionOpen(1), op.LeaseGrant(1, 60), put(b"a", b"text"))
+    yield _request(op.Add(b"n", (1 << 63) - 1, 0), op.Compact(3, False))
+    refused = (
+        *(put(b"", b""), delete_range(b""), range_(b""), put(b"a", b"", lease=9)),
+        *(put(b"b", b"", ignore_value=True), put(b"a", b"v", ignore_value=True)),
+        put(b"a", b"", lease=1, ignore_lease=True),
+        *(range_(b"a", revision=2), range_(b"a", revision=99)),
+        *(op.Compact(3, False), op.Compact(99, False), op.Hash(0)),
+        *(txn([], [put(b"a", b""), delete_range(b"a")]), txn([], [op.Add(b"b", 1, 0)] * 2)),
+        *(op.Add(b"a", 1, 0), op.Add(b"n", 1, 0), op.ExtendedPut(b"a", b"", 1, 0, 5)),
+        *(op.LeaseGrant(1, 60), op.LeaseGrant(2, 9_000_000_001), op.LeaseRevoke(9)),
+        *(op.Claim(b"", 1, 0), op.Claim(_QUEUE, 1, 9)),
+        op.Settle(_QUEUE, b"other", 1, 1, op.Ending.DONE, 0, b""),
+        op.Hit(b"r/", b"~", 1, 1000, None, 9),
+    )
+    for _ in range(2):
+        yield _request(op.SessionHeader(1, 1, 0), *refused, op.Add(b"once", 1, 0))
+    for sequence, alarm in enumerate(op.Alarm, 2):
+        yield _leader(op.LeaderAlarm(alarm, True))
+        yield _request(
+            op.SessionHeader(1, sequence, 0),
+            *(put(b"b", b""), _enqueue(), op.LeaseGrant(0, 9), op.SharedLeaseGrant(0, 9)),
+            *(op.Add(b"b", 1, Flag.HEADROOM), op.Claim(_QUEUE, 1, 1), delete_range(b"a")),
+            *(op.LeaseKeepAlive(1), op.ListAlarms()),
+        )
+
+
+def _sessions() -> Entries:
+    def numbered(session: int, sequence: int, answered_below: int = 0) -> bytes:
+        return encode_request(
+            [op.SessionHeader(session, sequence, answered_below), op.Add(b"n", 1, 0)]
+        )
+
+    yield _request(op.SessionOpen(1), op.SessionOpen(2), put(b"large", bytes(70_000)))
+    yield encode_batch([numbered(1, 1), numbered(1, 1), numbered(1, 2, 2), numbered(1, 1)])
+    for _ in range(2):
+        yield _request(op.SessionHeader(1, 3, 0), put(b"large", b"", prev_kv=True))
+    yield encode_batch([numbered(2, sequence) for sequence in (*range(1030), 5, 6)])
+    for first in range(3, 10_002, 3_333):  # evicts the session 1
+        yield _request(*map(op.SessionOpen, range(first, first + 3_333)))
+    yield encode_batch([numbered(1, 4), numbered(2, 1029)])
+    yield _request(op.SessionHeader(3, 1, 0), op.SessionClose(3))
+
+
+def _leases() -> Entries:
+    yield _request(*(op.LeaseGrant(lease, lease * 10 - 9) for lease in range(5)))
+    yield _request(*(put(_key(number), b"", lease=number % 5) for number in range(20)))
+    yield _request(put(_key(1), b"", lease=2), op.LeaseKeepAlive(3), op.LeaseKeepAlive(9))
+    yield _leader(op.LeaseExpire(1, 1), op.LeaseExpire(3, 1), op.LeaseCheckpoint(4, 1, 20))
+    yield _request(op.LeaseRevoke(2), op.LeaseTimeToLive(4, True), op.LeaseTimeToLive(2, False))
+    yield _request(*(op.ExtendedPut(b"t/%d" % (n % 2100), b"", 0, 0, 8) for n in range(2110)))
+    yield _request(delete_range(b"t/1", b"t0"), delete_range(b"t/0"), op.ListLeases())
+    yield _request(op.ListLeases(), op.ExtendedPut(b"t/", b"", 0, 0, 25))
+    yield _leader(op.LeaseStamp(1, 1000, history.NOW_MS))
+    yield _leader(op.LeaseResume(1, 10_000, history.NOW_MS))
+    yield _leader(op.LeaseResume(2, 500, history.NOW_MS + 60_000))
+
+
+def _queues() -> Entries:
+    yield _request(op.LeaseGrant(1, 60), op.LeaseGrant(2, 60), *[_enqueue()] * 300)
+    yield _request(op.Claim(_QUEUE, 5, 1))
+    yield _request(op.Claim(_QUEUE, 195, 1), op.Claim(_QUEUE, 20, 2))
+    yield _request(
+        *(_settle(2 + ending, ending) for ending in op.Ending),
+        *(_settle(2, op.Ending.DONE), _settle(6, op.Ending.RETRY, 500)),
+        _settle(7, op.Ending.RETRY, note=_MIB + b"."),
+        *(_settle(revision, op.Ending.RELEASE) for revision in range(10, 80)),
+    )
+    yield _request(op.Claim(_QUEUE, 10, 1), op.LeaseRevoke(2), op.Claim(_QUEUE, 0, 1))
+    yield _request(*(_enqueue(b"late", 100, number % 3 - 1) for number in range(260)))
+    yield _request(put(_QUEUE + b"ready/0", b"foreign"), op.Claim(_QUEUE, 30, 1), after_ms=50)
+    yield _request(op.Claim(_QUEUE, 100, 0), after_ms=1000)
+    yield _request(*[_enqueue(bytes(400_000), priority=100)] * 3, op.Claim(_QUEUE, 3, 1))
+    yield _request(op.Claim(_QUEUE, 20, 1), after_ms=2000)
+
+
+def _rate_limits() -> Entries:
+    def hit(name: bytes, amount: int = 1, limit: int | None = None) -> op.Operation:
+        return op.Hit(b"r/", name, amount, 1000, limit, 25)
+
+    yield _request(*(hit(b"%d" % number) for number in range(26)))
+    yield _request(put(b"r/1", b"foreign"), hit(b"1"), hit(b"2", (1 << 63) - 1), hit(b"3", 0))
+    for after_ms in (1000, 1500, 2200, 900, 9000):  # the clock goes back once
+        yield _request(hit(b"a", 2, 3), hit(b"a", 1, 3), after_ms=after_ms)
+    yield _request(*[hit(b"a", 0)] * 2, after_ms=20_000)
+
+
+def _auth() -> Entries:
+    key, secret = "t" * 40, b"s" * 32
+    grants = ((auth.Permission.READWRITE, *_KEYS),)
+    yield _request(op.SessionOpen(1), op.LeaseGrant(1, 60))
+    yield _request(
+        op.SessionHeader(1, 1, 0),
+        *(auth.AuthEnable(secret), auth.UserAdd("root", b"h"), auth.AuthEnable(secret)),
+        *(auth.UserGrant("root", "root"), auth.AuthEnable(secret), auth.UserDelete("root")),
+        *(auth.UserAdd(name, b"h") for name in ("", "ann", "ann")),
+        *(auth.RoleAdd(name) for name in ("", "readers", "readers")),
+        *(auth.UserGrant("bob", "readers"), auth.UserGrant("ann", "writers")),
+        *(auth.UserRevoke("ann", "readers"), auth.RoleRevoke("readers", *_KEYS)),
+        auth.RoleGrant("readers", auth.Permission.READ, *_KEYS),
+        auth.RoleGrant("readers", auth.Permission.READ, _MIB, b""),
+        auth.UserGrant("ann", "readers"),
+        *(auth.TokenAdd(user, key, grants, ()) for user in ("root", "ann", "app", "app")),
+        *(auth.TokenAdd("bob", "b" * 40, (), ()), auth.TokenRevoke("bob", 0)),
+        *(auth.AuthStatus(), auth.ListUsers(), auth.ListRoles(), auth.TokenGet(key)),
+        *(auth.UserGet("ann"), auth.RoleGet("readers"), auth.CredentialsGet("ann")),
+    )
+    yield _request(auth.TokenHeader(key), op.SessionOpen(2), op.LeaseGrant(2, 60))
+    attempts = (
+        *(put(_key(0), b""), put(b"other", b""), put(b"", b""), range_(*_KEYS)),
+        *(put(_key(1), b"", lease=2), op.LeaseRevoke(1), op.LeaseGrant(0, 9), op.ListLeases()),
+        *(op.Compact(2, False), auth.ListUsers(), auth.PermissionCheck(auth.Need.READ, *_KEYS)),
+    )
+    callers = (
+        *(auth.TokenHeader(key), auth.TokenHeader("u" * 40), auth.UserHeader("ann", 1, 0)),
+        *(auth.UserHeader(user, 99, flags) for user in ("ann", "") for flags in (1, 3)),
+    )
+    for number, attempt in enumerate(attempts, 1):
+        yield _request(auth.TokenHeader(key), op.SessionHeader(2, number, 0), attempt)
+        for sequence, caller in enumerate(callers, 10 * number):
+            yield _request(op.SessionHeader(1, sequence, 0), caller, attempt)
+
+
+def _returned_bytes() -> Entries:
+    yield _fill(4, _MIB[:-1000])
+    yield _request(*[range_(*_KEYS)] * 3, *[put(_key(0), b"", ignore_value=True)] * 6)
+    yield _request(txn([], [range_(*_KEYS)] * 4 + [delete_range(*_KEYS, prev_kv=True)]))
+
+
+def _returned_keys() -> Entries:
+    yield _fill(1000)
+    yield _request(*[txn([], [op.Add(b"n", 1, 0), range_(*_KEYS)])] * 102)
+
+
+def _full_entry() -> Entries:
+    yield _fill(5, _MIB)
+    yield encode_batch([encode_request([op.Add(b"n", 1, 0), range_(*_KEYS)])] * 9)
+
+
+def _comparisons() -> Entries:
+    yield _fill(30, bytes(100_000))
+    yield _request(*[txn([_exists(*_KEYS)], [op.Add(b"ranges", 1, 0)])] * 100)
+    yield _request(*[txn([_exists(_key(0))], [op.Add(b"keys", 1, 0)])] * 3000)
+
+
+def _counts() -> Entries:
+    yield _fill(500)
+    for revision in (0, 400):
+        count = range_(*_KEYS, revision=revision, limit=1)
+        yield _request(*[txn([], [count, op.Add(b"%d" % revision, 1, 0)])] * 280)
+
+
+def _claims() -> Entries:
+    yield _request(op.LeaseGrant(1, 60))
+    for _ in range(2):
+        yield _request(*[_enqueue()] * 2200)
+    yield _request(*[op.Claim(_QUEUE, 250, 1)] * 18)
+    yield _request(op.Claim(_QUEUE, 10, 1))
+
+
+_Parts = dict[str, Callable[[], Entries]]
+ORDINARY: _Parts = {
+    "every operation": lambda: (entry.data for entry in history.first_version_entries()),
+    "keys": _keys,
+    "refusals": _refusals,
+    "sessions": _sessions,
+    "leases": _leases,
+    "queues": _queues,
+    "rate limits": _rate_limits,
+    "auth": _auth,
+}
+EXHAUSTING: _Parts = {
+    "too many returned bytes": _returned_bytes,
+    "too many returned keys": _returned_keys,
+    "too many reads in one entry": _full_entry,
+    "too many comparisons": _comparisons,
+    "too many counts": _counts,
+    "too many claims": _claims,
+}
+PARTS = ORDINARY | EXHAUSTING
+
+
+def results_of(part: str, engine: str, folder: Path) -> dict[str, str]:
+    """Applies a part to a new store. Returns a hash of the replies, and the digest of the state."""
+    replies = blake2b(digest_size=16)
+    with closing(ENGINES[engine](folder, node_id=1)) as store:
+        for data in PARTS[part]():
+            for reply in apply_data(store, data, history.TERM):
+                replies.update(pack(without_messages(reply)))
+        return {"replies": replies.hexdigest(), "state": digest_of(store).value.hex()}
+
+
+def without_messages(reply: bytes) -> list[object]:
+    results = unpack(reply) if reply else ()  # a skipped request has an empty reply
+    return [result if result[0] == Code.OK else result[:-1] for result in results]
+
+
+def all_results(empty_folder: Callable[[], Path]) -> bytes:
+    """Returns the contents of RESULTS_FILE."""
+    results = {part: results_of(part, "memory", empty_folder()) for part in PARTS}
+    return json.dumps(results, indent=1).encode() + b"\n"

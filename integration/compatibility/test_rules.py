@@ -1,0 +1,69 @@
+"""The same log gives the same state in every release. CONTRIBUTING.md says what to do on a failure.
+
+test_encodings.py compares the values in rules.py with their golden file.
+"""
+
+import ast
+import json
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+
+from integration.compatibility import golden_log
+from metastore.engines import state
+from metastore.transport.protocol import rules
+
+pytestmark = pytest.mark.smoke
+ADVICE = 'see "Changing a rule" in CONTRIBUTING.md'
+
+# The other numbers in the code of the state machine, by the reason why they are not in rules.py.
+NOT_RULES = {
+    "when a node pauses": """
+        BYTES_PER_KEY COMPACT_AT_ONCE_CHANGES COUNTED_AT_ONCE DELETED_AT_ONCE KEY_COPIES
+        SEARCH_VISITS SLICED_RANGES_MAX SLICE_COST_OF_OPERATION SLICE_COST_OF_READ
+        SLICE_COST_OF_SEARCH SLICE_VISITS SORTED_AT_ONCE VISITED_AT_ONCE""",
+    "how a node finds or caches a result": """
+        BOUNDS_BYTES_MAX CALLERS_MAX EVENTS_MAX FEW_CHANGES FEW_KEYS LISTED_KEYS_MAX RANGES_MAX
+        REPLACED_BYTES_MAX REVISIONS_MAX""",
+    "checked before the log": """
+        CHANGES_MAX PRIORITY_MAX SHORT_NOTE_BYTES TEXT_CHARACTERS_MAX _NESTED_TXN_ITEMS""",
+    "only in messages": "PROBLEM_CHARACTERS_MAX SHOWN_BYTES_MAX",
+    "part of a layout or an encoding": """
+        CREATE FIRST_VERSION IGNORES KEY LEASE MOD RANK_DIGITS VALUE VERSION _HAS_STAMP _IS_OWN
+        _NO_REVISION _TXN_CODE _U64""",
+}
+
+
+@pytest.mark.parametrize("engine", ["memory", "rocksdb"])
+@pytest.mark.parametrize("part", golden_log.PARTS)
+def test_the_golden_log_gives_the_known_replies_and_digest(
+    part: str, engine: str, tmp_path: Path
+) -> None:
+    golden = json.loads(golden_log.RESULTS_FILE.read_text())
+    assert golden_log.results_of(part, engine, tmp_path) == golden[part], ADVICE
+
+
+def numbers_in(name: str, visited: set[str]) -> set[str]:
+    """Returns the numeric constants that a module defines, and those of the engines' and the
+    protocol's modules that it imports."""
+    if name in visited or not name.startswith(("metastore.engines", "metastore.transport.proto")):
+        return set()
+    visited.add(name)
+    module, found = import_module(name), set()
+    for statement in ast.parse(Path(module.__file__ or "").read_text()).body:
+        if isinstance(statement, ast.ImportFrom):
+            for alias in statement.names:
+                value = getattr(module, alias.asname or alias.name)
+                source = value.__name__ if type(value) is type(module) else statement.module
+                found |= numbers_in(source or "", visited)
+        elif isinstance(statement, ast.Assign | ast.AnnAssign):
+            names = (one for one in ast.walk(statement) if isinstance(one, ast.Name))
+            assigned = (one.id for one in names if isinstance(one.ctx, ast.Store))
+            found |= {one for one in assigned if type(vars(module).get(one)) in (int, float)}
+    return found
+
+
+def test_a_constant_of_the_state_machine_is_a_rule_or_is_declared_not_to_be() -> None:
+    declared = set(" ".join(NOT_RULES.values()).split())
+    assert numbers_in(state.__name__, visited={rules.__name__}) == declared, ADVICE
