@@ -12,17 +12,14 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, TypeAlias
 
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Alarm, Operation
-from metastore.transport.protocol.results import Code, Failure, Result
-from metastore.transport.protocol.schema import CORRUPT_CLUSTER, NO_SPACE
+from metastore.transport.protocol.results import Result
 
 # Returns a Result, or None for an operation that the leader itself proposed. An operation that can
 # delete keys returns this value through records.Sliced.
 Execute: TypeAlias = Callable[[Any], Any]
 Table: TypeAlias = Mapping[type[Operation], Execute]
-
-_NO_SPACE = Failure(Code.RESOURCE_EXHAUSTED, NO_SPACE)
-_CORRUPT = Failure(Code.DATA_LOSS, CORRUPT_CLUSTER)
 
 
 class Alarms:
@@ -66,8 +63,8 @@ def _without_space(table: Table) -> dict[type[Operation], Execute]:
 
 
 def _if_no_space_needed(execute: Execute, operation: Operation) -> Any:
-    return _NO_SPACE if operation.grows_store else execute(operation)
+    return Reason.NO_SPACE.failure if operation.grows_store else execute(operation)
 
 
 def _refuse_as_corrupt(_: Operation) -> Result:
-    return _CORRUPT
+    return Reason.CORRUPT_CLUSTER.failure

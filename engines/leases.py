@@ -18,6 +18,7 @@ from metastore.engines.meta_rows import decode_owner, encode_owner, in_order
 from metastore.engines.records import Sliced
 from metastore.engines.validation import NO_SUCH_LEASE, TOO_MANY_LEASES, TTL_TOO_LARGE
 from metastore.transport.protocol import rules
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     LeaseCheckpoint,
     LeaseExpire,
@@ -32,8 +33,6 @@ from metastore.transport.protocol.operations import (
     Stamp,
 )
 from metastore.transport.protocol.results import (
-    Code,
-    Failure,
     GrantOk,
     KeepAliveOk,
     LeasesOk,
@@ -41,7 +40,6 @@ from metastore.transport.protocol.results import (
     StoreOk,
     TimeToLiveOk,
 )
-from metastore.transport.protocol.schema import LEASE_EXISTS
 
 LISTED_KEYS_MAX = 20_000  # a lease with more keys keeps them in a SortedList
 
@@ -349,7 +347,7 @@ class LeaseOperations:
         if ttl_s > rules.LEASE_TTL_MAX_S:
             return TTL_TOO_LARGE
         if self._leases.exists(lease):
-            return Failure(Code.FAILED_PRECONDITION, LEASE_EXISTS)
+            return Reason.LEASE_EXISTS.failure
         extra = rules.SHARED_LEASES_EXTRA if isinstance(operation, SharedLeaseGrant) else 0
         if len(self._leases) >= rules.LEASES_MAX + extra:
             return TOO_MANY_LEASES

@@ -12,8 +12,9 @@ from metastore.engines.leases import Leases
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.queue_search import Cursors, FreeIndexKey, Search
 from metastore.engines.records import CREATE, KEY, LEASE, VALUE, KeyValue, Sliced
-from metastore.engines.validation import NO_KEY, NO_SUCH_LEASE, invalid
+from metastore.engines.validation import NO_KEY, NO_SUCH_LEASE
 from metastore.transport.protocol import rules
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Alarm, Claim, Ending, Put, Settle
 from metastore.transport.protocol.queue_keys import (
     BODIES,
@@ -30,8 +31,6 @@ from metastore.transport.protocol.queue_keys import (
     timed_key,
 )
 from metastore.transport.protocol.results import ClaimOk, Result, SettleOk
-
-NOT_AN_INDEX_KEY = invalid("not a valid index key of a queue")
 
 
 class QueueOperations:
@@ -132,7 +131,7 @@ class QueueOperations:
         """Raises BudgetExceeded, and writes nothing in this case."""
         keys, queue, get = self._keys, operation.queue, self._keys.records.get
         if not queue or (parsed := parse_index_key(operation.index_key)) is None:
-            return NOT_AN_INDEX_KEY
+            return Reason.NOT_AN_INDEX_KEY.failure
         keys.check_work()
         claim = keys.examine(queue + TAKEN + operation.index_key)
         if claim is None or claim[LEASE] != operation.lease or claim[CREATE] > operation.token:

@@ -18,16 +18,10 @@ from typing import NamedTuple
 
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import KEY, SLICE_COST_OF_SEARCH, VALUE, KeyValue, Sliced
-from metastore.engines.validation import invalid
 from metastore.transport.protocol import rules
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import HIT_INDEX, Hit, Put, prefix_end
-from metastore.transport.protocol.results import Code, Failure, HitOk, Result
-
-NO_NAME = invalid("a rate limit requires a prefix and a name that does not start with '~'")
-TOO_MANY_COUNTERS = Failure(
-    Code.RESOURCE_EXHAUSTED,
-    "metastore: too many rate limit counters; wait for some to expire, or raise counters_max",
-)
+from metastore.transport.protocol.results import HitOk, Result
 
 _COUNTER = re.compile(rb"(\d{1,16}) ([1-9]\d{0,15}) (\d{1,16}) (\d{1,19}) (\d{1,19})")
 _SUMMARY = re.compile(rb"(\d{1,18}) (\d{1,16}) (\d{1,16}) (\d{1,15})")
@@ -67,7 +61,7 @@ def hit(keys: KeySpace, operation: Hit) -> Sliced[Result]:
     """Raises BudgetExceeded, and writes nothing in this case."""
     prefix, name, amount = operation.prefix, operation.name, operation.amount
     if not prefix or not name or name.startswith(HIT_INDEX):
-        return NO_NAME
+        return Reason.NO_LIMIT_NAME.failure
     keys.check_work()
     now_ms, revision = keys.now_ms, keys.revision + 1
     index = Index(keys, prefix, revision)
@@ -87,7 +81,7 @@ def hit(keys: KeySpace, operation: Hit) -> Sliced[Result]:
                 # The due entries must move on even if every hit is refused.
                 yield from index.delete_expired()
                 index.save()
-                return TOO_MANY_COUNTERS
+                return Reason.TOO_MANY_COUNTERS.failure
             index.add(name, counter.expires_ms)
     if is_counted or (amount and stored and counter.start_ms < stored.start_ms):
         _put_counter(keys, prefix + name, counter, revision)

@@ -6,7 +6,7 @@ or replies are evicted. A repeated command whose reply was evicted is refused, n
 """
 
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from struct import Struct
 from struct import error as StructError
 from typing import Final
@@ -14,13 +14,9 @@ from typing import Final
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.meta_rows import decode_owner, encode_owner, in_order
 from metastore.transport.protocol import rules
-from metastore.transport.protocol.results import Code, Failure
-from metastore.transport.protocol.schema import (
-    REPLY_TOO_LARGE,
-    SESSION_ANSWERED,
-    SESSION_NOT_FOUND,
-    encode_results,
-)
+from metastore.transport.protocol.failures import DetailedFailure, Reason
+from metastore.transport.protocol.results import Failure, Result
+from metastore.transport.protocol.schema import encode_results
 
 SESSION_ROW = b"session/"
 REPLY_ROW = b"reply/"
@@ -30,15 +26,9 @@ _REPLY_NAME = Struct(">qq")
 _SESSION = Struct(">qqq")
 # Stored instead of a reply that is too large. An encoded reply is never empty.
 _NOT_KEPT: Final = b""
-
-
-def _refusal(sentence: str) -> bytes:
-    return encode_results((Failure(Code.FAILED_PRECONDITION, sentence),))
-
-
-_NOT_FOUND = _refusal(SESSION_NOT_FOUND)
-_ANSWERED = _refusal(SESSION_ANSWERED)
-_TOO_LARGE = _refusal(REPLY_TOO_LARGE)
+_NOT_FOUND = encode_results((Reason.SESSION_NOT_FOUND.failure,))
+_ANSWERED = encode_results((Reason.SESSION_ANSWERED.failure,))
+_TOO_LARGE = encode_results((Reason.REPLY_TOO_LARGE.failure,))
 
 
 class StoredSession:
@@ -113,12 +103,19 @@ class SessionTable:
             return kept or _TOO_LARGE
         return _ANSWERED if sequence < session.answered_below else None
 
-    def keep(self, session_id: int, sequence: int, reply: bytes) -> None:
-        """Stores the encoded reply to a command. Must be called directly after the command was
-        applied."""
+    def keep(self, session_id: int, sequence: int, results: Sequence[Result], reply: bytes) -> None:
+        """Stores the reply to a command, which encodes `results`. Must be called directly after the
+        command was applied."""
         session = self._to_change_or_none(session_id)
         if session is None:  # the command closed its own session
             return
+        if DetailedFailure in map(type, results):  # its wording can differ between replicas
+            reply = encode_results(
+                [
+                    Failure(one.code, one.name) if isinstance(one, Failure) else one
+                    for one in results
+                ]
+            )
         if len(reply) > rules.REPLY_BYTES_MAX:
             reply = _NOT_KEPT
         self._put(session, sequence, reply)

@@ -27,11 +27,12 @@ from metastore.engines.queues import QueueOperations
 from metastore.engines.rate_limits import hit
 from metastore.engines.reading.ranges import encode_read_results
 from metastore.engines.reading.response_budget import BudgetExceeded
-from metastore.engines.reading.write_costs import READS_TOO_MUCH, WriteBudget
+from metastore.engines.reading.write_costs import WriteBudget
 from metastore.engines.records import SLICE_COST_OF_OPERATION, Records, Sliced, at_once
 from metastore.engines.sessions import REPLY_ROW, SESSION_ROW, SessionTable
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.auth_ops import CallerHeader, TokenHeader
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     Add,
     AlarmChange,
@@ -69,7 +70,7 @@ from metastore.transport.protocol.operations import (
     Unquarantine,
     is_read_only,
 )
-from metastore.transport.protocol.results import AlarmsOk, Code, Failure, Result, StoreOk
+from metastore.transport.protocol.results import AlarmsOk, Result, StoreOk
 from metastore.transport.protocol.schema import (
     HEADERS,
     MalformedRequest,
@@ -84,10 +85,7 @@ from metastore.transport.protocol.schema import (
 # may need several slices.
 _Table: TypeAlias = dict[type[Operation], Callable[[Any], Any]]
 
-HASH_ELSEWHERE = "metastore: a hash must be the only operation in its request"
 NOT_A_READ = "only reads can be served without going through the log"
-
-_READS_TOO_MUCH = Failure(Code.INVALID_ARGUMENT, f"metastore: {READS_TOO_MUCH}")
 
 
 class Tables(NamedTuple):
@@ -247,13 +245,13 @@ class State:
                 result = table[type(operation)](operation)
                 results.append((yield from result) if type(result) is GeneratorType else result)
             except BudgetExceeded:
-                results.append(_READS_TOO_MUCH)
+                results.append(Reason.READS_TOO_MUCH.failure)
             keys.left_in_slice -= SLICE_COST_OF_OPERATION
             if keys.replaceable_bytes < 0 or keys.left_in_slice <= 0:
                 yield from keys.end_slice()
         reply = encode_results(results)
         if type(first) is SessionHeader:
-            self.sessions.keep(first.session, first.sequence, reply)
+            self.sessions.keep(first.session, first.sequence, results, reply)
         return reply
 
     def _as_user(
@@ -468,8 +466,8 @@ def load_tables(meta_rows: Iterable[MetaRow]) -> Tables:
 
 
 def _refuse_hash(_: Hash) -> Result:
-    return Failure(Code.UNIMPLEMENTED, HASH_ELSEWHERE)
+    return Reason.HASH_ELSEWHERE.failure
 
 
 def _invalid(sentence: str) -> bytes:
-    return encode_results((Failure(Code.INVALID_ARGUMENT, sentence),))
+    return encode_results((Reason.INVALID_REQUEST.detailed(sentence),))

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from metastore.engines.reading.ranges import NO_END
 from metastore.transport.protocol import rules, schema
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     AtomicOperation,
     DeleteRange,
@@ -22,34 +23,22 @@ from metastore.transport.protocol.operations import (
     Txn,
     TxnStep,
 )
-from metastore.transport.protocol.results import Code, Failure
-from metastore.transport.protocol.schema import (
-    COMPACTED,
-    FUTURE_REVISION,
-    LEASE_NOT_FOUND,
-    LEASE_TTL_TOO_LARGE,
-)
+from metastore.transport.protocol.results import Failure
 
-NO_SUCH_LEASE = Failure(Code.NOT_FOUND, LEASE_NOT_FOUND)
-IN_THE_FUTURE = Failure(Code.OUT_OF_RANGE, FUTURE_REVISION)
-COMPACTED_AWAY = Failure(Code.OUT_OF_RANGE, COMPACTED)
-TTL_TOO_LARGE = Failure(Code.OUT_OF_RANGE, LEASE_TTL_TOO_LARGE)
-TOO_MANY_LEASES = Failure(Code.RESOURCE_EXHAUSTED, "metastore: too many leases")
+NO_SUCH_LEASE = Reason.LEASE_NOT_FOUND.failure
+IN_THE_FUTURE = Reason.FUTURE_REVISION.failure
+COMPACTED_AWAY = Reason.COMPACTED.failure
+TTL_TOO_LARGE = Reason.LEASE_TTL_TOO_LARGE.failure
+TOO_MANY_LEASES = Reason.TOO_MANY_LEASES.failure
+NO_KEY = Reason.KEY_NOT_PROVIDED.failure
+NO_SUCH_KEY = Reason.KEY_NOT_FOUND.failure
+NEEDLESS_VALUE = Reason.VALUE_PROVIDED.failure
+NEEDLESS_LEASE = Reason.LEASE_PROVIDED.failure
+KEY_TWICE = Reason.DUPLICATE_KEY.failure
+NOT_A_NUMBER = Reason.NOT_A_NUMBER.failure
+NUMBER_TOO_LARGE = Reason.NUMBER_TOO_LARGE.failure
 
 IGNORES = Flag.IGNORE_VALUE | Flag.IGNORE_LEASE
-
-
-def invalid(message: str) -> Failure:
-    return Failure(Code.INVALID_ARGUMENT, message)
-
-
-NO_KEY = invalid(schema.KEY_NOT_PROVIDED)
-NO_SUCH_KEY = invalid(schema.KEY_NOT_FOUND)
-NEEDLESS_VALUE = invalid(schema.VALUE_PROVIDED)
-NEEDLESS_LEASE = invalid(schema.LEASE_PROVIDED)
-KEY_TWICE = invalid(schema.DUPLICATE_KEY)
-NOT_A_NUMBER = invalid("value is not an integer")
-NUMBER_TOO_LARGE = invalid("the result would overflow a 64-bit integer")
 
 
 def put_refusal(operation: Put) -> Failure | None:

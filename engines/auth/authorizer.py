@@ -22,7 +22,6 @@ from metastore.engines.leases import Leases
 from metastore.engines.reading.ranges import NO_END
 from metastore.engines.sessions import SessionTable
 from metastore.engines.validation import NO_KEY, put_refusal, txn_refusal
-from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import (
     ROOT,
     CallerHeader,
@@ -30,6 +29,7 @@ from metastore.transport.protocol.auth_ops import (
     TokenHeader,
     UserFlag,
 )
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     DeleteRange,
     Operation,
@@ -39,12 +39,12 @@ from metastore.transport.protocol.operations import (
     missing_permission,
     prefix_end,
 )
-from metastore.transport.protocol.results import Code, Failure
+from metastore.transport.protocol.results import Failure
 
-OLD_REVISION: Final = Failure(Code.INVALID_ARGUMENT, auth_ops.AUTH_OLD_REVISION)
-DENIED: Final = Failure(Code.PERMISSION_DENIED, auth_ops.PERMISSION_DENIED)
-NO_NAME: Final = Failure(Code.INVALID_ARGUMENT, auth_ops.USER_EMPTY)
-NO_TOKEN: Final = Failure(Code.PERMISSION_DENIED, auth_ops.UNKNOWN_TOKEN)
+OLD_REVISION: Final = Reason.AUTH_OLD_REVISION.failure
+DENIED: Final = Reason.PERMISSION_DENIED.failure
+NO_NAME: Final = Reason.USER_EMPTY.failure
+NO_TOKEN: Final = Reason.UNKNOWN_TOKEN.failure
 
 CALLERS_MAX = 10_000  # the number of cached callers; the cache is cleared when it is full
 SHOWN_BYTES_MAX = 100  # of a key in an error message
@@ -231,7 +231,9 @@ class Authorizer:
                 return NO_TOKEN
             caller = self._caller(token.user, has_token=True, is_strict=True)
             lack = "" if ROOT in caller.roles else missing_permission(operations, caller)
-            return Failure(DENIED.code, f"the user {token.user!r} may not {lack}") if lack else None
+            if lack:
+                return Reason.PERMISSION_DENIED.detailed(f"the user {token.user!r} may not {lack}")
+            return None
         name = header.user
         # Check the revision even while auth is off. Otherwise, a gateway that has not noticed the
         # change would continue to accept its logins.

@@ -11,7 +11,7 @@ with etcd 3.5:
 
 from bisect import insort
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final
+from typing import Any
 
 from metastore.engines.auth.tables import (
     ROLE_ROW,
@@ -23,8 +23,6 @@ from metastore.engines.auth.tables import (
     User,
 )
 from metastore.engines.mvcc import KeySpace
-from metastore.engines.validation import invalid
-from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import (
     ROOT,
     AuthChange,
@@ -58,20 +56,14 @@ from metastore.transport.protocol.auth_ops import (
     UserGrant,
     UserRevoke,
 )
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Operation
-from metastore.transport.protocol.results import Code, Failure, Result, StoreOk
+from metastore.transport.protocol.results import Result, StoreOk
 
-TOO_LARGE: Final = "metastore: users, roles or permissions exceed the size limit"
-
-
-def _failed(message: str) -> Failure:
-    return Failure(Code.FAILED_PRECONDITION, message)
-
-
-_MISMANAGED = invalid(auth_ops.INVALID_MANAGEMENT)
-_NO_USER = _failed(auth_ops.USER_NOT_FOUND)
-_NO_ROLE = _failed(auth_ops.ROLE_NOT_FOUND)
-_FULL = Failure(Code.RESOURCE_EXHAUSTED, TOO_LARGE)
+_MISMANAGED = Reason.INVALID_MANAGEMENT.failure
+_NO_USER = Reason.USER_NOT_FOUND.failure
+_NO_ROLE = Reason.ROLE_NOT_FOUND.failure
+_FULL = Reason.AUTH_TOO_LARGE.failure
 
 
 class AuthOperations:
@@ -89,9 +81,9 @@ class AuthOperations:
     def _enable(self, operation: AuthEnable) -> Result:
         root = self._tables.users.get(ROOT)  # always exists while auth is on
         if root is None:
-            return _failed(auth_ops.ROOT_NOT_FOUND)
+            return Reason.ROOT_NOT_FOUND.failure
         if ROOT not in root.roles:
-            return _failed(auth_ops.ROOT_ROLE_NOT_FOUND)
+            return Reason.ROOT_ROLE_NOT_FOUND.failure
         self._tables.enable(operation.token_secret)
         return self._done()  # As in etcd, enabling auth creates no new auth revision.
 
@@ -125,9 +117,9 @@ class AuthOperations:
         name = operation.user
         tables = self._tables
         if not name:
-            return invalid(auth_ops.USER_EMPTY)
+            return Reason.USER_EMPTY.failure
         if name in tables.users:
-            return _failed(auth_ops.USER_EXISTS)
+            return Reason.USER_EXISTS.failure
         return self._set_user(name, User(operation.password_hash, tables.revision + 1))
 
     def _user_delete(self, operation: UserDelete) -> Result:
@@ -172,7 +164,7 @@ class AuthOperations:
         if user is None:
             return _NO_USER
         if role not in user.roles:
-            return _failed(auth_ops.ROLE_NOT_GRANTED)
+            return Reason.ROLE_NOT_GRANTED.failure
         return self._set_user(name, _without_role(user, role))
 
     def _user_get(self, operation: UserGet) -> Result:
@@ -190,9 +182,9 @@ class AuthOperations:
     def _role_add(self, operation: RoleAdd) -> Result:
         name = operation.role
         if not name:
-            return invalid(auth_ops.ROLE_EMPTY)
+            return Reason.ROLE_EMPTY.failure
         if name in self._tables.roles:
-            return _failed(auth_ops.ROLE_EXISTS)
+            return Reason.ROLE_EXISTS.failure
         return self._changed() if self._tables.put_role(name, ()) else _FULL
 
     def _role_delete(self, operation: RoleDelete) -> Result:
@@ -225,7 +217,7 @@ class AuthOperations:
             return _NO_ROLE
         others = tuple(grant for grant in role if grant[1:] != (key, range_end))
         if len(others) == len(role):
-            return _failed(auth_ops.PERMISSION_NOT_GRANTED)
+            return Reason.PERMISSION_NOT_GRANTED.failure
         # Cannot fail for lack of space, because the role takes fewer bytes than before.
         self._tables.put_role(name, others)
         return self._changed()
@@ -243,11 +235,12 @@ class AuthOperations:
         name, key, grants = operation.user, operation.key, operation.grants
         tables = self._tables
         if not name:
-            return invalid(auth_ops.USER_EMPTY)
+            return Reason.USER_EMPTY.failure
         if key in tables.tokens:
-            return _failed("a token with this key already exists; create another token")
+            return Reason.TOKEN_EXISTS.failure
         if not grants and name not in tables.users:
-            return _failed(f"user {name!r} does not exist; specify the prefixes that it may access")
+            text = f"user {name!r} does not exist; specify the prefixes that it may access"
+            return Reason.USER_NOT_FOUND.detailed(text)
         token = StoredToken(name, tables.revision + 1, operation.fingerprints)
         changes: list[Any] = [(TOKEN_ROW, key, token)]
         if grants:
@@ -255,7 +248,8 @@ class AuthOperations:
             role = tuple((by_range[keys], *keys) for keys in sorted(by_range))
             user = tables.users.get(name, User(b"", tables.revision + 1))
             if problem := self._why_not_own_role(name, user, role):
-                return _failed(f"{problem}; choose another name, or omit the prefixes")
+                text = f"{problem}; choose another name, or omit the prefixes"
+                return Reason.ROLE_CONFLICT.detailed(text)
             changes += (ROLE_ROW, name, role), (USER_ROW, name, user._replace(roles=(name,)))
         if not tables.change(*changes):
             return _FULL
@@ -279,7 +273,7 @@ class AuthOperations:
         keys = [key for key in self._keys_of_tokens(name) if token_id in (0, tokens[key].id)]
         if not keys:
             which = f" {token_id}" if token_id else ""
-            return Failure(Code.NOT_FOUND, f"the user {name!r} has no token{which}")
+            return Reason.TOKEN_NOT_FOUND.detailed(f"the user {name!r} has no token{which}")
         revoked = self._described(keys)
         self._tables.change(*((TOKEN_ROW, key, None) for key in keys))
         self._tables.advance()

@@ -25,11 +25,6 @@ from metastore.transport.protocol.operations import (
 )
 
 SEARCH_VISITS = 48  # a search takes as long as visiting this many keys
-READS_TOO_MUCH = (
-    f"this write request would also read or return more than {rules.READ_KEYS_MAX} keys or "
-    f"{rules.READ_BYTES_MAX >> 20} MiB, or compare or count too many keys; move the reads "
-    "to a separate request, split the request, or delete without prev_kv"
-)
 
 PlainOperation: TypeAlias = Put | DeleteRange | Range
 

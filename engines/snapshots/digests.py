@@ -24,7 +24,8 @@ from metastore.engines.meta_rows import SCALARS_ROW, MetaRow, Scalars, decode_sc
 from metastore.engines.records import KeyValue, visible
 from metastore.engines.snapshots.background import PAUSE_S
 from metastore.engines.validation import COMPACTED_AWAY, IN_THE_FUTURE
-from metastore.transport.protocol.results import Code, Failure, HashOk
+from metastore.transport.protocol.failures import Reason
+from metastore.transport.protocol.results import HashOk
 from metastore.transport.protocol.schema import encode_results
 
 DIGEST_BYTES = 16
@@ -137,7 +138,7 @@ def hash_reply(
     try:
         value = hash_versions(_in_turns(state.versions, stopped, pause), state.compacted, hashed)
     except (StorageDamaged, StorageFailed) as error:
-        return encode_results((Failure(Code.FAILED_PRECONDITION, str(error)),))
+        return encode_results((Reason.NOT_POSSIBLE.detailed(str(error)),))
     compacted = state.compacted or _NEVER_COMPACTED
     return encode_results((HashOk(state.revision, value, compacted, hashed),))
 

@@ -5,7 +5,6 @@ from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.meta_rows import Scalars
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import KeyValue
-from metastore.transport.protocol.results import Code, Failure, Result
 
 LEASE = 5
 
@@ -25,14 +24,6 @@ def empty_keys(leases: Leases | None = None) -> KeySpace:
     """Returns an empty key space at revision 1. By default, the leases LEASE and LEASE + 1
     exist."""
     return KeySpace(MemoryRecords(), leases or leases_with(LEASE, LEASE + 1), Scalars())
-
-
-def invalid(message: str) -> Result:
-    return Failure(Code.INVALID_ARGUMENT, message)
-
-
-def out_of_range(message: str) -> Result:
-    return Failure(Code.OUT_OF_RANGE, message)
 
 
 def content(keys: KeySpace) -> dict[bytes, bytes]:

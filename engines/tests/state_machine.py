@@ -33,6 +33,7 @@ from metastore.transport.protocol.auth_ops import (
     UserHeader,
     UserRevoke,
 )
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     Compact,
     Hash,
@@ -54,7 +55,6 @@ from metastore.transport.protocol.operations import (
     SessionOpen,
     Unquarantine,
 )
-from metastore.transport.protocol.results import Code, Failure
 from metastore.transport.protocol.rules import SECRET_BYTES
 
 TERM = 3
@@ -81,7 +81,7 @@ class Machine:
         try:
             schema.decode_request(request)
         except schema.MalformedRequest as error:
-            return schema.encode_results([Failure(Code.INVALID_ARGUMENT, str(error))])
+            return schema.encode_results([Reason.INVALID_REQUEST.detailed(str(error))])
         (reply,) = self.apply(schema.encode_batch([request]))
         return reply
 

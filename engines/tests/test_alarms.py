@@ -50,8 +50,8 @@ from metastore.transport.protocol.queue_keys import ready_key
 from metastore.transport.protocol.results import Code
 from metastore.transport.protocol.schema import StoreOperation
 
-REFUSAL = (Code.RESOURCE_EXHAUSTED, schema.NO_SPACE)
-CORRUPT = (Code.DATA_LOSS, "etcdserver: corrupt cluster")
+REFUSAL = (Code.RESOURCE_EXHAUSTED, "NO_SPACE")
+CORRUPT = (Code.DATA_LOSS, "CORRUPT_CLUSTER")
 A_PUT = schema.put(b"new", b"")
 A_RANGE = schema.range_(b"k")
 A_DELETE = schema.delete_range(b"k")

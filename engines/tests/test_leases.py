@@ -49,13 +49,13 @@ def test_a_short_ttl_is_raised_to_the_minimum(machine: Machine, ttl_s: int) -> N
 
 def test_the_longest_ttl_is_granted_and_a_longer_one_is_not(machine: Machine) -> None:
     assert machine.one(LeaseGrant(7, 9_000_000_000))[0] == Code.OK
-    refusal = (Code.OUT_OF_RANGE, schema.LEASE_TTL_TOO_LARGE)
+    refusal = (Code.OUT_OF_RANGE, "LEASE_TTL_TOO_LARGE")
     assert machine.one(LeaseGrant(8, 9_000_000_001)) == refusal
 
 
 def test_an_id_in_use_is_refused_and_its_lease_stays(machine: Machine) -> None:
     grant(machine, 7, 30)
-    refusal = (Code.FAILED_PRECONDITION, schema.LEASE_EXISTS)
+    refusal = (Code.FAILED_PRECONDITION, "LEASE_EXISTS")
     assert machine.one(LeaseGrant(7, 60)) == refusal
     assert machine.read(LeaseTimeToLive(7, False))[3] == 30
 
@@ -65,7 +65,7 @@ def test_more_leases_than_the_limit_are_refused(
 ) -> None:
     monkeypatch.setattr(rules, "LEASES_MAX", 1)
     grant(machine, 7)
-    refusal = (Code.RESOURCE_EXHAUSTED, "metastore: too many leases")
+    refusal = (Code.RESOURCE_EXHAUSTED, "TOO_MANY_LEASES")
     assert machine.one(LeaseGrant(8, 30)) == refusal
     machine.one(LeaseRevoke(7))
     grant(machine, 8)
@@ -108,7 +108,7 @@ def test_revoking_a_lease_without_keys_makes_no_revision(machine: Machine) -> No
 
 
 def test_an_unknown_lease_cannot_be_revoked_or_used_in_a_put(machine: Machine) -> None:
-    refusal = (Code.NOT_FOUND, schema.LEASE_NOT_FOUND)
+    refusal = (Code.NOT_FOUND, "LEASE_NOT_FOUND")
     assert machine.one(LeaseRevoke(7)) == refusal
     assert machine.one(schema.put(b"a", b"", lease=7)) == refusal
 

@@ -11,25 +11,12 @@ from metastore.engines.tests.key_spaces import (
     attached,
     content,
     empty_keys,
-    invalid,
     leases_with,
-    out_of_range,
 )
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Compact, Operation
-from metastore.transport.protocol.results import Code, DeleteOk, Failure, PutOk, StoreOk
-from metastore.transport.protocol.schema import (
-    COMPACTED,
-    FUTURE_REVISION,
-    KEY_NOT_FOUND,
-    KEY_NOT_PROVIDED,
-    LEASE_NOT_FOUND,
-    LEASE_PROVIDED,
-    VALUE_PROVIDED,
-    delete_range,
-    put,
-    range_,
-    txn,
-)
+from metastore.transport.protocol.results import DeleteOk, PutOk, StoreOk
+from metastore.transport.protocol.schema import delete_range, put, range_, txn
 
 
 def test_the_first_write_of_an_empty_store_is_revision_2() -> None:
@@ -78,7 +65,7 @@ def test_a_delete_of_nothing_makes_no_revision() -> None:
 
 def test_no_operation_takes_an_empty_key() -> None:
     keys = empty_keys()
-    refused = invalid(KEY_NOT_PROVIDED)
+    refused = Reason.KEY_NOT_PROVIDED.failure
     assert keys.put(put(b"", b"v")) == refused
     assert keys.put(put(b"", b"v", ignore_value=True)) == refused
     assert at_once(keys.delete_range(delete_range(b"", b"\x00"))) == refused
@@ -104,7 +91,7 @@ def test_a_put_cannot_keep_the_value_or_lease_of_a_missing_key(kept: str) -> Non
     keys = empty_keys()
     keys.put(put(b"k", b"v"))
     at_once(keys.delete_range(delete_range(b"k")))
-    assert keys.put(put(b"k", b"", **{kept: True})) == invalid(KEY_NOT_FOUND)
+    assert keys.put(put(b"k", b"", **{kept: True})) == Reason.KEY_NOT_FOUND.failure
     assert keys.revision == 3
 
 
@@ -112,8 +99,8 @@ def test_a_put_that_keeps_the_value_or_lease_cannot_set_a_new_one() -> None:
     keys = empty_keys()
     keys.put(put(b"k", b"v"))
     both = put(b"k", b"w", lease=9, ignore_value=True, ignore_lease=True)
-    assert keys.put(both) == invalid(VALUE_PROVIDED)
-    assert keys.put(put(b"k", b"w", lease=9, ignore_lease=True)) == invalid(LEASE_PROVIDED)
+    assert keys.put(both) == Reason.VALUE_PROVIDED.failure
+    assert keys.put(put(b"k", b"w", lease=9, ignore_lease=True)) == Reason.LEASE_PROVIDED.failure
     assert keys.revision == 2
 
 
@@ -135,7 +122,7 @@ def test_a_key_is_attached_only_to_the_lease_of_its_last_put() -> None:
 
 def test_a_put_reports_an_unknown_lease_before_a_missing_key() -> None:
     keys = empty_keys()
-    not_found = Failure(Code.NOT_FOUND, LEASE_NOT_FOUND)
+    not_found = Reason.LEASE_NOT_FOUND.failure
     assert keys.put(put(b"k", b"v", lease=9)) == not_found
     assert keys.put(put(b"k", b"", lease=9, ignore_value=True)) == not_found
     assert keys.revision == 1
@@ -200,15 +187,15 @@ def written(times: int = 5) -> KeySpace:
 def test_the_revision_0_can_be_compacted_until_the_first_real_compaction() -> None:
     keys = written()
     assert keys.compact(compact(0)) == StoreOk(6)
-    assert keys.compact(compact(-1)) == out_of_range(COMPACTED)
+    assert keys.compact(compact(-1)) == Reason.COMPACTED.failure
 
 
 def test_compacted_and_future_revisions_cannot_be_compacted() -> None:
     keys = written()
     keys.compact(compact(4))
     for revision in (4, 3, 0, -1):
-        assert keys.compact(compact(revision)) == out_of_range(COMPACTED)
-    assert keys.compact(compact(7)) == out_of_range(FUTURE_REVISION)
+        assert keys.compact(compact(revision)) == Reason.COMPACTED.failure
+    assert keys.compact(compact(7)) == Reason.FUTURE_REVISION.failure
     assert keys.compacted_revision == 4
     assert keys.compact(compact(6)) == StoreOk(6)
 

@@ -10,6 +10,7 @@ from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.state import State
 from metastore.engines.tests.state_machine import Machine
 from metastore.transport.protocol import rules, schema
+from metastore.transport.protocol.auth_ops import TokenRevoke
 from metastore.transport.protocol.operations import (
     LeaseGrant,
     Operation,
@@ -20,9 +21,9 @@ from metastore.transport.protocol.operations import (
 from metastore.transport.protocol.results import Code
 from metastore.transport.protocol.rules import KEPT_OVERHEAD_BYTES
 
-NOT_FOUND = ((Code.FAILED_PRECONDITION, schema.SESSION_NOT_FOUND),)
-ANSWERED = ((Code.FAILED_PRECONDITION, schema.SESSION_ANSWERED),)
-TOO_LARGE = ((Code.FAILED_PRECONDITION, schema.REPLY_TOO_LARGE),)
+NOT_FOUND = ((Code.FAILED_PRECONDITION, "SESSION_NOT_FOUND"),)
+ANSWERED = ((Code.FAILED_PRECONDITION, "SESSION_ANSWERED"),)
+TOO_LARGE = ((Code.FAILED_PRECONDITION, "REPLY_TOO_LARGE"),)
 PUT = schema.put(b"k", b"v")
 
 
@@ -256,3 +257,17 @@ def test_session_replies_and_their_size_are_kept_after_a_reload(machine: Machine
 def test_loading_a_malformed_session_raises_storage_damaged(row: tuple[bytes, bytes]) -> None:
     with pytest.raises(StorageDamaged, match="session row"):
         State(MemoryRecords(), [row])
+
+
+def test_a_stored_reply_keeps_the_reason_of_a_failure_but_not_its_wording(machine: Machine) -> None:
+    operations = (TokenRevoke("ann", 0), PUT)
+    (_, _, message, _), stored = command(machine, 1, *operations)
+    assert "'ann' has no token" in message
+    assert b"has no token" not in b"".join(value for _, value in machine.state.meta_rows())
+    repeated = command(machine, 1, *operations)
+    assert repeated == ((Code.NOT_FOUND, "TOKEN_NOT_FOUND"), stored)
+    failure, _ = schema.decode_results(operations, schema.encode_results(repeated))
+    assert failure.message == "the user has no such token"
+    assert machine.state.sessions.bytes_kept == (
+        len(schema.encode_results(repeated)) + KEPT_OVERHEAD_BYTES
+    )

@@ -218,7 +218,7 @@ def test_a_leader_may_compact_in_its_term_only() -> None:
 
 def test_a_hash_operation_is_refused_in_log_entries_and_in_reads() -> None:
     machine = Machine()
-    refusal = (Code.UNIMPLEMENTED, state_module.HASH_ELSEWHERE)
+    refusal = (Code.UNIMPLEMENTED, "HASH_ELSEWHERE")
     assert machine.run(PUT, Hash(0)) == ((0, 2, None), refusal)
     assert machine.read(Hash(0)) == refusal
 
@@ -229,7 +229,12 @@ def test_a_hash_operation_is_refused_in_log_entries_and_in_reads() -> None:
 def test_the_read_method_refuses_write_operations(operation: Operation) -> None:
     machine = Machine()
     before = everything(machine.state)
-    assert machine.read(operation) == (Code.INVALID_ARGUMENT, state_module.NOT_A_READ)
+    assert machine.read(operation) == (
+        Code.INVALID_ARGUMENT,
+        "INVALID_REQUEST",
+        state_module.NOT_A_READ,
+        (),
+    )
     assert everything(machine.state) == before
 
 

@@ -10,26 +10,11 @@ from metastore.engines.tests.key_spaces import (
     LEASE,
     content,
     empty_keys,
-    invalid,
-    out_of_range,
 )
+from metastore.transport.protocol.failures import Failure, Reason
 from metastore.transport.protocol.operations import Compact, CompareResult, CompareTarget, Operation
-from metastore.transport.protocol.results import Code, DeleteOk, Failure, PutOk, RangeOk, TxnOk
-from metastore.transport.protocol.schema import (
-    COMPACTED,
-    DUPLICATE_KEY,
-    FUTURE_REVISION,
-    KEY_NOT_FOUND,
-    KEY_NOT_PROVIDED,
-    LEASE_NOT_FOUND,
-    LEASE_PROVIDED,
-    VALUE_PROVIDED,
-    compare,
-    delete_range,
-    put,
-    range_,
-    txn,
-)
+from metastore.transport.protocol.results import DeleteOk, PutOk, RangeOk, TxnOk
+from metastore.transport.protocol.schema import compare, delete_range, put, range_, txn
 
 EQUAL, GREATER, LESS, NOT_EQUAL = CompareResult
 VERSION, CREATE, MOD, VALUE, LEASE_OF = CompareTarget
@@ -181,13 +166,13 @@ def refused(keys: KeySpace, operation: Operation) -> object:
 
 
 BAD_STEPS = [
-    (put(b"c", b"", lease=9), Failure(Code.NOT_FOUND, LEASE_NOT_FOUND)),
-    (put(b"c", b"", ignore_value=True), invalid(KEY_NOT_FOUND)),
-    (put(b"c", b"", ignore_lease=True), invalid(KEY_NOT_FOUND)),
-    (put(b"c", b"", lease=9, ignore_value=True), invalid(KEY_NOT_FOUND)),
-    (range_(b"a", revision=5), out_of_range(FUTURE_REVISION)),
-    (range_(b"a", revision=2), out_of_range(COMPACTED)),
-    (range_(b"a", revision=-1), out_of_range(COMPACTED)),
+    (put(b"c", b"", lease=9), Reason.LEASE_NOT_FOUND.failure),
+    (put(b"c", b"", ignore_value=True), Reason.KEY_NOT_FOUND.failure),
+    (put(b"c", b"", ignore_lease=True), Reason.KEY_NOT_FOUND.failure),
+    (put(b"c", b"", lease=9, ignore_value=True), Reason.KEY_NOT_FOUND.failure),
+    (range_(b"a", revision=5), Reason.FUTURE_REVISION.failure),
+    (range_(b"a", revision=2), Reason.COMPACTED.failure),
+    (range_(b"a", revision=-1), Reason.COMPACTED.failure),
 ]
 
 
@@ -203,34 +188,34 @@ def test_an_invalid_operation_in_the_chosen_branch_refuses_the_transaction(
 
 def test_puts_are_checked_before_ranges(keys: KeySpace) -> None:
     steps = [range_(b"a", revision=99), put(b"c", b"", lease=9)]
-    assert refused(keys, txn((), steps)) == Failure(Code.NOT_FOUND, LEASE_NOT_FOUND)
+    assert refused(keys, txn((), steps)) == Reason.LEASE_NOT_FOUND.failure
 
 
 # Refusals that do not depend on the state: on either branch
 
 
 @pytest.mark.parametrize(
-    ("step", "message"),
+    ("step", "failure"),
     [
-        (put(b"", b""), KEY_NOT_PROVIDED),
-        (delete_range(b"", b"z"), KEY_NOT_PROVIDED),
-        (range_(b""), KEY_NOT_PROVIDED),
-        (put(b"a", b"v", ignore_value=True), VALUE_PROVIDED),
-        (put(b"a", b"v", lease=LEASE, ignore_lease=True), LEASE_PROVIDED),
-        (txn([compare(VERSION, EQUAL, b"", 0)]), KEY_NOT_PROVIDED),
+        (put(b"", b""), Reason.KEY_NOT_PROVIDED.failure),
+        (delete_range(b"", b"z"), Reason.KEY_NOT_PROVIDED.failure),
+        (range_(b""), Reason.KEY_NOT_PROVIDED.failure),
+        (put(b"a", b"v", ignore_value=True), Reason.VALUE_PROVIDED.failure),
+        (put(b"a", b"v", lease=LEASE, ignore_lease=True), Reason.LEASE_PROVIDED.failure),
+        (txn([compare(VERSION, EQUAL, b"", 0)]), Reason.KEY_NOT_PROVIDED.failure),
     ],
 )
 def test_a_malformed_operation_in_any_branch_refuses_the_transaction(
-    keys: KeySpace, step: Operation, message: str
+    keys: KeySpace, step: Operation, failure: Failure
 ) -> None:
     twice = [put(b"x", b""), put(b"x", b"")]
     for operation in (txn((), [step]), txn((), [], [txn((), [step])]), txn((), twice, [step])):
-        assert refused(keys, operation) == invalid(message)
+        assert refused(keys, operation) == failure
 
 
 def test_an_empty_key_cannot_be_compared(keys: KeySpace) -> None:
     empty = compare(VERSION, EQUAL, b"", 0, b"\x00")
-    assert refused(keys, txn([empty])) == invalid(KEY_NOT_PROVIDED)
+    assert refused(keys, txn([empty])) == Reason.KEY_NOT_PROVIDED.failure
 
 
 def puts(count: int, prefix: bytes = b"k") -> list[Operation]:
@@ -265,8 +250,8 @@ A, DELETE_A, DELETE_ALL = put(b"a", b""), delete_range(b"a"), delete_range(b"\x0
     ],
 )
 def test_no_key_is_written_twice_on_a_branch(keys: KeySpace, steps: list[Operation]) -> None:
-    assert refused(keys, txn((), steps)) == invalid(DUPLICATE_KEY)
-    assert refused(keys, txn((), (), steps)) == invalid(DUPLICATE_KEY)
+    assert refused(keys, txn((), steps)) == Reason.DUPLICATE_KEY.failure
+    assert refused(keys, txn((), (), steps)) == Reason.DUPLICATE_KEY.failure
 
 
 @pytest.mark.parametrize(

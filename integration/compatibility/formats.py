@@ -41,6 +41,7 @@ from metastore.transport.protocol import (
     schema,
     versions,
 )
+from metastore.transport.protocol.failures import DetailedFailure, Reason
 from metastore.transport.snapshots import snapshot_frames
 
 GOLDEN = Path(__file__).with_name("golden")
@@ -111,10 +112,12 @@ def _operations(_: Path) -> Examples:
         | operations.InternalOperation
     )
     yield from map(_of_class, kinds)
-    for kind in (results.Failure, *_subclasses(results.Ok)):
+    for kind in (results.Failure, DetailedFailure, *_subclasses(results.Ok)):
         yield _of_class(kind)._replace(read_reply=_result_reader(kind))
     flags = {name: value for name, value in vars(operations.Flag).items() if name.isupper()}
     yield Example("flags", pack(flags))
+    for reason in Reason:
+        yield Example(f"reason {reason.name}", pack(reason.failure))
     changes = tuple(model.Change(kind, number) for number, kind in enumerate(model.ChangeType, 1))
     for transition in model.Transition:
         change = model.ConfigurationChange(changes, transition, b"edits")

@@ -47,6 +47,12 @@ def test_a_format_changes_only_with_its_version(name: str, tmp_path: Path) -> No
     assert not changed, f"{sorted(changed)} changed, but {FORMATS[name].constant} did not; {ADVICE}"
 
 
+@pytest.mark.parametrize("file", sorted(GOLDEN.glob("*/rules-*")), ids=lambda file: file.stem)
+def test_a_new_cluster_version_keeps_the_rules_of_earlier_ones(file: Path, tmp_path: Path) -> None:
+    values = {example.name: example.to_json() for example in FORMATS["rules"].examples(tmp_path)}
+    assert contains(values, json.loads(file.read_text())), ADVICE
+
+
 @pytest.mark.parametrize("file", sorted(GOLDEN.glob("*/operations-*")), ids=lambda file: file.stem)
 def test_a_new_cluster_version_keeps_the_operations_of_earlier_ones(
     file: Path, tmp_path: Path

@@ -12,6 +12,7 @@ import pytest
 
 from integration.compatibility import golden_log
 from metastore.engines import state
+from metastore.engines.snapshots.digests import DIGEST_FORMAT
 from metastore.transport.protocol import rules
 
 pytestmark = pytest.mark.smoke
@@ -40,8 +41,10 @@ NOT_RULES = {
 def test_the_golden_log_gives_the_known_replies_and_digest(
     part: str, engine: str, tmp_path: Path
 ) -> None:
-    golden = json.loads(golden_log.RESULTS_FILE.read_text())
-    assert golden_log.results_of(part, engine, tmp_path) == golden[part], ADVICE
+    results = golden_log.results_of(part, engine, tmp_path)
+    assert results == json.loads(golden_log.RESULTS_FILE.read_text())[part], ADVICE
+    for file in golden_log.RESULTS_FILE.parent.glob(f"*-digest-{DIGEST_FORMAT}.json"):
+        assert results == json.loads(file.read_text()).get(part, results), f"{file.name}: {ADVICE}"
 
 
 def numbers_in(name: str, visited: set[str]) -> set[str]:

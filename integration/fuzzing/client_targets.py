@@ -37,6 +37,7 @@ from metastore.transport.protocol.auth_ops import (
     UserGrant,
     UserHeader,
 )
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import (
     Announcement,
     Enrollment,
@@ -67,7 +68,7 @@ from metastore.transport.protocol.operations import (
     SessionHeader,
     SessionOpen,
 )
-from metastore.transport.protocol.results import DeleteOk, Failure, GrantOk, PutOk, RangeOk, TxnOk
+from metastore.transport.protocol.results import DeleteOk, GrantOk, PutOk, RangeOk, TxnOk
 
 KV = (b"a", b"value", 3, 4, 2, 0)
 _MEMBER = (2, "tcp://127.0.0.1:12001", "tcp://127.0.0.1:12002")
@@ -125,7 +126,8 @@ _RESULTS = (
     DeleteOk(3, 1, (KV,)),
     RangeOk(3, (KV, KV), False, 2),
     TxnOk(3, True, (PutOk(3, None),)),
-    Failure(3, "no"),
+    Reason.COMPACTED.failure,
+    Reason.REMOVED.detailed("no", 1, 2),
     GrantOk(3, 7, 60),
     MembersOk(2, 9, 1, (MemberInfo(2, "voter", "member", *_PLACES, 5, 0, "", "", ""),)),
 )

@@ -39,6 +39,7 @@ from metastore.transport.peers.peer_handshake import (
     encode_header,
 )
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import MemberInfo
 from metastore.transport.snapshots import snapshot_frames
 from metastore.transport.snapshots.snapshot_frames import FrameKind
@@ -121,7 +122,7 @@ _INFO = MemberInfo(
 )
 _ANSWERS = (
     schema.encode_results(((0, 1, CLUSTER, 6, (_INFO,)),)),
-    schema.encode_results(((9, "metastore: this node has lost its data"),)),
+    schema.encode_results((Reason.REMOVED.detailed("removed by a recovery", 5, 2),)),
 )
 
 

@@ -25,7 +25,7 @@ from metastore.node.replies import FORWARDED, Replies
 from metastore.transport.client_socket import FOLDER_USER, OWN_GATEWAY, ClientMessage
 from metastore.transport.limits import REQUESTS_IN_FLIGHT_MAX, RequestLimits
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import UNKNOWN_TOKEN, Need, PermissionCheck, TokenHeader
+from metastore.transport.protocol.auth_ops import Need, PermissionCheck, TokenHeader
 from metastore.transport.protocol.envelope import (
     Cancel,
     ClientFrame,
@@ -39,6 +39,7 @@ from metastore.transport.protocol.envelope import (
     Request,
     WatchRequest,
 )
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import NodeOperation
 from metastore.transport.protocol.operations import Operation
 from metastore.transport.protocol.schema import MalformedRequest
@@ -242,24 +243,21 @@ class RequestAdmission:
     ) -> ClientFrame | TokenRequest | None:
         """Checks the permissions of a token. Returns the same as `admit`."""
         identity, frame, key = message
-        denial = UNKNOWN_TOKEN
+        denial, is_unknown = Reason.UNKNOWN_TOKEN.message, self._store.user_of_token(key) is None
         if is_confirmed is None and identity in self.held.identities:
-            denial = "an earlier request is waiting"  # a connection's frames must stay in order
-        elif self._store.user_of_token(key) is not None:
+            # A connection's frames must stay in order.
+            denial, is_unknown = "an earlier request is waiting", False
+        elif not is_unknown:
             operations: Sequence[Operation] = ()
             if isinstance(frame, Request):
                 operations = schema.decode_client_request(frame.request, self._txn_items_max)
             if not (denial := self._denial(key, operations_to_allow(frame, operations))):
                 return _with_header(key, frame, operations)
         # The other node has accepted a forwarded key, which can be that of the next secret.
-        if is_confirmed and not (denial == UNKNOWN_TOKEN and identity.startswith(FORWARDED)):
+        if is_confirmed and not (is_unknown and identity.startswith(FORWARDED)):
             self._refuse(message, "permission", denial)
         elif is_confirmed is not None or not self.held.hold(message):
-            doubt = (
-                "the token may not have reached this node yet"
-                if denial == UNKNOWN_TOKEN
-                else denial
-            )
+            doubt = "the token may not have reached this node yet" if is_unknown else denial
             self._refuse(message, "unconfirmed", f"{UNCONFIRMED} ({doubt})")
         return None
 

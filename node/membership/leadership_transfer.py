@@ -7,14 +7,14 @@ result: the successor may be too slow, or a third node may win the election.
 from collections.abc import Collection, Sequence
 
 from metastore.node.member_record import Membership
-from metastore.node.membership.planning import ChangeDenied
+from metastore.node.membership.planning import ChangeDenied, denied
 from metastore.node.raft.model import NO_NODE, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import Replies, Waiter
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.member_ops import NO_SUCH_MEMBER, MoveOk
-from metastore.transport.protocol.results import Code
+from metastore.transport.protocol.failures import Reason
+from metastore.transport.protocol.member_ops import MoveOk
 
 TRANSFER_TIMEOUTS = 2  # in election timeouts; the core cancels a transfer after one
 
@@ -110,7 +110,7 @@ def check_successor(node_id: int, membership: Membership, alive: Collection[int]
     """Raises ChangeDenied if the node cannot take the leadership."""
     member, node = membership.get(node_id), f"metastore: node {node_id}"
     if member is None:
-        raise ChangeDenied(f"{NO_SUCH_MEMBER}: {node_id}; see `member list`", Code.NOT_FOUND)
+        raise denied(Reason.NO_SUCH_MEMBER, f"{node_id}; see `member list`")
     if node_id not in membership.configuration.voters:
         raise ChangeDenied(f"{node} is a learner and cannot become the leader; promote it first")
     if node_id not in alive:

@@ -32,8 +32,8 @@ from metastore.node.replies import Replies, Waiter
 from metastore.node.settings.values import MEMBERS_MAX
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ErrorCode
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import (
-    OTHER_BOOTSTRAP,
     ChangeMembers,
     Enrollment,
     EnrollmentOk,
@@ -298,7 +298,7 @@ class MembershipManager:
         of the majority."""
         logged = self._logged_foreign_nodes
         is_first = sender not in logged and len(logged) < MEMBERS_MAX
-        if is_first and refused.message.startswith(OTHER_BOOTSTRAP):
+        if is_first and refused.failure.reason is Reason.OTHER_BOOTSTRAP:
             logged.add(sender)
             self._log.warning(
                 "another bootstrap of this cluster exists", sender=sender, advice=_TWO_BOOTSTRAPS

@@ -16,14 +16,9 @@ from metastore.transport.addresses import names_address, parse_connect_address, 
 from metastore.transport.errors import BadAddress
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import (
-    LOST_DATA,
-    NO_SUCH_MEMBER,
-    OTHER_BOOTSTRAP,
     PRIORITY_MAX,
-    RECOVERED_AT,
-    REMOVED,
-    WOULD_LOSE_QUORUM,
     Announcement,
     Enrollment,
     JoinRequest,
@@ -35,7 +30,6 @@ from metastore.transport.protocol.member_ops import (
     addresses_in,
 )
 from metastore.transport.protocol.operations import FIRST_VERSION
-from metastore.transport.protocol.results import Code, Failure
 
 
 class ChangePlan(Struct, frozen=True):
@@ -53,20 +47,29 @@ class ChangeDenied(Exception):
     new leader then asks the client to try again, because it knows little about the others yet."""
 
     def __init__(
-        self, message: str, code: Code = Code.FAILED_PRECONDITION, *, is_temporary: bool = False
+        self,
+        message: str,
+        reason: Reason = Reason.NOT_POSSIBLE,
+        *numbers: int,
+        is_temporary: bool = False,
     ) -> None:
         super().__init__(message)
         self.message = message
-        self.code = code
+        self.failure = reason.detailed(message, *numbers)
         self.is_temporary = is_temporary
 
     def encode(self) -> bytes:
         """Returns the results of the request."""
-        return schema.encode_results([Failure(self.code, self.message)])
+        return schema.encode_results([self.failure])
+
+
+def denied(reason: Reason, explanation: str, *, is_temporary: bool = False) -> ChangeDenied:
+    """Returns an error whose message begins with the general message of the reason."""
+    return ChangeDenied(f"{reason.message}: {explanation}", reason, is_temporary=is_temporary)
 
 
 def invalid_change(problem: str) -> ChangeDenied:
-    return ChangeDenied(f"metastore: {problem}", Code.INVALID_ARGUMENT)
+    return ChangeDenied(f"metastore: {problem}", Reason.INVALID_REQUEST)
 
 
 class Draft:
@@ -100,7 +103,7 @@ class Draft:
         if found is None:
             is_removed = node_id in self.membership.removed
             advice = "it was removed and cannot rejoin" if is_removed else "see `member list`"
-            raise ChangeDenied(f"{NO_SUCH_MEMBER}: {node_id}; {advice}", Code.NOT_FOUND)
+            raise denied(Reason.NO_SUCH_MEMBER, f"{node_id}; {advice}")
         return found
 
     def is_active(self, node_id: int) -> bool:
@@ -241,9 +244,9 @@ def _check_applicant(membership: Membership, change: Enrollment | JoinRequest) -
     if any(addresses_in(change)) or membership.active_ids != {node_id}:
         check_addresses(node_id, addresses_in(change))
     if node_id in membership.removed:
-        raise ChangeDenied(
-            f"{REMOVED}; the id {node_id} cannot be reused: start it with a new data_dir and "
-            "without node_id"
+        raise denied(
+            Reason.REMOVED,
+            f"the id {node_id} cannot be reused; start it with a new data_dir and without node_id",
         )
 
 
@@ -255,10 +258,11 @@ def _join(draft: Draft, change: JoinRequest) -> None:
     check_client_urls(node_id, change.client_urls)
     listed = draft.membership.get(node_id) or MemberRecord(node_id, change.role)
     if listed.directory_id not in (0, change.directory_id):
-        raise ChangeDenied(
-            f"{LOST_DATA}: node {node_id} is now registered with another data directory. Check "
+        raise denied(
+            Reason.LOST_DATA,
+            f"node {node_id} is now registered with another data directory. Check "
             "this node's data_dir setting. If that directory is lost, start this node with a "
-            "new data_dir"
+            "new data_dir",
         )
     if listed.directory_id and draft.is_active(node_id):
         # The node has the registered data directory, so its new addresses are accepted. If another
@@ -306,17 +310,18 @@ def _check_bootstrap(membership: Membership, node_id: int, bootstrap: BootstrapI
     if not fits and membership.recovered_from:
         old_origin, *last_entry = membership.recovered_from
         if bootstrap.origin == old_origin:
-            raise ChangeDenied(RECOVERED_AT.format(*last_entry))
+            raise ChangeDenied(Reason.REMOVED.message, Reason.REMOVED, *last_entry)
         if is_removed:  # before an earlier recovery, so the logs cannot be compared
-            raise ChangeDenied(RECOVERED_AT.format(0, 0))
+            raise ChangeDenied(Reason.REMOVED.message, Reason.REMOVED, 0, 0)
     if not is_removed and not fits:
-        raise ChangeDenied(
-            f"{OTHER_BOOTSTRAP}: it was first started without the other members, or with a "
+        raise denied(
+            Reason.OTHER_BOOTSTRAP,
+            "it was first started without the other members, or with a "
             "different member list. The two logs cannot be merged. To keep the data of the "
             f"running cluster, start node {node_id} with a new data_dir. To keep the data of "
             f"node {node_id}, start the other nodes with a new data_dir instead. If the nodes "
             "were restored with different member lists, restore all of them again with the same "
-            "list"
+            "list",
         )
 
 
@@ -410,7 +415,7 @@ def check_places(draft: Draft) -> None:
     if len(members) > MEMBERS_MAX:
         raise ChangeDenied(
             f"metastore: a cluster can have at most {MEMBERS_MAX} members; remove one first",
-            Code.RESOURCE_EXHAUSTED,
+            Reason.TOO_MANY_MEMBERS,
         )
     for record in draft.put.values():
         if any(record.addresses) and len(set(record.addresses)) < len(record.addresses):
@@ -431,7 +436,8 @@ def _check_addresses_of(record: MemberRecord, members: Iterable[MemberRecord]) -
                 raise ChangeDenied(
                     f"metastore: {address} is an address of node {other.node_id}; give node "
                     f"{record.node_id} another address, or update or remove node {other.node_id} "
-                    "first"
+                    "first",
+                    Reason.PEER_IN_USE if address == record.peer else Reason.NOT_POSSIBLE,
                 )
 
 
@@ -455,7 +461,7 @@ def check_voters(draft: Draft, alive: Collection[int], *, is_forced: bool) -> No
     for half in (old_voters, voters) if draft.is_joint else (voters,):
         missing = half.difference(alive)
         if len(half) - len(missing) < len(half) // 2 + 1:
-            raise ChangeDenied(_lost_quorum(half, missing), is_temporary=True)
+            raise denied(Reason.WOULD_LOSE_QUORUM, _lost_quorum(half, missing), is_temporary=True)
 
 
 def _lost_quorum(voters: Collection[int], missing: Collection[int]) -> str:
@@ -464,7 +470,7 @@ def _lost_quorum(voters: Collection[int], missing: Collection[int]) -> str:
         count, f"only {count} are reachable"
     )
     return (
-        f"{WOULD_LOSE_QUORUM}: of the voters {_id_list(voters)}, {answers}; missing: "
+        f"of the voters {_id_list(voters)}, {answers}; missing: "
         f"{_id_list(missing)}. Start them first, or retry with --force"
     )
 

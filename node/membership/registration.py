@@ -11,7 +11,6 @@ replies are not trusted.
 """
 
 import errno
-import re
 import threading
 import time
 from collections import deque
@@ -43,11 +42,8 @@ from metastore.transport.limits import HANDSHAKE_SLOW_S
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import Error, ErrorCode, Results, Welcome
+from metastore.transport.protocol.failures import DetailedFailure, Reason
 from metastore.transport.protocol.member_ops import (
-    LOST_DATA,
-    OTHER_BOOTSTRAP,
-    RECOVERED_AT,
-    REMOVED,
     Enrollment,
     EnrollmentOk,
     JoinRequest,
@@ -115,11 +111,7 @@ class RegistrationRequest:
         answer = decode_result_or_none(data)
         if isinstance(answer, Failure):
             is_temporary = self.is_enrollment and not _is_final_for_applicant(answer)
-            error = (
-                None
-                if is_temporary
-                else final_error_or_none(answer.code, answer.message, self.own.node_id)
-            )
+            error = None if is_temporary else final_error_or_none(answer, self.own.node_id)
             return error or shortened(answer.message.removeprefix(_PREFIX))
         success = answer if self._listed is None else self._enrolled_or_none(self._listed, data)
         return success or "its reply could not be decoded"
@@ -136,7 +128,7 @@ class RegistrationRequest:
 
 def _is_final_for_applicant(failure: Failure) -> bool:
     """Other refusals depend on which members run, so they can end without a new start."""
-    return failure.code == Code.INVALID_ARGUMENT or failure.message.startswith(REMOVED)
+    return failure.code == Code.INVALID_ARGUMENT or failure.reason is Reason.REMOVED
 
 
 def decode_result_or_none(data: bytes) -> Registered | Failure | None:
@@ -163,22 +155,22 @@ def decode_probe_reply_or_none(data: bytes) -> ProbeReply | None:
     return found.answer if isinstance(found, ProbeOk) else None
 
 
-def final_error_or_none(code: int, message: str, node_id: int) -> Exception | None:
+def final_error_or_none(failure: Failure, node_id: int) -> Exception | None:
     """Returns the error for which the node must stop, or None if the same request may succeed
     later.
 
     OtherBootstrap is valid only for the node that replied. A single such reply must not stop this
     node, because either of the two bootstraps may be the mistake."""
-    text = shortened(message.removeprefix(_PREFIX))
-    if found := re.fullmatch(RECOVERED_AT.format(*[r"(\d{1,20})"] * 2), message):
-        return RemovedByRecovery(node_id, *map(int, found.groups()))
-    if message.startswith(REMOVED):
+    text = shortened(failure.message.removeprefix(_PREFIX))
+    if failure.reason is Reason.REMOVED:
+        if isinstance(failure, DetailedFailure) and len(failure.numbers) == 2:
+            return RemovedByRecovery(node_id, *failure.numbers)
         return RemovedFromCluster(node_id)
-    if message.startswith(LOST_DATA):
+    if failure.reason is Reason.LOST_DATA:
         return LostData(text)
-    if message.startswith(OTHER_BOOTSTRAP):
+    if failure.reason is Reason.OTHER_BOOTSTRAP:
         return OtherBootstrap(text)
-    return None if code == Code.RESOURCE_EXHAUSTED else JoinRefused(text)
+    return None if failure.code == Code.RESOURCE_EXHAUSTED else JoinRefused(text)
 
 
 def shortened(text: str) -> str:

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from metastore.engines.contract import SKIPPED
-from metastore.engines.reading.write_costs import READS_TOO_MUCH
 from metastore.engines.store import Store
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.model import Entry, ProposalDropped, RaftRole
@@ -19,6 +18,7 @@ from metastore.node.services.quota import Quota
 from metastore.node.storage.disk import Disk
 from metastore.transport.protocol import schema, versions
 from metastore.transport.protocol.envelope import ErrorCode
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     AtomicOperation,
     Flag,
@@ -116,7 +116,8 @@ class WriteRequests:
             weight = self._store.cost_of(operations, self._timer.is_overdue)
             self._checked_weight += weight
             if weight > 1.0:
-                self._replies.refuse([request.waiter], ErrorCode.INVALID, READS_TOO_MUCH)
+                text = Reason.READS_TOO_MUCH.message.removeprefix("metastore: ")
+                self._replies.refuse([request.waiter], ErrorCode.INVALID, text)
                 return
             if weight and self._is_overflowing() and _copies_values(operations):
                 self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, OVERFLOWING)

@@ -269,7 +269,8 @@ class WatchService:
         refusal = self._refusal_reason or (self._stale_reason if needs_current else "")
         if refusal or watched is None or self._is_full(client, watched):
             reason = refusal or (EMPTY_RANGE if watched is None else TOO_MANY)
-            self._clients.answer(client, Canceled(request_id, 0, reason).encode())
+            is_full = not refusal and watched is not None
+            self._clients.answer(client, Canceled(request_id, 0, reason, is_full).encode())
             self._clients.forget_if_idle(client)
             return
         if not self.count:

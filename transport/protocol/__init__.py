@@ -1,6 +1,7 @@
 """The protocol of clients: operations, results and frames. Engines, nodes and clients share it.
 
 operations, results           the operations on keys, leases and sessions, and their results
+failures                      the reasons for which an operation is refused, and their messages
 auth_ops, member_ops          the operations on users and roles, and on members
 queue_keys                    the keys that the operations on queues read and write
 administration                which operations leave a log line, and what it shows

@@ -39,23 +39,6 @@ class Permission(IntEnum):
 
 ROOT = "root"  # the user that must exist while auth is on, and the role that allows everything
 
-USER_EMPTY = "etcdserver: user name is empty"
-ROLE_EMPTY = "etcdserver: role name is empty"
-USER_EXISTS = "etcdserver: user name already exists"
-USER_NOT_FOUND = "etcdserver: user name not found"
-ROLE_EXISTS = "etcdserver: role name already exists"
-ROLE_NOT_FOUND = "etcdserver: role name not found"
-ROLE_NOT_GRANTED = "etcdserver: role is not granted to the user"
-PERMISSION_NOT_GRANTED = "etcdserver: permission is not granted to the role"
-PERMISSION_NOT_GIVEN = "etcdserver: permission not given"
-ROOT_NOT_FOUND = "etcdserver: root user does not exist"
-ROOT_ROLE_NOT_FOUND = "etcdserver: root user does not have root role"
-INVALID_MANAGEMENT = "etcdserver: invalid auth management"
-AUTH_OLD_REVISION = "etcdserver: revision of auth store is old"
-PERMISSION_DENIED = "etcdserver: permission denied"
-AUTH_NOT_ENABLED = "etcdserver: authentication is not enabled"
-UNKNOWN_TOKEN = "this token was revoked, or belongs to another cluster; request a new token"
-
 
 Name: TypeAlias = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
 PublicKey: TypeAlias = Annotated[

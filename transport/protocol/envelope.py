@@ -227,6 +227,7 @@ class Canceled(Frame, frozen=True):
     kind = Kind.CANCEL
     compact_revision: _Number = 0  # 0 if a compaction was not the reason
     reason: str = ""
+    is_full: bool = False  # the node has too many watches
 
 
 # Backups. The node drops a backup after a Fetch at its end, or after a while without a Fetch.

@@ -21,14 +21,6 @@ CHANGES_MAX = 16  # in one request
 TEXT_CHARACTERS_MAX = 300  # of an address, a name, or a list of URLs
 PRIORITY_MAX = 1000
 
-# Error texts that programs compare.
-NO_SUCH_MEMBER = "metastore: there is no such member"
-REMOVED = "metastore: this node was removed from the cluster"
-RECOVERED_AT = REMOVED + " by a recovery that kept the log up to index {} of term {}"
-LOST_DATA = "metastore: this node has lost its data"
-OTHER_BOOTSTRAP = "metastore: this node's log comes from another bootstrap of the cluster"
-WOULD_LOSE_QUORUM = "metastore: the change would lose the quorum"
-
 
 class Role(StrEnum):
     """The role that a member has, or will have once it has joined and caught up."""

@@ -6,36 +6,17 @@ fields that a later release has appended.
 """
 
 from collections.abc import Sequence
-from enum import IntEnum
-from typing import Annotated, TypeAlias
+from typing import TypeAlias
 
-from msgspec import Meta, Struct
+from msgspec import Struct
+
+from metastore.transport.protocol.failures import Code as Code
+from metastore.transport.protocol.failures import Failure as Failure
 
 Row: TypeAlias = tuple[bytes, bytes, int, int, int, int]
 """One version of a key: (key, value, create_revision, mod_revision, version, lease).
 
 A reply can contain 100,000 rows, so they stay the tuples that the engines store."""
-
-
-class Code(IntEnum):
-    """The status of a result. The non-zero values are gRPC status codes, used as in etcd."""
-
-    OK = 0
-    INVALID_ARGUMENT = 3
-    NOT_FOUND = 5
-    PERMISSION_DENIED = 7
-    RESOURCE_EXHAUSTED = 8
-    FAILED_PRECONDITION = 9
-    OUT_OF_RANGE = 11
-    UNIMPLEMENTED = 12
-    DATA_LOSS = 15
-
-
-class Failure(Struct, array_like=True, frozen=True):
-    """The result of a refused operation. `code` is a Code, or one that a later release added."""
-
-    code: Annotated[int, Meta(ge=1)]
-    message: str
 
 
 class Ok(Struct, array_like=True, frozen=True, tag=Code.OK.value):

@@ -11,6 +11,7 @@ refused. Extra fields at the end of a result are ignored, because a later releas
 
 import re
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import cache, cached_property
 from typing import Annotated, Any, TypeAlias, cast, get_args
 
@@ -29,6 +30,7 @@ from metastore.transport.protocol.auth_ops import (
     TokenHeader,
     UserHeader,
 )
+from metastore.transport.protocol.failures import DetailedFailure
 from metastore.transport.protocol.member_ops import MemberOperation
 from metastore.transport.protocol.operations import (
     Compare,
@@ -54,27 +56,6 @@ from metastore.transport.protocol.results import Failure, Result, StoreOk, TxnOk
 from metastore.transport.protocol.rules import NESTING_MAX, OPERATIONS_MAX
 
 PROBLEM_CHARACTERS_MAX = 200  # of the reason in an error, which can quote a value
-
-KEY_NOT_PROVIDED = "etcdserver: key is not provided"
-FUTURE_REVISION = "etcdserver: mvcc: required revision is a future revision"
-COMPACTED = "etcdserver: mvcc: required revision has been compacted"
-KEY_NOT_FOUND = "etcdserver: key not found"
-VALUE_PROVIDED = "etcdserver: value is provided"
-LEASE_PROVIDED = "etcdserver: lease is provided"
-LEASE_NOT_FOUND = "etcdserver: requested lease not found"
-LEASE_EXISTS = "etcdserver: lease already exists"
-LEASE_TTL_TOO_LARGE = "etcdserver: too large lease TTL"
-DUPLICATE_KEY = "etcdserver: duplicate key given in txn request"
-TOO_MANY_OPERATIONS = "etcdserver: too many operations in txn request"
-INVALID_SORT_OPTION = "etcdserver: invalid sort option"
-NO_SPACE = "etcdserver: mvcc: database space exceeded"
-CORRUPT_CLUSTER = "etcdserver: corrupt cluster"
-# Messages of MetaStore only; etcd has no sessions.
-SESSION_NOT_FOUND = "metastore: session not found"
-SESSION_ANSWERED = "metastore: the reply to this session command was already acknowledged"
-REPLY_TOO_LARGE = (
-    "metastore: the request was already applied, but its reply was too large to be stored"
-)
 
 StoreOperation: TypeAlias = DataOperation | AuthOperation | CallerHeader
 
@@ -444,7 +425,6 @@ def _read_head(reader: msgpack.Unpacker, position: int) -> tuple[int | None, int
 
 # The class of a result depends on its operation, so the array is first split into encoded results.
 _split = Decoder(Annotated[tuple[Raw, ...], Meta(min_length=1, max_length=OPERATIONS_MAX)]).decode
-_decode_failure = Decoder(Failure).decode
 _decoder_of: Callable[[type], Decoder[Any]] = cache(Decoder)
 
 
@@ -501,10 +481,10 @@ def _decode_result(encoded: Raw, kind: type[Success]) -> Success | Failure:
     try:
         return _decoder_of(kind).decode(encoded)  # type: ignore[no-any-return]
     except ValidationError as error:
-        try:
-            return _decode_failure(encoded)
-        except ValidationError:
-            raise error from None
+        for failure in (DetailedFailure, Failure):
+            with suppress(ValidationError):
+                return _decoder_of(failure).decode(encoded)  # type: ignore[no-any-return]
+        raise error from None
 
 
 # Entries of the log

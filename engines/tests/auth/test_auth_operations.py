@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from metastore.engines.auth import tables
-from metastore.engines.auth.operations import TOO_LARGE
 from metastore.engines.tests.auth_machine import (
     DISABLE,
     ENABLE,
@@ -18,7 +17,7 @@ from metastore.engines.tests.auth_machine import (
     revision_of,
 )
 from metastore.engines.tests.state_machine import Machine
-from metastore.transport.protocol import auth_ops, rules
+from metastore.transport.protocol import rules
 from metastore.transport.protocol.auth_ops import (
     AuthDisable,
     AuthEnable,
@@ -46,23 +45,23 @@ FAILED = int(Code.FAILED_PRECONDITION)
 OK = (0, 1)
 
 _STEPS: list[tuple[tuple[Any, ...], Any, int]] = [
-    (AuthEnable(SECRET), (FAILED, auth_ops.ROOT_NOT_FOUND), 1),
-    (UserAdd("", b"x"), (BAD, auth_ops.USER_EMPTY), 1),
+    (AuthEnable(SECRET), (FAILED, "ROOT_NOT_FOUND"), 1),
+    (UserAdd("", b"x"), (BAD, "USER_EMPTY"), 1),
     (UserAdd("root", b"r"), OK, 2),
-    (UserAdd("root", b"r"), (FAILED, auth_ops.USER_EXISTS), 2),
-    (AuthEnable(SECRET), (FAILED, auth_ops.ROOT_ROLE_NOT_FOUND), 2),
-    (RoleGet("root"), (FAILED, auth_ops.ROLE_NOT_FOUND), 2),
+    (UserAdd("root", b"r"), (FAILED, "USER_EXISTS"), 2),
+    (AuthEnable(SECRET), (FAILED, "ROOT_ROLE_NOT_FOUND"), 2),
+    (RoleGet("root"), (FAILED, "ROLE_NOT_FOUND"), 2),
     (UserGrant("root", "root"), OK, 3),
     (UserGrant("root", "root"), OK, 3),
     (ListRoles(), (0, 1, ()), 3),
-    (RoleAdd(""), (BAD, auth_ops.ROLE_EMPTY), 3),
+    (RoleAdd(""), (BAD, "ROLE_EMPTY"), 3),
     (RoleAdd("root"), OK, 4),
     (RoleDelete("root"), OK, 5),
     (UserGet("root"), (0, 1, ()), 5),
     (UserGrant("root", "root"), OK, 6),
     (RoleAdd("r"), OK, 7),
-    (RoleAdd("r"), (FAILED, auth_ops.ROLE_EXISTS), 7),
-    (RoleGrant("zz", 0, b"a", b""), (FAILED, auth_ops.ROLE_NOT_FOUND), 7),
+    (RoleAdd("r"), (FAILED, "ROLE_EXISTS"), 7),
+    (RoleGrant("zz", 0, b"a", b""), (FAILED, "ROLE_NOT_FOUND"), 7),
     (RoleGrant("r", 0, b"", b""), OK, 8),
     (RoleRevoke("r", b"", b""), OK, 9),
     (RoleGrant("r", 0, b"y", b"x"), OK, 10),
@@ -80,35 +79,35 @@ _STEPS: list[tuple[tuple[Any, ...], Any, int]] = [
         (0, 1, ((2, b"a", b"c"), (0, b"y", b""), (1, b"y", b"x"))),
         14,
     ),
-    (RoleRevoke("r", b"y", b"q"), (FAILED, auth_ops.PERMISSION_NOT_GRANTED), 14),
-    (RoleRevoke("zz", b"y", b""), (FAILED, auth_ops.ROLE_NOT_FOUND), 14),
+    (RoleRevoke("r", b"y", b"q"), (FAILED, "PERMISSION_NOT_GRANTED"), 14),
+    (RoleRevoke("zz", b"y", b""), (FAILED, "ROLE_NOT_FOUND"), 14),
     (UserAdd("u", b"u"), OK, 15),
     (UserAdd("np", b""), OK, 16),
-    (UserGrant("u", "zz"), (FAILED, auth_ops.ROLE_NOT_FOUND), 16),
-    (UserGrant("zz", "r"), (FAILED, auth_ops.USER_NOT_FOUND), 16),
+    (UserGrant("u", "zz"), (FAILED, "ROLE_NOT_FOUND"), 16),
+    (UserGrant("zz", "r"), (FAILED, "USER_NOT_FOUND"), 16),
     (UserGrant("u", "r"), OK, 17),
     (UserGrant("u", "root"), OK, 18),
     (UserGet("u"), (0, 1, ("r", "root")), 18),
-    (UserRevoke("np", "r"), (FAILED, auth_ops.ROLE_NOT_GRANTED), 18),
-    (UserRevoke("np", "zz"), (FAILED, auth_ops.ROLE_NOT_GRANTED), 18),
-    (UserRevoke("zz", "zz"), (FAILED, auth_ops.USER_NOT_FOUND), 18),
+    (UserRevoke("np", "r"), (FAILED, "ROLE_NOT_GRANTED"), 18),
+    (UserRevoke("np", "zz"), (FAILED, "ROLE_NOT_GRANTED"), 18),
+    (UserRevoke("zz", "zz"), (FAILED, "USER_NOT_FOUND"), 18),
     (UserRevoke("u", "root"), OK, 19),
     (UserGet("u"), (0, 1, ("r",)), 19),
-    (UserChangePassword("zz", b""), (FAILED, auth_ops.USER_NOT_FOUND), 19),
-    (UserChangePassword("", b""), (FAILED, auth_ops.USER_NOT_FOUND), 19),
+    (UserChangePassword("zz", b""), (FAILED, "USER_NOT_FOUND"), 19),
+    (UserChangePassword("", b""), (FAILED, "USER_NOT_FOUND"), 19),
     (UserChangePassword("u", b"n"), OK, 20),
-    (UserDelete("zz"), (FAILED, auth_ops.USER_NOT_FOUND), 20),
-    (RoleDelete("zz"), (FAILED, auth_ops.ROLE_NOT_FOUND), 20),
-    (RoleGet(""), (FAILED, auth_ops.ROLE_NOT_FOUND), 20),
-    (UserGet(""), (FAILED, auth_ops.USER_NOT_FOUND), 20),
+    (UserDelete("zz"), (FAILED, "USER_NOT_FOUND"), 20),
+    (RoleDelete("zz"), (FAILED, "ROLE_NOT_FOUND"), 20),
+    (RoleGet(""), (FAILED, "ROLE_NOT_FOUND"), 20),
+    (UserGet(""), (FAILED, "USER_NOT_FOUND"), 20),
     (AuthDisable(), OK, 20),
     (AuthStatus(), (0, 1, False, 20), 20),
     (AuthEnable(SECRET), OK, 20),
     (AuthEnable(SECRET), OK, 20),
     (AuthStatus(), (0, 1, True, 20), 20),
-    (UserDelete("root"), (BAD, auth_ops.INVALID_MANAGEMENT), 20),
-    (UserRevoke("root", "root"), (BAD, auth_ops.INVALID_MANAGEMENT), 20),
-    (RoleDelete("root"), (BAD, auth_ops.INVALID_MANAGEMENT), 20),
+    (UserDelete("root"), (BAD, "INVALID_MANAGEMENT"), 20),
+    (UserRevoke("root", "root"), (BAD, "INVALID_MANAGEMENT"), 20),
+    (RoleDelete("root"), (BAD, "INVALID_MANAGEMENT"), 20),
     (UserGet("root"), (0, 1, ("root",)), 20),
     (ListUsers(), (0, 1, ("np", "root", "u")), 20),
     (ListRoles(), (0, 1, ("r",)), 20),
@@ -194,7 +193,7 @@ def test_an_auth_operation_over_the_size_limit_is_refused_and_changes_nothing(
     machine.run(UserAdd("user", b""), RoleAdd("role"))
     before = list(machine.state.meta_rows())
     monkeypatch.setattr(rules, "AUTH_BYTES_MAX", 36)
-    assert machine.one(operation) == (Code.RESOURCE_EXHAUSTED, TOO_LARGE)
+    assert machine.one(operation) == (Code.RESOURCE_EXHAUSTED, "AUTH_TOO_LARGE")
     assert list(machine.state.meta_rows()) == before
     assert done(machine.one(UserDelete("user")))
     assert done(machine.one(RoleAdd("r")))
@@ -244,7 +243,7 @@ def test_the_size_of_a_single_role_is_limited(monkeypatch: pytest.MonkeyPatch) -
     machine.run(RoleAdd("r"))
     assert done(machine.one(RoleGrant("r", 0, b"k" * 15, b"")))
     refused = machine.one(RoleGrant("r", 0, b"l" * 15, b""))
-    assert refused == (Code.RESOURCE_EXHAUSTED, TOO_LARGE)
+    assert refused == (Code.RESOURCE_EXHAUSTED, "AUTH_TOO_LARGE")
 
 
 def test_a_replica_that_was_restarted_reaches_the_limit_with_the_same_change(

@@ -15,7 +15,6 @@ from metastore.engines.auth import authorizer
 from metastore.engines.auth.authorizer import KeySet
 from metastore.engines.leases import Leases
 from metastore.engines.sessions import SessionTable
-from metastore.engines.state import HASH_ELSEWHERE
 from metastore.engines.tests.auth_machine import (
     DISABLE,
     ENABLE,
@@ -434,7 +433,7 @@ def test_a_hash_in_a_read_request_is_unimplemented_for_root_and_denied_to_others
     machine: Machine,
 ) -> None:
     header = UserHeader("root", revision_of(machine), 0)
-    assert read(machine, header, Hash(0)) == ((Code.UNIMPLEMENTED, HASH_ELSEWHERE),)
+    assert read(machine, header, Hash(0)) == ((Code.UNIMPLEMENTED, "HASH_ELSEWHERE"),)
     assert read(machine, UserHeader("u", header.auth_revision, 0), Hash(0)) == (DENIED,)
 
 

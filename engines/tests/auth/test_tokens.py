@@ -27,6 +27,7 @@ from metastore.transport.protocol.auth_ops import (
     TokenAdd,
     TokenHeader,
     TokenRevoke,
+    TokensOk,
     UserAdd,
     UserDelete,
     UserGet,
@@ -115,7 +116,8 @@ def test_a_refused_token_changes_nothing(text: str, monkeypatch: pytest.MonkeyPa
     # There is budget for the role and the user, but not for the token as well.
     monkeypatch.setattr(rules, "AUTH_BYTES_MAX", machine.state.auth._size_bytes + 70)
     before = list(machine.state.meta_rows())
-    assert text in machine.one(REFUSED[text])[1]
+    reply = schema.encode_results(machine.run(REFUSED[text]))
+    assert text in schema.decode_only_result(TokensOk, reply).message
     assert list(machine.state.meta_rows()) == before
 
 
@@ -147,11 +149,11 @@ def is_denied(results: list[Operation]) -> bool:
 def test_a_token_is_checked_while_auth_is_off_and_the_error_names_what_is_missing() -> None:
     machine = with_tenants(Machine())
     assert done(*with_token(machine, "a", put(b"k", b"v")))
-    refusal = (Code.PERMISSION_DENIED, "the user 'a' may not write 'z'")
+    refusal = (Code.PERMISSION_DENIED, "PERMISSION_DENIED", "the user 'a' may not write 'z'", ())
     assert with_token(machine, "a", put(b"k", b"w"), put(b"z", b"w")) == (refusal, refusal)
     assert machine.read(range_(b"k", b"\0"))[2][0][:2] == (b"k", b"v")
     request = schema.encode_request([TokenHeader(key_of("a")), range_(b"z/", b"z0")])
-    ((_, text),) = unpack(machine.state.read(request))
+    ((_, _, text, _),) = unpack(machine.state.read(request))
     assert text == "the user 'a' may not read the keys with the prefix 'z/'"
 
 
@@ -233,7 +235,7 @@ def test_not_even_a_token_of_root_can_name_another_user_or_read_credentials(
 ) -> None:
     machine = with_tenants(guarded())
     assert done(*machine.run(token_add("root"), SessionOpen(SESSION)))
-    ((code, _),) = with_token(machine, "root", *session, smuggled, range_(b"k"))
+    ((code, *_),) = with_token(machine, "root", *session, smuggled, range_(b"k"))
     assert code == Code.INVALID_ARGUMENT
 
 

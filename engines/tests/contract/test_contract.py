@@ -75,8 +75,6 @@ from metastore.transport.protocol.operations import (
 from metastore.transport.protocol.results import Code
 from metastore.transport.protocol.rules import RECORD_OVERHEAD_BYTES
 from metastore.transport.protocol.schema import (
-    COMPACTED,
-    FUTURE_REVISION,
     compare,
     delete_range,
     encode_batch,
@@ -237,7 +235,7 @@ def seen_at(store: Any, revision: int) -> Any:
 def test_every_revision_can_be_read(reported: Any) -> None:
     states = [[], [A1], [A1, B1], [A2, B1], [], [A3, C1], [A3, C2]]
     assert [seen_at(reported, revision) for revision in range(1, 8)] == states
-    assert seen_at(reported, 8) == (Code.OUT_OF_RANGE, FUTURE_REVISION)
+    assert seen_at(reported, 8) == (Code.OUT_OF_RANGE, "FUTURE_REVISION")
 
 
 def test_a_transaction_reads_its_own_writes_and_creates_one_revision(store: Any) -> None:
@@ -283,7 +281,7 @@ def test_the_compacted_revision_can_be_read_but_no_older_revision(reported: Any)
     assert run(reported, compact(4)) == ((Code.OK, 7),)
     assert reported.compacted_revision == 4
     for _ in range(2):
-        assert seen_at(reported, 3) == (Code.OUT_OF_RANGE, COMPACTED)
+        assert seen_at(reported, 3) == (Code.OUT_OF_RANGE, "COMPACTED")
         assert [seen_at(reported, r) for r in (4, 5, 6, 7)] == [[A2, B1], [], [A3, C1], [A3, C2]]
         finish_compaction(reported)
 
@@ -339,8 +337,8 @@ def test_a_hash_result_contains_the_compacted_and_the_hashed_revision(reported: 
     assert (result[0], result[1], *result[3:]) == (Code.OK, 7, -1, 7)
     run(reported, compact(4))
     assert hash_of(reported, 6)[3:] == (4, 6)
-    assert hash_of(reported, 3) == (Code.OUT_OF_RANGE, COMPACTED)
-    assert hash_of(reported, 8) == (Code.OUT_OF_RANGE, FUTURE_REVISION)
+    assert hash_of(reported, 3) == (Code.OUT_OF_RANGE, "COMPACTED")
+    assert hash_of(reported, 8) == (Code.OUT_OF_RANGE, "FUTURE_REVISION")
 
 
 # Alarms

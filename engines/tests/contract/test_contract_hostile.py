@@ -9,10 +9,11 @@ from metastore.engines import leases, mvcc
 from metastore.engines.contract import LogRecord
 from metastore.engines.files import Files
 from metastore.engines.memory.store import load_state
-from metastore.engines.reading import ranges, response_budget, write_costs
+from metastore.engines.reading import ranges, response_budget
 from metastore.engines.records import Sliced
 from metastore.engines.tests.engines_under_test import ALL, TERM, export, read, run, save
 from metastore.transport.protocol import rules, schema
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     Add,
     CompareResult,
@@ -84,10 +85,10 @@ def test_a_request_cannot_read_a_large_value_again_and_again(
     monkeypatch.setattr(rules, "WORK_MAX", 250)
     run(store, put(b"q/a", b""), put(LARGE_KEY, bytes(100 * rules.BYTES_PER_WORK_UNIT)))
     *results, last = run(store, *[operation] * 5, put(b"plain", b""))
-    is_refused = [write_costs.READS_TOO_MUCH in str(result[1]) for result in results]
+    is_refused = [Reason.READS_TOO_MUCH.name in str(result[1]) for result in results]
     assert is_refused == [False] * 3 + [True] * 2
     assert last[0] == Code.OK
-    assert write_costs.READS_TOO_MUCH not in str(run(store, operation))
+    assert Reason.READS_TOO_MUCH.name not in str(run(store, operation))
 
 
 def test_a_sequence_skips_a_limited_number_of_taken_names(
@@ -146,7 +147,7 @@ def test_the_reads_of_a_transaction_are_charged_with_its_own_writes(
     monkeypatch.setattr(rules, "WORK_MAX", 400)
     run(store, *(put(key, b"") for key in [b"other", *existing]))
     revision = store.revision
-    assert write_costs.READS_TOO_MUCH in run(store, txn([], steps))[0][1]
+    assert Reason.READS_TOO_MUCH.name in run(store, txn([], steps))[0][1]
     assert store.revision == revision
     assert run(store, txn([], SPANS))[0][0] == Code.OK
 

@@ -7,10 +7,10 @@ import pytest
 from metastore.base.decoding import unpack
 from metastore.engines import mvcc
 from metastore.engines.contract import SKIPPED, LogRecord
-from metastore.engines.reading import write_costs
 from metastore.engines.records import at_once
 from metastore.engines.tests.engines_under_test import ALL, TERM, apply_data, run
 from metastore.transport.protocol import rules
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     ExtendedPut,
     Flag,
@@ -81,7 +81,7 @@ def test_a_transaction_that_reads_too_much_writes_nothing(store: Any, name: str)
     before = store.revision
     first, *others = TOO_MUCH[name]
     ((_, message),) = run(store, txn((), [MARK, first, txn((), others)]))
-    assert write_costs.READS_TOO_MUCH in message
+    assert Reason.READS_TOO_MUCH.name in message
     assert store.revision == before
 
 

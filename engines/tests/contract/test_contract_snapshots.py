@@ -33,7 +33,6 @@ from metastore.engines.tests.state_machine import random_entries
 from metastore.transport.protocol.operations import Compact, ComputeDigest
 from metastore.transport.protocol.results import Code
 from metastore.transport.protocol.schema import (
-    COMPACTED,
     delete_range,
     encode_batch,
     encode_internal,
@@ -162,7 +161,7 @@ def test_an_installed_snapshot_replaces_the_state_and_is_kept_after_a_restart(
         assert store.latest_snapshot() == meta
         assert state_of(store) == expected
         assert read(store, range_(b"a", revision=4))[2] == ((b"a", b"2", 2, 4, 2, 0),)
-        assert read(store, range_(b"a", revision=2)) == (Code.OUT_OF_RANGE, COMPACTED)
+        assert read(store, range_(b"a", revision=2)) == (Code.OUT_OF_RANGE, "COMPACTED")
     assert run(store, put(b"z", b"", prev_kv=True))[0][2] == (b"z", b"", 6, 6, 1, 0)
     run_each(source, put(b"z", b""), delete_range(*ALL))
     run(store, delete_range(*ALL))

@@ -15,8 +15,8 @@ from metastore.client import ops
 from metastore.client.arguments import prefix_range
 from metastore.client.leases.lease_state import LeaseState
 from metastore.client.results import LeaseGrant, RangeResult, plain_words
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Operation
-from metastore.transport.protocol.schema import LEASE_NOT_FOUND
 
 PREFIX = b"lease/"
 TIMEOUT_S = 2.0
@@ -139,7 +139,7 @@ class LeaseHolder(Agent):
     def _on_revoked(self, answer: CallResult) -> None:
         message = getattr(answer.result, "message", "")
         if answer.outcome == OK or (
-            answer.outcome == FAILED and message == plain_words(LEASE_NOT_FOUND)
+            answer.outcome == FAILED and message == plain_words(Reason.LEASE_NOT_FOUND.failure)
         ):
             self._ask(ops.get(self._key), self._on_look_after_revoke)
         else:

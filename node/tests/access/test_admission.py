@@ -26,7 +26,7 @@ from metastore.node.tests.access.admitting import (
 )
 from metastore.node.tests.captured_logs import capture_logs
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import UNKNOWN_TOKEN, RoleGrant, TokenHeader
+from metastore.transport.protocol.auth_ops import RoleGrant, TokenHeader
 from metastore.transport.protocol.envelope import (
     BackupRequest,
     Cancel,
@@ -40,6 +40,7 @@ from metastore.transport.protocol.envelope import (
     Request,
     WatchRequest,
 )
+from metastore.transport.protocol.failures import Reason
 
 DENIED, UNAVAILABLE = ErrorCode.PERMISSION_DENIED, ErrorCode.UNAVAILABLE
 
@@ -68,7 +69,10 @@ def test_a_malformed_request_of_a_token_is_refused_as_invalid(keyed: Admitter) -
 
 def test_unknown_tokens_do_not_count_as_connections(keyed: Admitter) -> None:
     for identity in (A, B, C):
-        assert keyed.comes(identity, Hello(1, 0), STRANGER) == (DENIED, UNKNOWN_TOKEN)
+        assert keyed.comes(identity, Hello(1, 0), STRANGER) == (
+            DENIED,
+            Reason.UNKNOWN_TOKEN.message,
+        )
     assert keyed.connections == 0
 
 
@@ -159,7 +163,7 @@ def test_refusals_are_logged_once_per_user_and_reason(keyed: Admitter) -> None:
             keyed.comes(B, BackupRequest(1), f"stranger {number}")
     assert [(line["who"], line["reason"], line["why"]) for line in lines] == [
         ("web", "permission", "the user 'web' may not write 'app/k'"),
-        (audit.UNKNOWN, "permission", UNKNOWN_TOKEN),
+        (audit.UNKNOWN, "permission", Reason.UNKNOWN_TOKEN.message),
     ]
     assert keyed.refused == {"web": {"permission": 6}, audit.UNKNOWN: {"permission": 3}}
 

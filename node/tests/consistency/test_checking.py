@@ -164,7 +164,7 @@ def test_the_cluster_refuses_writes_if_no_majority_of_the_replicas_agrees(one: C
     one.settle()
     (answer,) = one.node.answers()
     assert isinstance(answer, envelope.Results)
-    assert unpack(answer.results) == ((15, schema.CORRUPT_CLUSTER),)
+    assert unpack(answer.results) == ((15, "CORRUPT_CLUSTER"),)
 
 
 def test_the_corrupt_alarm_waits_for_the_report_of_the_third_replica_until_a_timeout(

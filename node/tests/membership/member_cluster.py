@@ -31,7 +31,7 @@ from metastore.transport.protocol.member_ops import (
     member_change,
 )
 from metastore.transport.protocol.operations import Operation
-from metastore.transport.protocol.results import Code
+from metastore.transport.protocol.results import Code, Ok
 
 CLUSTER_ID = 77
 TURNS_MAX = 20 * ELECTION_TIMEOUT_TICKS  # until a request has its reply, including repetitions
@@ -58,6 +58,8 @@ class Recorder(Replies):
     def answer(self, waiters: Sequence[Waiter], results: Sequence[bytes]) -> None:
         for waiter, result in zip(waiters, results, strict=True):
             ((code, *fields),) = unpack(result)
+            if code != Code.OK:
+                fields = [schema.decode_only_result(Ok, result).message]
             self._note(waiter, Outcome(code, tuple(fields)))
 
     def refuse(self, waiters: Sequence[Waiter], code: ErrorCode, message: str) -> None:

@@ -49,7 +49,7 @@ def refusal(
 ) -> str:
     found = planned(membership, *changes, caught_up=())
     assert isinstance(found, ChangeDenied), found
-    assert found.code is code
+    assert found.failure.code is code
     return found.message
 
 

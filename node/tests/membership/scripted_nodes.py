@@ -14,6 +14,7 @@ from metastore.transport.encryption.curve_keys import CurveServer
 from metastore.transport.handshakes import ZapHandler
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import Hello, Request
+from metastore.transport.protocol.failures import Failure
 from metastore.transport.protocol.member_ops import MemberInfo
 from metastore.transport.protocol.schema import decode_client_request
 from metastore.transport.socket_thread import SocketThread
@@ -35,8 +36,8 @@ def accepted(leader_id: int = 1) -> Answer:
     return lambda id: envelope.Results(id, 0, 0, schema.encode_results((result,))).encode()
 
 
-def refused(code: int, message: str) -> Answer:
-    return lambda id: envelope.Results(id, 0, 0, schema.encode_results(((code, message),))).encode()
+def refused(failure: Failure) -> Answer:
+    return lambda id: envelope.Results(id, 0, 0, schema.encode_results((failure,))).encode()
 
 
 def failed(code: str, message: str = "", leader_id: int = 0) -> Answer:

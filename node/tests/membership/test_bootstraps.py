@@ -14,10 +14,7 @@ from metastore.node.tests.membership.member_records import (
     three,
 )
 from metastore.transport.peers.peer_handshake import BootstrapId
-from metastore.transport.protocol.member_ops import (
-    OTHER_BOOTSTRAP,
-    REMOVED,
-)
+from metastore.transport.protocol.failures import Reason
 
 INITIAL_MEMBERS = [record(node_id, directory_id=0) for node_id in (1, 2, 3)]
 BOOTSTRAPPED = bootstrapped(*INITIAL_MEMBERS)
@@ -88,9 +85,9 @@ def test_a_log_of_another_bootstrap_is_refused_with_the_command_that_repairs_it(
 def test_a_refusal_names_the_removal_first_then_another_bootstrap_then_lost_data() -> None:
     cluster = three()
     cluster = cluster.changed(cluster.configuration, removed=[4], index=cluster.index + 1)
-    assert refusal(cluster, join(4, bootstrap=cluster.bootstrap)).startswith(REMOVED)
+    assert refusal(cluster, join(4, bootstrap=cluster.bootstrap)).startswith(Reason.REMOVED.message)
     stranger = join(2, bootstrap=BootstrapId(5, 6), directory_id=directory(2) + 1)
-    assert refusal(cluster, stranger).startswith(OTHER_BOOTSTRAP)
+    assert refusal(cluster, stranger).startswith(Reason.OTHER_BOOTSTRAP.message)
     # `recover` gives the cluster another bootstrap. The members that it removes must learn of it.
     given_up = join(4, bootstrap=BootstrapId(5, 6), directory_id=directory(4))
-    assert refusal(cluster, given_up).startswith(REMOVED)
+    assert refusal(cluster, given_up).startswith(Reason.REMOVED.message)

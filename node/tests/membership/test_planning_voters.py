@@ -29,7 +29,7 @@ def refusal(
 ) -> str:
     found = planned(membership, *changes, alive=alive)
     assert isinstance(found, ChangeDenied), found
-    assert found.code is Code.FAILED_PRECONDITION
+    assert found.failure.code is Code.FAILED_PRECONDITION
     return found.message
 
 

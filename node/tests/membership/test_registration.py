@@ -34,8 +34,8 @@ from metastore.transport.encryption.curve_keys import CurveClient, new_keys
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.member_ops import LOST_DATA, OTHER_BOOTSTRAP, REMOVED, JoinRequest
-from metastore.transport.protocol.results import Code
+from metastore.transport.protocol.failures import Failure, Reason
+from metastore.transport.protocol.member_ops import JoinRequest
 
 
 def test_the_leader_receives_id_and_addresses_of_the_node_and_returns_the_members(
@@ -262,9 +262,9 @@ def error_of(report: object) -> Exception:
         failed(ErrorCode.OUTCOME_UNKNOWN),
         failed(ErrorCode.NOT_LEADER),
         failed("permission_denied", "its key is not known"),
-        refused(Code.RESOURCE_EXHAUSTED, "metastore: too many members"),
+        refused(Reason.TOO_MANY_MEMBERS.failure),
         lambda id: envelope.Results(id, 0, 0, b"\xc1").encode(),
-        refused(0, "a refusal without a code"),
+        refused(Failure(0, "WITHOUT_A_CODE")),
     ],
 )
 def test_registration_is_retried_after_a_temporary_refusal(
@@ -279,14 +279,26 @@ def test_registration_is_retried_after_a_temporary_refusal(
 @pytest.mark.parametrize(
     ("final", "kind", "text"),
     [
-        (refused(9, REMOVED + "; ..."), RemovedFromCluster, "node 4 was removed from the cluster"),
         (
-            refused(9, LOST_DATA + ": empty its data_dir"),
+            refused(Reason.REMOVED.detailed("reworded")),
+            RemovedFromCluster,
+            "node 4 was removed from the cluster",
+        ),
+        (
+            refused(Reason.LOST_DATA.detailed("this node has lost its data: empty its data_dir")),
             LostData,
             "this node has lost its data: empty its data_dir",
         ),
-        (refused(3, "metastore: no such role"), JoinRefused, "no such role"),
-        (refused(9, "metastore: node 2 has that address"), JoinRefused, "node 2 has that address"),
+        (
+            refused(Reason.INVALID_REQUEST.detailed("metastore: no such role")),
+            JoinRefused,
+            "no such role",
+        ),
+        (
+            refused(Reason.PEER_IN_USE.detailed("metastore: node 2 has that address")),
+            JoinRefused,
+            "node 2 has that address",
+        ),
         (failed(ErrorCode.INVALID, "no request"), JoinRefused, "no request"),
     ],
 )
@@ -344,7 +356,7 @@ def test_a_node_that_leads_registers_with_itself(node: Any, asking: Any) -> None
     assert isinstance(asking([itself.address]).answer(), Registered)
 
 
-APART = refused(9, OTHER_BOOTSTRAP + ": empty its data_dir")
+APART = refused(Reason.OTHER_BOOTSTRAP.detailed("another bootstrap: empty its data_dir"))
 
 
 def test_another_bootstrap_at_all_addresses_ends_the_registration(node: Any, asking: Any) -> None:

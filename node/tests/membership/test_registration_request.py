@@ -13,6 +13,7 @@ from metastore.node.membership.registration import (
     final_error_or_none,
 )
 from metastore.node.storage.identity import JoinRefused
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import JoinRequest
 from metastore.transport.protocol.schema import decode_client_request
 
@@ -54,6 +55,6 @@ def test_a_malformed_registration_reply_decodes_to_none(results: Any) -> None:
 
 
 def test_a_long_refusal_message_is_truncated() -> None:
-    error = final_error_or_none(3, "metastore: " + "x" * 10_000, 4)
+    error = final_error_or_none(Reason.INVALID_REQUEST.detailed("metastore: " + "x" * 10_000), 4)
     assert isinstance(error, JoinRefused)
     assert len(str(error)) == TEXT_CHARACTERS_MAX + 3

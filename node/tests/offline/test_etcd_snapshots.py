@@ -236,7 +236,7 @@ def test_a_finished_or_scheduled_compaction_of_etcd_is_kept(tmp_path: Path, kind
     assert make(snapshot, tmp_path / "new").compacted_revision == 6
     with opened(tmp_path / "new") as store:
         ((code, text),) = ask(store, schema.range_(b"a", revision=5))
-        assert (code, text) == (Code.OUT_OF_RANGE, schema.COMPACTED)
+        assert (code, text) == (Code.OUT_OF_RANGE, "COMPACTED")
         ((_, _, items, _, _),) = ask(store, schema.range_(b"\0", b"\0", revision=6))
         assert [item[0] for item in items] == [b"a", b"s", b"t"]
 

@@ -46,13 +46,14 @@ from metastore.node.tests.data_directories import (
 )
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import CredentialsGet, ListUsers, TokenHeader, UserHeader
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     LeaseRevoke,
     LeaseTimeToLive,
     Operation,
     SessionHeader,
 )
-from metastore.transport.protocol.results import Code, Failure
+from metastore.transport.protocol.results import Code
 
 NEW_CLUSTER = 99
 MEMBERS = (1, 2, 3)
@@ -119,7 +120,7 @@ def test_restore_raises_the_revision_and_compacts_all_earlier_revisions(
         assert store.revision == store.compacted_revision == REVISION + 50
         for revision in (2, REVISION, REVISION + 49):
             ((code, text),) = ask(store, schema.range_(b"a", revision=revision))
-            assert (code, text) == (Code.OUT_OF_RANGE, schema.COMPACTED)
+            assert (code, text) == (Code.OUT_OF_RANGE, "COMPACTED")
         assert run(store, schema.put(b"n", b"new"))[1] == REVISION + 51
         events = list(store.history(REVISION + 50, REVISION + 51))
         assert [record[:2] for record, _ in events] == [(b"n", b"new")]
@@ -170,7 +171,7 @@ def test_sessions_are_not_restored(backup: Path, tmp_path: Path, engine: str) ->
     make(backup, tmp_path / "new", engine)
     with started(tmp_path / "new", engine) as (store, _):
         reply = run(store, SessionHeader(SESSION, 1, 0), schema.put(b"a", b"again"))
-        assert reply[1] == schema.SESSION_NOT_FOUND
+        assert reply[1] == Reason.SESSION_NOT_FOUND.name
 
 
 @pytest.mark.rocksdb
@@ -343,5 +344,5 @@ def test_users_and_roles_come_from_the_backup(tmp_path: Path) -> None:
         denied = schema.encode_request([UserHeader("u", 1, 0), schema.range_(b"a")])
         assert unpack(store.read(denied)) == (structs.astuple(DENIED),)
         refusal = store.refusal_or_none(TokenHeader(KEY), [schema.range_(b"a")])
-        assert refusal == Failure(DENIED.code, "the user 'u' may not read 'a'")
+        assert refusal == Reason.PERMISSION_DENIED.detailed("the user 'u' may not read 'a'")
     directory.close()

@@ -75,6 +75,7 @@ class AttemptRecord(Stored, frozen=True, kw_only=True):
 
     attempts: int = 0
     interruptions: int = 0  # the attempts whose worker has ended without a result
+    no_result: bool = False  # whether the last attempt was one of these
     rejections: int = 0  # the attempts that count towards the delivery limit of prefetcher.py
     failures: tuple[FailedAttempt, ...] = ()  # the last ones, oldest first
 
@@ -106,7 +107,8 @@ class AttemptRecord(Stored, frozen=True, kw_only=True):
         traced = [position for position, one in enumerate(failures) if one.traceback]
         for position in traced[:-TRACEBACKS_KEPT]:
             failures[position] = replace(failures[position], traceback="")
-        return replace(self, attempts=failure.attempt, failures=tuple(failures[-REASONS_KEPT:]))
+        kept = tuple(failures[-REASONS_KEPT:])
+        return replace(self, attempts=failure.attempt, no_result=False, failures=kept)
 
     def shortened(self) -> "AttemptRecord":
         """Returns the attempt record for a full store, which fits into SHORT_NOTE_BYTES."""
@@ -124,7 +126,8 @@ class AttemptRecord(Stored, frozen=True, kw_only=True):
         for attempt in range(max(self.attempts, last - REASONS_KEPT) + 1, last + 1):
             failure = FailedAttempt(attempt=attempt, reason=NO_RESULT, at_ms=now_ms)
             past = past.with_failure(failure)
-        return replace(past, interruptions=self.interruptions + count) if count else self
+        total = self.interruptions + count
+        return replace(past, interruptions=total, no_result=True) if count else self
 
 
 class ConsumerRecord(Stored, frozen=True, kw_only=True):

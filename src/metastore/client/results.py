@@ -18,8 +18,8 @@ from metastore.client.errors import (
 )
 from metastore.client.tokens import TokenList, token_list_of
 from metastore.transport.addresses import NodeAddress
-from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import TokensOk
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import (
     MemberInfo,
     MembersOk,
@@ -363,10 +363,12 @@ class AlarmList:
 @dataclass(frozen=True, slots=True)
 class ErrorResult:
     """An operation of a batch that the cluster refused. This does not undo the other operations of
-    the batch. `code` is a status code of gRPC."""
+    the batch. `code` is a status code of gRPC. `reason` is a name such as "LEASE_NOT_FOUND", which
+    stays the same when a release rewords the message."""
 
     code: int
     message: str
+    reason: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -570,7 +572,7 @@ def decode_result(operation: Operation, result: Result) -> BatchResult:
     if (of_keys := _of_keys(operation, result)) is not None:
         return of_keys
     if isinstance(result, Failure):
-        return ErrorResult(result.code, plain_words(result.message))
+        return ErrorResult(result.code, plain_words(result), result.name)
     return _of_store(result) if isinstance(result, StoreOk) else _of_members(result)
 
 
@@ -584,24 +586,24 @@ def error_of(refused: ErrorResult) -> MetastoreError:
     """Returns the error for a refused operation: InvalidRequest if the operation can never succeed,
     else RequestRefused or one of its subclasses."""
     code, message = refused.code, refused.message
-    if message == plain_words(schema.COMPACTED):
+    if refused.reason == Reason.COMPACTED.name:
         return Compacted(message)
     if code == Code.DATA_LOSS:
         return ClusterCorrupt(message)
     if code == Code.PERMISSION_DENIED:
         return PermissionDenied(message)
     # etcd reports a missing key as an invalid argument, although the state is the reason.
-    is_of_state = message == plain_words(schema.KEY_NOT_FOUND)
+    is_of_state = refused.reason == Reason.KEY_NOT_FOUND.name
     if code in (Code.INVALID_ARGUMENT, Code.UNIMPLEMENTED) and not is_of_state:
         return InvalidRequest(message, code)
     return RequestRefused(message, code)
 
 
-def plain_words(message: str) -> str:
+def plain_words(failure: Failure) -> str:
     """Returns the message without the prefixes that only clients of etcd expect."""
-    if message == schema.NO_SPACE:
+    if failure.reason is Reason.NO_SPACE:
         return "database space exceeded; delete keys, or raise the setting quota_bytes"
-    return message.removeprefix("etcdserver: ").removeprefix("mvcc: ")
+    return failure.message.removeprefix("etcdserver: ").removeprefix("mvcc: ")
 
 
 def decode_get(results: list[BatchResult]) -> KeyValue | None:

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from metastore.transport.protocol.auth_ops import TokenHeader, UserHeader
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Operation
 
 
@@ -39,12 +40,14 @@ class Status(IntEnum):
 
 
 class ApiError(Exception):
-    """Raised when a call fails. etcd clients match on the message text."""
+    """Raised when a call fails. etcd clients match on the message text, but the gateway itself
+    uses `reason`, which it has if a node refused an operation."""
 
-    def __init__(self, code: Status, message: str) -> None:
+    def __init__(self, code: Status, message: str, reason: Reason | None = None) -> None:
         super().__init__(message)
         self.code = code
         self.message = message
+        self.reason = reason
 
 
 class Refused(ApiError):

@@ -6,18 +6,21 @@ whereas etcd clients match on the error text.
 
 from metastore.client import errors
 from metastore.etcd.calls import ApiError, Status
-from metastore.transport.protocol import auth_ops
-from metastore.transport.protocol.schema import COMPACTED, CORRUPT_CLUSTER
+from metastore.transport.protocol.failures import Reason
 
 TIMED_OUT = "etcdserver: request timed out"
 NO_LEADER = "etcdserver: no leader"
 TOO_MANY = "etcdserver: too many requests"
 STOPPED = "etcdserver: server stopped"
 TOO_LARGE = "etcdserver: request is too large"
+TOO_MANY_OPERATIONS = "etcdserver: too many operations in txn request"
+INVALID_SORT_OPTION = "etcdserver: invalid sort option"
+PERMISSION_NOT_GIVEN = "etcdserver: permission not given"
+AUTH_NOT_ENABLED = "etcdserver: authentication is not enabled"
 OTHER_CLUSTER = (
     "metastore: this gateway's node now belongs to a different cluster; restart the gateway"
 )
-TOO_MANY_WATCHES = "metastore: too many watches"  # as the nodes write it
+TOO_MANY_WATCHES = "metastore: too many watches"
 _SOURCES = ("etcdserver", "metastore")  # the first words of error texts
 
 
@@ -25,7 +28,7 @@ class WatchCompacted(ApiError):
     """Raised for a watch whose start revision has been compacted."""
 
     def __init__(self, compact_revision: int) -> None:
-        super().__init__(Status.OUT_OF_RANGE, COMPACTED)
+        super().__init__(Status.OUT_OF_RANGE, Reason.COMPACTED.message, Reason.COMPACTED)
         self.compact_revision = compact_revision
 
 
@@ -45,9 +48,9 @@ def translated(error: errors.MetastoreError) -> ApiError:
     if isinstance(error, errors.ResponseTooLarge):
         return ResultTooLarge(text)
     if isinstance(error, errors.ReplicaCorrupt):
-        return ApiError(Status.DATA_LOSS, CORRUPT_CLUSTER)
+        return ApiError(Status.DATA_LOSS, Reason.CORRUPT_CLUSTER.message)
     if isinstance(error, errors.PermissionDenied):
-        return ApiError(Status.PERMISSION_DENIED, auth_ops.PERMISSION_DENIED)
+        return ApiError(Status.PERMISSION_DENIED, Reason.PERMISSION_DENIED.message)
     if isinstance(error, errors.WrongCluster):
         return ApiError(Status(error.code), OTHER_CLUSTER)
     if isinstance(error, errors.InvalidRequest | errors.RequestRefused):

@@ -44,7 +44,7 @@ class FollowedWatch:
     @property
     def stale_reason(self) -> ApiError:
         """Why no node has accepted the watch: the nodes have too many watches, or none replies."""
-        if self.stream.stale_reason.endswith(TOO_MANY_WATCHES):
+        if self.stream.is_node_full:
             return ApiError(Status.RESOURCE_EXHAUSTED, TOO_MANY_WATCHES)
         return ApiError(Status.UNAVAILABLE, TIMED_OUT)
 

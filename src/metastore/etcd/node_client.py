@@ -32,6 +32,7 @@ from metastore.transport.limits import DEFAULT_LIMITS, RequestLimits
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import PermissionCheck, UserHeader
 from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel, TimelineId
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     Compact,
     DeleteRange,
@@ -58,7 +59,7 @@ POLL_INTERVAL_S = 1.0  # between two checks whether the own node is back
 _log = logging.getLogger("metastore.etcd")
 _PROBE = range_(b"\0")  # a read of one key, which normally does not exist
 _ANONYMOUS = UserHeader("", 1 << 62, 0)  # no user was looked up, so no revision is too new
-_OUTDATED = (auth_ops.AUTH_OLD_REVISION, auth_ops.UNKNOWN_TOKEN)
+_OUTDATED = (Reason.AUTH_OLD_REVISION, Reason.UNKNOWN_TOKEN)
 
 
 class NodeClient:
@@ -223,15 +224,16 @@ class NodeClient:
             if isinstance(last := results[-1], Ok):
                 return results
             failure = last
-            if failure.message not in _OUTDATED:
+            if failure.reason not in _OUTDATED:
                 break
             if attempt:  # the node that replied has newer users and roles than the own node
                 level = ReadLevel.LINEARIZABLE
             await self.access.refresh(level)
         if failure.code == Status.PERMISSION_DENIED:  # clients of etcd compare the text
-            raise Refused(Status.PERMISSION_DENIED, auth_ops.PERMISSION_DENIED, identity.user)
-        is_anonymous = failure.message == auth_ops.USER_EMPTY and not identity.user
-        raise (Refused if is_anonymous else ApiError)(Status(failure.code), failure.message)
+            raise Refused(Status.PERMISSION_DENIED, Reason.PERMISSION_DENIED.message, identity.user)
+        if failure.reason is Reason.USER_EMPTY and not identity.user:
+            raise Refused(Status(failure.code), failure.message)
+        raise ApiError(Status(failure.code), failure.message, failure.reason)
 
     def ask_shared(
         self,
@@ -485,7 +487,7 @@ def _alone(operation: Returning[Ok]) -> Sequence[Operation]:
 def _checked(result: Result, _: type[Success]) -> Success:
     """Returns the result as the class to which it was decoded. Raises ApiError for a Failure."""
     if isinstance(result, Failure):
-        raise ApiError(Status(result.code), result.message)
+        raise ApiError(Status(result.code), result.message, result.reason)
     return cast(Success, result)
 
 

@@ -17,8 +17,9 @@ from typing import Any, NamedTuple, cast
 from metastore.base import clock
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import TIMED_OUT
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Operation, Returning, Success
-from metastore.transport.protocol.results import Failure, Ok, Result
+from metastore.transport.protocol.results import Ok, Result
 
 TOGETHER_MAX = 128  # operations in one request
 REQUESTS_MAX = 2  # running at the same time; with more, each would only be smaller
@@ -115,8 +116,8 @@ class SharedRequests:
                 for waiting in batch:
                     _pass(waiting, error)
                 return
-        if len(results) != len(batch):
-            results = [Failure(Status.UNKNOWN, "refused as a whole")] * len(batch)
+        if len(results) != len(batch):  # refused as a whole
+            results = [Reason.NOT_POSSIBLE.failure] * len(batch)
         for waiting, result in zip(batch, results, strict=True):
             if isinstance(result, Ok):
                 _pass(waiting, result)

@@ -83,7 +83,7 @@ FROM_NODES = {
     envelope.ProvisionalResults(7, 4, 5, b"r", (QUORUM,)): (11, 7, 4, 5, b"r", (QUORUM,)),
     Watched(7, INT_64_MAX): (3, 7, INT_64_MAX),
     Events(7, 8, b"e", is_fragment=True): (4, 7, 8, b"e", True),
-    Canceled(7, 8, "a reason"): (5, 7, 8, "a reason"),
+    Canceled(7, 8, "a reason", True): (5, 7, 8, "a reason", True),
     BackupReady(7, 1, 2, 3, bytes(32)): (7, 7, 1, 2, 3, bytes(32)),
     Fetched(7, b"piece"): (8, 7, b"piece"),
     Error(7, ErrorCode.NOT_LEADER, "go there", 3): (9, 7, "not_leader", "go there", 3),

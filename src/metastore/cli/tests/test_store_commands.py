@@ -6,7 +6,6 @@ from typing import Any
 from click.testing import Result
 
 from metastore.client.tests.fake_cluster import use_real_state
-from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import (
     Compact,
     Flag,
@@ -89,7 +88,7 @@ def test_the_lease_commands_use_hexadecimal_ids(run: Run, cluster: Any) -> None:
 def test_the_lease_commands_exit_with_1_if_the_lease_has_ended(run: Run, cluster: Any) -> None:
     cluster.answers.update(
         {
-            LeaseRevoke: [Code.NOT_FOUND, schema.LEASE_NOT_FOUND],
+            LeaseRevoke: [Code.NOT_FOUND, "LEASE_NOT_FOUND"],
             LeaseKeepAlive: [0, 1, 0],
             LeaseTimeToLive: [0, 1, -1, 0, []],
         }
@@ -120,7 +119,7 @@ def answer_hashes(cluster: Any, hashes: list[Any]) -> None:
 def test_check_hash_compares_every_node_at_one_revision(make_cluster: Any, run: Run) -> None:
     cluster = make_cluster(2, leader_id=1)
     endpoints = ("--endpoints", cluster[1].address)
-    behind = [Code.OUT_OF_RANGE, schema.FUTURE_REVISION]
+    behind = [Code.OUT_OF_RANGE, "FUTURE_REVISION"]
     answer_hashes(cluster, [[0, 9, 0xAB, -1, 9], behind, [0, 9, 0xAB, -1, 9]])
     found = run(*endpoints, "check", "--hash")
     assert found.exit_code == 0
@@ -137,10 +136,10 @@ def test_check_hash_exits_with_1_if_nodes_differ_and_with_3_if_a_node_was_not_co
     answer_hashes(cluster, [[0, 9, 1, -1, 9], [0, 9, 2, -1, 9]])
     found = run(*endpoints, "check", "--hash", "--rev", "9")
     assert (found.exit_code, "the nodes differ at revision 9" in found.stderr) == (1, True)
-    answer_hashes(cluster, [[Code.OUT_OF_RANGE, schema.FUTURE_REVISION]])
+    answer_hashes(cluster, [[Code.OUT_OF_RANGE, "FUTURE_REVISION"]])
     found = run(*endpoints, "check", "--hash", "--rev", "9")
     assert (found.exit_code, "has not reached revision 9" in found.stderr) == (3, True)
-    answer_hashes(cluster, [[Code.OUT_OF_RANGE, schema.COMPACTED]])
+    answer_hashes(cluster, [[Code.OUT_OF_RANGE, "COMPACTED"]])
     assert run(*endpoints, "check", "--hash", "--rev", "9").exit_code == 1
     answer_hashes(cluster, [[0, 9, 1, -1, 9]])
     cluster[2].stop()

@@ -54,6 +54,7 @@ from metastore.transport.errors import Malformed
 from metastore.transport.limits import REPLY_FRAME_BYTES_MAX
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import SessionClose, SessionHeader, SessionOpen
 from metastore.transport.protocol.results import Code, Failure, Result
 
@@ -66,7 +67,7 @@ UNANSWERED_MAX = 1000
 LOST_S = 2.0
 SESSION_ID_MAX = (1 << 63) - 1
 
-_REFUSALS = frozenset((schema.SESSION_NOT_FOUND, schema.SESSION_ANSWERED, schema.REPLY_TOO_LARGE))
+_REFUSALS = (Reason.SESSION_NOT_FOUND, Reason.SESSION_ANSWERED, Reason.REPLY_TOO_LARGE)
 # If opening a session fails with one of these errors, the waiting calls end with the same error.
 _FINAL = (InvalidRequest, RequestRefused, NotRaftLeader, ReplicaCorrupt)
 
@@ -194,22 +195,20 @@ class Sessions:
             self._session, self._next, self._opening = self._next, None, None
         else:
             opening.error = error_of(
-                ErrorResult(result.code, f"cannot open a session: {result.message}")
+                ErrorResult(result.code, f"cannot open a session: {result.message}", result.name)
             )
 
-    def refusal_or_none(self, call: PendingRequest, results: Sequence[Result]) -> str | None:
-        """Returns the message with which the session refused the whole request. Returns None if the
+    def refusal_or_none(self, call: PendingRequest, results: Sequence[Result]) -> Reason | None:
+        """Returns the reason for which the session refused the whole request. Returns None if the
         session did not refuse it."""
         if call.session is None or len(results) != 1:
             return None
         (result,) = results
-        if not isinstance(result, Failure) or result.code != Code.FAILED_PRECONDITION:
-            return None
-        return result.message if result.message in _REFUSALS else None
+        return result.reason if isinstance(result, Failure) and result.reason in _REFUSALS else None
 
-    def renumber(self, call: PendingRequest, refusal: str) -> None:
+    def renumber(self, call: PendingRequest, refusal: Reason) -> None:
         """Prepares a refused call for a new number. The call was certainly not applied."""
-        if refusal == schema.SESSION_NOT_FOUND and call.session is self._session:
+        if refusal is Reason.SESSION_NOT_FOUND and call.session is self._session:
             self._session = None
         call.session = None
         call.request = call.plain_request
@@ -223,15 +222,15 @@ class Sessions:
         return PendingRequest([operation], ReadLevel.LINEARIZABLE, 0.0)
 
 
-def why_unknown(refusal: str) -> str:
+def why_unknown(refusal: Reason) -> str:
     """Returns the reason why the outcome of a write is unknown. The first reply to the write was
     lost, and the session refused the repeated request."""
-    if refusal == schema.REPLY_TOO_LARGE:
+    if refusal is Reason.REPLY_TOO_LARGE:
         return (
             "the write was applied, but its reply was lost and was too large to be stored for a "
             "retry"
         )
-    return f"the reply was lost, and the cluster has no record of the write ({refusal})"
+    return f"the reply was lost, and the cluster has no record of the write ({refusal.message})"
 
 
 class Router:
@@ -457,7 +456,7 @@ class Router:
             call.fail(unknown_write(first.message))
         elif refusal is None:
             call.finish(results, reply.term, reply.log_index)
-        elif call.is_lost or refusal == schema.REPLY_TOO_LARGE:
+        elif call.is_lost or refusal is Reason.REPLY_TOO_LARGE:
             call.fail(unknown_write(why_unknown(refusal)))
         else:
             # The request was sent once and rejected, so it was not applied.

@@ -172,6 +172,7 @@ class WatchManager:
                 self._fail(stream, Compacted(text, frame.compact_revision))
             else:
                 self._on_refused(stream, f"{connection.address}: {frame.reason}", now)
+                stream.is_node_full = frame.is_full
 
     def _on_watched(self, connection: Connection, stream: WatchState, frame: Watched) -> None:
         self._beginning.pop(stream, None)

@@ -50,6 +50,7 @@ class WatchState:
         self.retry_at = 0.0  # the earliest time of the next attempt, in seconds of `now()`
         self.heard_at = 0.0  # when the last frame of this watch arrived
         self.stale_reason = "no node has been reached yet"
+        self.is_node_full = False  # whether that reason is a node with too many watches
         self.accepted_revision = 0  # the revision of the node when it accepted the watch
         # Called by the driving thread after each change, while the driver's lock is held.
         self.on_update: Callable[[], None] | None = None
@@ -102,7 +103,7 @@ class WatchState:
         self.avoided = [*(other for other in self.avoided if other != self.endpoint), self.endpoint]
         self.endpoint, self.request_id = "", 0
         self.stale_reason, self.retry_at = stale_reason, retry_at
-        self.is_answered = False
+        self.is_answered = self.is_node_full = False
 
     def on_watched(self, frame: envelope.Watched) -> None:
         if self.is_created and self._flags & WatchFlag.CURRENT:

@@ -341,7 +341,7 @@ class MessageDispatcher(Dispatcher):
 
 def _is_poison(message: BaseMessage) -> bool:
     past = message._past
-    return past.reason == NO_RESULT and (
+    return past.no_result and (
         past.interruptions >= POISON_INTERRUPTIONS or message._rules.is_last(message.attempts)
     )
 

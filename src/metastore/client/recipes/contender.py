@@ -5,7 +5,6 @@ a lock watches only the key directly ahead of its own.
 """
 
 import math
-import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
@@ -56,8 +55,6 @@ def naming_permission(permission: str, prefix: bytes) -> Iterator[None]:
     try:
         yield
     except PermissionDenied as error:
-        if not re.search("may not (read|write)", str(error)):  # such as a revoked token
-            raise
         shown = prefix.decode(errors="backslashreplace")
         raise PermissionDenied(
             f"{error}; the token needs --{permission} {shown!r}, or a shorter prefix"

@@ -17,6 +17,7 @@ from metastore.engines.state import State
 from metastore.transport.encryption.curve_keys import Keys
 from metastore.transport.handshakes import ZapHandler
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import (
     ChangeMembers,
     MemberInfo,
@@ -34,7 +35,7 @@ from metastore.transport.protocol.operations import (
     SessionHeader,
     SessionOpen,
 )
-from metastore.transport.protocol.results import Code, DeleteOk, Failure, PutOk, RangeOk, StoreOk
+from metastore.transport.protocol.results import DeleteOk, PutOk, RangeOk, StoreOk
 
 
 class FakeCluster:
@@ -120,7 +121,7 @@ class FakeCluster:
             session, sequence = operations[0].session, operations[0].sequence
             kept = self.sessions.get(session)
             if kept is None:
-                refusal = Failure(Code.FAILED_PRECONDITION, schema.SESSION_NOT_FOUND)
+                refusal = Reason.SESSION_NOT_FOUND.failure
                 return schema.encode_results([refusal])
             if sequence not in kept:
                 results = [self._apply(operation) for operation in operations[1:]]
@@ -155,7 +156,7 @@ class FakeCluster:
     def _apply_to_keys(self, operation: Any) -> Any:
         kind, key = type(operation), operation.key
         if not key:
-            return Failure(Code.INVALID_ARGUMENT, schema.KEY_NOT_PROVIDED)
+            return Reason.KEY_NOT_PROVIDED.failure
         if kind is Put:
             self.applied.append(operation)
             self.revision += 1
@@ -178,7 +179,7 @@ class FakeCluster:
             return DeleteOk(self.revision, len(gone), gone if operation.flags else [])
         limit, revision, flags = operation.limit, operation.revision, operation.flags
         if 0 < revision < self.revision:
-            return Failure(Code.OUT_OF_RANGE, schema.COMPACTED)
+            return Reason.COMPACTED.failure
         taken = found[:limit] if limit else found
         records = [self.data[k] for k in taken]
         if flags & Flag.KEYS_ONLY:

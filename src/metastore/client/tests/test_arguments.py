@@ -27,9 +27,8 @@ from metastore import (
 )
 from metastore.client.connections import connection
 from metastore.client.recipes.contender import Contender
-from metastore.transport.protocol import schema
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Put
-from metastore.transport.protocol.results import Code
 
 CALLS = [
     (lambda client: client.lease(0.5), "ttl_s must be an integer number of seconds, at least 1"),
@@ -123,18 +122,18 @@ def test_programming_errors_are_not_operational_errors(cluster: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("code", "message", "error"),
+    ("reason", "error"),
     [
-        (Code.RESOURCE_EXHAUSTED, schema.NO_SPACE, RequestRefused),
-        (Code.NOT_FOUND, schema.LEASE_NOT_FOUND, RequestRefused),
-        (Code.INVALID_ARGUMENT, schema.KEY_NOT_FOUND, RequestRefused),
-        (Code.INVALID_ARGUMENT, schema.DUPLICATE_KEY, InvalidRequest),
+        (Reason.NO_SPACE, RequestRefused),
+        (Reason.LEASE_NOT_FOUND, RequestRefused),
+        (Reason.KEY_NOT_FOUND, RequestRefused),
+        (Reason.DUPLICATE_KEY, InvalidRequest),
     ],
 )
 def test_refusals_due_to_the_state_of_the_store_differ_from_invalid_requests(
-    cluster: Any, code: Code, message: str, error: type[Exception]
+    cluster: Any, reason: Reason, error: type[Exception]
 ) -> None:
-    cluster.answers[Put] = [int(code), message]
+    cluster.answers[Put] = reason.detailed("etcdserver: reworded")
     with Client(cluster.leader.address) as client, pytest.raises(error) as caught:
         client.put("a", "1")
     assert not str(caught.value).startswith(("etcdserver", "mvcc"))

@@ -49,7 +49,7 @@ def test_a_batch_can_return_the_refused_operations_in_their_place(cluster: Any) 
             return_errors=True,
         )
     assert put.revision == 2  # type: ignore[union-attr]
-    assert refused == ErrorResult(Code.INVALID_ARGUMENT, "key is not provided")
+    assert refused == ErrorResult(Code.INVALID_ARGUMENT, "key is not provided", "KEY_NOT_PROVIDED")
     assert [kv.value for kv in read.items] == [b"1"]  # type: ignore[union-attr]
 
 

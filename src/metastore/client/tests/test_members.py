@@ -129,7 +129,7 @@ def test_a_member_change_without_a_reply_has_an_unknown_outcome(cluster: Any) ->
 
 @pytest.mark.parametrize("code", [Code.NOT_FOUND, Code.FAILED_PRECONDITION])
 def test_a_refused_member_change_raises_the_message_of_the_leader(cluster: Any, code: Code) -> None:
-    cluster.answers[ChangeMembers] = [int(code), "metastore: only 1 answers"]
+    cluster.answers[ChangeMembers] = [int(code), "LATER", "metastore: only 1 answers"]
     with client_of(cluster.leader) as client:
         with pytest.raises(RequestRefused, match="only 1 answers") as caught:
             client.admin.member_remove(2)

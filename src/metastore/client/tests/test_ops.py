@@ -132,7 +132,8 @@ def decoded(operation: Any, array: Any) -> Any:
         (ops.leases(), [0, 3, (5,)], LeaseList(3, (5,))),
         (ops.hash(), [0, 3, 77, -1, 3], HashResult(3, 77, -1, 3)),
         (ops.alarms(), [0, 3, (1,), ()], AlarmList(3, (1,))),
-        (ops.get("a"), [3, "no"], ErrorResult(3, "no")),
+        (ops.get("a"), [3, "LATER"], ErrorResult(3, "LATER", "LATER")),
+        (ops.get("a"), [3, "LATER", "no", [], "more"], ErrorResult(3, "no", "LATER")),
     ],
 )
 def test_every_operation_result_is_decoded_to_its_type(

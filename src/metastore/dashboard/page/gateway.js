@@ -8,6 +8,7 @@ const WRITE_MS = 15_000;
 const UNKNOWN = "the cluster did not respond, so the change may or may not have been made";
 const UNAVAILABLE = 503; // HTTP; the gateway does not reach its node
 const PERMISSION_DENIED = 7;
+const OUT_OF_RANGE = 11;
 const UNAUTHENTICATED = 16;
 const NO_REPLY = 14; // gRPC's UNAVAILABLE
 const NO_USER = "etcdserver: user name is empty";
@@ -25,6 +26,11 @@ export class Refused extends Error {
 
   get isDenied() {
     return this.code === PERMISSION_DENIED;
+  }
+
+  /** The revision has been compacted, or does not exist yet. */
+  get isOutOfRange() {
+    return this.code === OUT_OF_RANGE;
   }
 
   get needsLogin() {

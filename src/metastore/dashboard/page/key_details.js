@@ -144,7 +144,7 @@ export class KeyDetails {
         }
         more.hidden = item.version === 1;
       } catch (error) {
-        more.hidden = /compacted/.test(error.message);
+        more.hidden = error.isOutOfRange === true;
         setText(end, more.hidden ? "Older versions are no longer stored." : reasonOf(error));
       }
       more.disabled = false;

@@ -29,9 +29,11 @@ from metastore.etcd.access.tokens import (
     TokenSubject,
 )
 from metastore.etcd.calls import ApiError, Caller, Refused, Status, UserIdentity
+from metastore.etcd.failures import AUTH_NOT_ENABLED
 from metastore.etcd.node_client import NodeClient
-from metastore.transport.protocol.auth_ops import AUTH_NOT_ENABLED, USER_EMPTY, AuthEnable
+from metastore.transport.protocol.auth_ops import AuthEnable
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.rules import SECRET_BYTES
 
 _OPTIONS = ("pub-key", "priv-key", "sign-method", "ttl")
@@ -140,7 +142,7 @@ class Authenticator:
         if self._is_unauthenticated(caller):
             # After etcd's own error, clients that have a password log in.
             if (await self.known_users.ask(level=ReadLevel.LOCAL)).state.is_enabled:
-                raise Refused(Status.INVALID_ARGUMENT, USER_EMPTY)
+                raise Refused(Status.INVALID_ARGUMENT, Reason.USER_EMPTY.message)
             raise Refused(Status.UNAUTHENTICATED, NO_CREDENTIAL)
         await self.known_users.ask(level=level)
         return self._without_token(caller)

@@ -10,11 +10,10 @@ from typing import Any, TypeVar
 
 from metastore.etcd.access.authenticator import Authenticator
 from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.failures import PERMISSION_NOT_GIVEN
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
 from metastore.transport.protocol.auth_ops import (
-    PERMISSION_NOT_GIVEN,
-    USER_EMPTY,
     AuthChange,
     AuthDisable,
     AuthEnable,
@@ -35,6 +34,7 @@ from metastore.transport.protocol.auth_ops import (
     UserGrant,
     UserRevoke,
 )
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Returning
 from metastore.transport.protocol.results import StoreOk
 from metastore.transport.protocol.rules import SECRET_BYTES
@@ -80,7 +80,7 @@ class AuthService:
         # this work.
         await self._link.check(caller, Need.ADMIN)
         if not request.name:
-            raise ApiError(Status.INVALID_ARGUMENT, USER_EMPTY)
+            raise ApiError(Status.INVALID_ARGUMENT, Reason.USER_EMPTY.message)
         hashed = b""
         if not request.options.no_password:
             hashed = await self._authenticator.passwords.hash(request.password)

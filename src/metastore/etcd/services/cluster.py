@@ -24,10 +24,9 @@ from metastore.transport.addresses import HttpUrl, parse_url, peer_url
 from metastore.transport.errors import BadAddress
 from metastore.transport.protocol.auth_ops import Need
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import (
-    NO_SUCH_MEMBER,
     TEXT_CHARACTERS_MAX,
-    WOULD_LOSE_QUORUM,
     Announcement,
     ListMembers,
     MemberChange,
@@ -130,11 +129,11 @@ def _to_etcd_error(error: ApiError, *, is_promotion: bool = False, peer: str = "
     """Returns etcd's error for a change that the leader refused, if etcd has one. `peer` is the
     requested peer address."""
     text = error.message
-    if text.startswith(NO_SUCH_MEMBER):
+    if error.reason is Reason.NO_SUCH_MEMBER:
         return ApiError(Status.NOT_FOUND, MEMBER_NOT_FOUND)
-    if text.startswith(WOULD_LOSE_QUORUM):
+    if error.reason is Reason.WOULD_LOSE_QUORUM:
         return ApiError(Status.UNAVAILABLE, UNHEALTHY)
-    if peer and text.startswith(f"metastore: {peer} is an address of node"):
+    if peer and error.reason is Reason.PEER_IN_USE:
         return ApiError(Status.FAILED_PRECONDITION, PEER_URLS_EXIST)
     if is_promotion and error.code == Status.FAILED_PRECONDITION:
         return ApiError(Status.FAILED_PRECONDITION, LEARNER_NOT_READY)

@@ -33,8 +33,9 @@ from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import election, lock
 from metastore.etcd.services.watch.messages import key_value
 from metastore.transport.protocol.envelope import WatchEvent, WatchFlag
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import LeaseGrant, Operation
-from metastore.transport.protocol.schema import COMPACTED, KEY_NOT_PROVIDED, delete_range, put
+from metastore.transport.protocol.schema import delete_range, put
 
 LEASE_TTL_S = 60  # of the lease for a caller that has none; this lease is not kept alive
 
@@ -74,8 +75,8 @@ class LinkBackend:
         except ResultTooLarge as error:
             raise errors.ResponseTooLarge(error.message) from None
         except ApiError as error:
-            if error.message == COMPACTED:
-                raise errors.Compacted(COMPACTED) from None
+            if error.reason is Reason.COMPACTED:
+                raise errors.Compacted(error.message) from None
             raise
 
 
@@ -102,7 +103,7 @@ class LinkWatch:
                 while watch.waiting:
                     self._unread.extend(watch.take().events)
                 if isinstance(watch.error, WatchCompacted):
-                    raise errors.Compacted(COMPACTED, watch.error.compact_revision)
+                    raise errors.Compacted(Reason.COMPACTED.message, watch.error.compact_revision)
                 if watch.error is not None:
                     raise watch.error
             if not self._unread:
@@ -304,7 +305,7 @@ class LockService:
     async def unlock(self, request: Any, caller: Caller) -> Any:
         """Deletes the key, even if it belongs to another client, as etcd does."""
         if not request.key:
-            raise ApiError(Status.UNKNOWN, KEY_NOT_PROVIDED)
+            raise ApiError(Status.UNKNOWN, Reason.KEY_NOT_PROVIDED.message)
         with _etcd_errors():
             result = await self._link.ask(caller, delete_range(request.key))
         return lock.UnlockResponse(header=self._link.header(result.revision))
@@ -381,5 +382,5 @@ def _leader_of(request: Any) -> Any:
     if not request.HasField("leader"):
         raise ApiError(Status.UNKNOWN, NO_LEADER_KEY)
     if not request.leader.key:
-        raise ApiError(Status.UNKNOWN, KEY_NOT_PROVIDED)
+        raise ApiError(Status.UNKNOWN, Reason.KEY_NOT_PROVIDED.message)
     return request.leader

@@ -17,6 +17,7 @@ from metastore.etcd.shared_requests import SharedRequests
 from metastore.transport.encryption.tokens import token_or_none
 from metastore.transport.protocol.auth_ops import Need
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     LeaseGrant,
     LeaseKeepAlive,
@@ -26,7 +27,6 @@ from metastore.transport.protocol.operations import (
     Operation,
 )
 from metastore.transport.protocol.results import GrantOk, KeepAliveOk, Ok
-from metastore.transport.protocol.schema import LEASE_EXISTS
 
 PENDING_MAX = 1024  # keep-alives of one stream; the stream reads no more until some are answered
 RENEWALS_TOGETHER_MAX = 1000  # in one request
@@ -64,7 +64,7 @@ class LeaseService:
             try:
                 return await self._link.ask(caller, LeaseGrant(chosen, ttl_s))
             except ApiError as error:
-                if error.message != LEASE_EXISTS:
+                if error.reason is not Reason.LEASE_EXISTS:
                     raise
 
     async def _renew_alone(self, caller: Caller, renewal: Operation) -> Ok:

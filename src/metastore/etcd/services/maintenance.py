@@ -16,8 +16,9 @@ from metastore.etcd.failures import NO_LEADER
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services.snapshot import SnapshotFiles
-from metastore.transport.protocol.auth_ops import PERMISSION_DENIED, USER_EMPTY, Need
+from metastore.transport.protocol.auth_ops import Need
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import MoveLeader
 from metastore.transport.protocol.operations import (
     Alarm,
@@ -34,7 +35,7 @@ BAD_VERSION = "etcdserver: wrong downgrade target version format"
 BAD_TARGET = "etcdserver: invalid downgrade target version"
 NO_DOWNGRADE = "etcdserver: no inflight downgrade job"
 NOT_CAPABLE = "etcdserver: not capable"
-_OF_ACCESS = (USER_EMPTY, PERMISSION_DENIED, INVALID_TOKEN)
+_OF_ACCESS = (Reason.USER_EMPTY.message, Reason.PERMISSION_DENIED.message, INVALID_TOKEN)
 UNKNOWN_ACTION = "etcdserver: unknown method"
 _ALARMS = {int(alarm) for alarm in Alarm}
 _SWITCHES = (rpc.AlarmRequest.ACTIVATE, rpc.AlarmRequest.DEACTIVATE)

@@ -9,8 +9,9 @@ from collections.abc import Iterable
 from typing import Any
 
 from metastore.etcd.calls import ApiError, Status
-from metastore.etcd.failures import TOO_LARGE
+from metastore.etcd.failures import INVALID_SORT_OPTION, TOO_LARGE, TOO_MANY_OPERATIONS
 from metastore.transport.limits import RequestLimits
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     Compare,
     CompareResult,
@@ -24,19 +25,7 @@ from metastore.transport.protocol.operations import (
     TxnStep,
 )
 from metastore.transport.protocol.results import DeleteOk, PutOk, RangeOk, Row, TxnOk
-from metastore.transport.protocol.schema import (
-    INVALID_SORT_OPTION,
-    KEY_NOT_FOUND,
-    KEY_NOT_PROVIDED,
-    LEASE_PROVIDED,
-    TOO_MANY_OPERATIONS,
-    VALUE_PROVIDED,
-    compare,
-    delete_range,
-    filtered_range,
-    put,
-    range_,
-)
+from metastore.transport.protocol.schema import compare, delete_range, filtered_range, put, range_
 
 # etcd limits the size that a request has in its log. There it has an envelope of 18 bytes, or up to
 # three bytes less, because one of the ids in the envelope can be shorter.
@@ -67,11 +56,11 @@ def to_put(request: Any, limits: RequestLimits) -> Put:
     key, value, lease = request.key, request.value, request.lease
     ignore_value, ignore_lease = request.ignore_value, request.ignore_lease
     if not key:
-        raise _refusal(KEY_NOT_PROVIDED)
+        raise _refusal(Reason.KEY_NOT_PROVIDED.message)
     if ignore_value and value:
-        raise _refusal(VALUE_PROVIDED)
+        raise _refusal(Reason.VALUE_PROVIDED.message)
     if ignore_lease and lease:
-        raise _refusal(LEASE_PROVIDED)
+        raise _refusal(Reason.LEASE_PROVIDED.message)
     # Computing the exact size costs as much as encoding the request. So this is done only if it
     # matters.
     if len(key) + len(value) > limits.size_bytes - SMALL_BYTES:
@@ -89,7 +78,7 @@ def to_put(request: Any, limits: RequestLimits) -> Put:
 def to_delete_range(request: Any, limits: RequestLimits) -> DeleteRange:
     key, range_end = request.key, request.range_end
     if not key:
-        raise _refusal(KEY_NOT_PROVIDED)
+        raise _refusal(Reason.KEY_NOT_PROVIDED.message)
     if len(key) + len(range_end) > limits.size_bytes - SMALL_BYTES:
         check_size(request, limits)
     return delete_range(key, range_end, prev_kv=request.prev_kv)
@@ -98,7 +87,7 @@ def to_delete_range(request: Any, limits: RequestLimits) -> DeleteRange:
 def to_range(request: Any) -> Range:
     key = request.key
     if not key:
-        raise _refusal(KEY_NOT_PROVIDED)
+        raise _refusal(Reason.KEY_NOT_PROVIDED.message)
     plain = range_(
         key,
         request.range_end,
@@ -162,13 +151,13 @@ def _to_part(part: Any, limits: RequestLimits) -> TxnStep:
         return to_delete_range(part.request_delete_range, limits)
     if kind == "request_txn":
         return to_txn(part.request_txn, limits)
-    raise _refusal(KEY_NOT_FOUND)  # etcd's text for an empty operation
+    raise _refusal(Reason.KEY_NOT_FOUND.message)  # etcd's text for an empty operation
 
 
 def _to_compare(comparison: Any) -> Compare:
     key = comparison.key
     if not key:
-        raise _refusal(KEY_NOT_PROVIDED)
+        raise _refusal(Reason.KEY_NOT_PROVIDED.message)
     result, target, range_end = comparison.result, comparison.target, comparison.range_end
     if not 0 <= result <= _RESULT_MAX or not 0 <= target <= _COMPARED_MAX:
         return _undefined_comparison(result, target, key, range_end)

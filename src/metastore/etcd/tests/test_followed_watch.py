@@ -16,7 +16,6 @@ from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services.watch.subscription import BufferedBytes, Subscription, WatchSpec
 from metastore.etcd.tests.scripted_link import READ, linked
-from metastore.node.services import watch_service
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.member_ops import ListMembers
 
@@ -58,7 +57,7 @@ async def test_a_watch_without_a_reply_and_a_refused_watch_have_different_errors
         failures.TIMED_OUT,
     )
     request_id = frames(cluster, envelope.WatchRequest)[0].request_id
-    cluster[1].push(envelope.Canceled(request_id, 0, watch_service.TOO_MANY).encode())
+    cluster[1].push(envelope.Canceled(request_id, 0, "reworded", is_full=True).encode())
     await eventually(lambda: watch.stale_reason.code is Status.RESOURCE_EXHAUSTED)
     assert watch.stale_reason.message == failures.TOO_MANY_WATCHES
 

@@ -16,6 +16,7 @@ from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.tests.scripted_link import CALLER, PLAY_S, PUT, READ, linked
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import LeaseKeepAlive
 from metastore.transport.protocol.results import PutOk, StoreOk
 
@@ -196,7 +197,7 @@ async def test_a_read_fails_with_data_loss_if_all_replicas_are_corrupt(
         await link.ask(CALLER, READ, level=ReadLevel.LOCAL, timeout_s=2.0)
     assert (caught.value.code, caught.value.message) == (
         Status.DATA_LOSS,
-        schema.CORRUPT_CLUSTER,
+        Reason.CORRUPT_CLUSTER.message,
     )
 
 

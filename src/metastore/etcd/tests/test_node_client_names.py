@@ -14,8 +14,9 @@ from metastore.etcd.tests.scripted_link import CALLER, PUT, READ, linked
 from metastore.transport.protocol import auth_ops, schema
 from metastore.transport.protocol.auth_ops import PermissionCheck, UserHeader
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import ListLeases, Put, Range
-from metastore.transport.protocol.results import Code, Failure, StoreOk
+from metastore.transport.protocol.results import Code, StoreOk
 
 
 class FakeAccess:
@@ -49,7 +50,7 @@ def stale(cluster: FakeCluster, auth_revision: int) -> None:
         operations = cluster.decode(request)
         names = [operation for operation in operations if type(operation) is UserHeader]
         if names and names[0].auth_revision != auth_revision:
-            refusal = Failure(Code.INVALID_ARGUMENT, auth_ops.AUTH_OLD_REVISION)
+            refusal = Reason.AUTH_OLD_REVISION.failure
             return schema.encode_results([refusal])
         return apply(schema.encode_request([op for op in operations if op not in names]))
 
@@ -158,12 +159,16 @@ async def test_permissions_for_local_reads_are_checked_by_the_own_node() -> None
         assert asked == [[ReadLevel.LINEARIZABLE], [ReadLevel.LOCAL]]
 
 
-DENIED = [Code.PERMISSION_DENIED, auth_ops.PERMISSION_DENIED]
+DENIED = [Code.PERMISSION_DENIED, "PERMISSION_DENIED"]
 
 
 @pytest.mark.parametrize(
     ("leader_reply", "reported"),
-    [([0, 1], ""), ([Code.INVALID_ARGUMENT, "no"], "no"), ([14, "no leader"], DENIED[1])],
+    [
+        ([0, 1], ""),
+        ([Code.INVALID_ARGUMENT, "no"], "no"),
+        ([14, "no leader"], Reason.PERMISSION_DENIED.message),
+    ],
 )
 async def test_a_permission_that_the_own_node_denies_is_checked_again_by_the_leader(
     leader_reply: list[Any], reported: str
@@ -186,7 +191,7 @@ async def test_a_request_fails_after_too_many_refusals_for_an_old_auth_revision(
     link.access = FakeAccess(UserIdentity("ann", 3))
     with pytest.raises(ApiError) as caught:
         await link.ask(CALLER, READ)
-    assert caught.value.message == auth_ops.AUTH_OLD_REVISION
+    assert caught.value.message == Reason.AUTH_OLD_REVISION.message
     assert len(cluster[1].requests) == link_module.STALE_ATTEMPTS_MAX
 
 

@@ -20,7 +20,6 @@ from metastore.client.connections.discovery import QUARANTINED_S, Discovery
 from metastore.client.errors import WrongVersion
 from metastore.client.results import ReplicaCheck, ReplicaState, decode_result
 from metastore.client.tests.fake_node import ARRIVES_S, WAIT_S
-from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import MemberAddresses
 from metastore.transport.protocol.member_ops import CheckReplicas
 from metastore.transport.protocol.operations import (
@@ -103,7 +102,7 @@ def test_a_corrupt_replica_is_tried_again_after_a_pause() -> None:
 def test_a_write_to_a_corrupt_cluster_raises_cluster_corrupt(
     cluster: Any,
 ) -> None:
-    cluster.answers[Put] = [int(Code.DATA_LOSS), schema.CORRUPT_CLUSTER]
+    cluster.answers[Put] = [int(Code.DATA_LOSS), "CORRUPT_CLUSTER"]
     with (
         Client(cluster.leader.address) as client,
         pytest.raises(ClusterCorrupt, match="corrupt cluster") as caught,

@@ -14,6 +14,7 @@ from click.testing import Result
 from metastore.cli import addresses
 from metastore.cli.cluster import member as member_module
 from metastore.transport.encryption.secret import create_secret_file
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import (
     Announcement,
     ChangeMembers,
@@ -23,7 +24,6 @@ from metastore.transport.protocol.member_ops import (
     Promote,
     Remove,
 )
-from metastore.transport.protocol.results import Code
 
 Run = Callable[..., Result]
 
@@ -169,7 +169,7 @@ def test_transfer_prints_the_new_leader(make_cluster: Any, run: Run) -> None:
 def test_a_refused_member_command_exits_with_1_and_prints_the_reason(
     cluster: Any, run: Run
 ) -> None:
-    cluster.answers[ChangeMembers] = [Code.FAILED_PRECONDITION, "metastore: start 2 first"]
+    cluster.answers[ChangeMembers] = Reason.NOT_POSSIBLE.detailed("metastore: start 2 first")
     refused = run("member", "remove", "1")
     assert (refused.exit_code, refused.stderr) == (1, "metastore: start 2 first\n")
 

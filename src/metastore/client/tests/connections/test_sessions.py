@@ -21,6 +21,7 @@ from metastore.client.tests.scripted_watches import client_of
 from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.auth_ops import UserHeader
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     LeaseGrant,
     LeaseKeepAlive,
@@ -109,7 +110,7 @@ def test_the_outcome_is_unknown_if_the_reply_was_lost_and_the_store_then_denies_
 ) -> None:
     with client_of(cluster.leader) as client:
         client.put("a", "1")
-        cluster.apply = lambda _: schema.encode_results([(7, "this token was revoked")])
+        cluster.apply = lambda _: schema.encode_results([Reason.UNKNOWN_TOKEN.failure])
         cluster.leader.script.append("hang_up")
         with pytest.raises(OutcomeUnknown, match="revoked"):
             client.put("a", "2")
@@ -119,14 +120,14 @@ def test_a_write_whose_reply_was_too_large_to_keep_is_reported_as_applied(cluste
     with client_of(cluster.leader) as client:
         client.put("a", "1")
         (replies,) = cluster.sessions.values()
-        refusal = [[int(Code.FAILED_PRECONDITION), schema.REPLY_TOO_LARGE]]
+        refusal = [[int(Code.FAILED_PRECONDITION), "REPLY_TOO_LARGE"]]
         replies[2] = schema.encode_results(refusal)
         with pytest.raises(OutcomeUnknown, match="was applied"):
             client.put("a", "2")
 
 
 def test_a_refused_operation_is_not_mistaken_for_a_refused_session(cluster: Any) -> None:
-    exists = [int(Code.FAILED_PRECONDITION), schema.LEASE_EXISTS]
+    exists = [int(Code.FAILED_PRECONDITION), "LEASE_EXISTS"]
     cluster.answers[LeaseGrant] = exists
     with client_of(cluster.leader) as client, pytest.raises(RequestRefused, match="exists"):
         client.lease(10, 7)
@@ -139,7 +140,7 @@ def test_a_write_gets_a_new_number_if_the_cluster_counts_its_number_as_answered(
     with client_of(cluster.leader) as client:
         client.put("a", "1")
         (replies,) = cluster.sessions.values()
-        refusal = [[int(Code.FAILED_PRECONDITION), schema.SESSION_ANSWERED]]
+        refusal = [[int(Code.FAILED_PRECONDITION), "SESSION_ANSWERED"]]
         replies[2] = schema.encode_results(refusal)
         assert client.put("a", "2").revision == 3
     assert numbers(cluster.leader) == [1, 2, 3]
@@ -192,7 +193,7 @@ def test_closing_the_client_ends_a_write_with_a_lost_reply_as_unknown(cluster: A
 
 
 def test_a_refused_session_ends_the_writes_that_wait_for_it(cluster: Any) -> None:
-    cluster.answers[SessionOpen] = [12, "no sessions here"]
+    cluster.answers[SessionOpen] = [12, "LATER", "no sessions here"]
     with client_of(cluster.leader) as client:
         with pytest.raises(InvalidRequest, match="no sessions here"):
             client.put("a", "1")

@@ -12,14 +12,9 @@ from metastore.etcd.access.authenticator import INVALID_TOKEN, NO_SECRET, Authen
 from metastore.etcd.access.passwords import Passwords
 from metastore.etcd.access.tokens import Claims, SimpleTokens, TokenSubject
 from metastore.etcd.calls import ApiError, Caller, UserIdentity
-from metastore.etcd.failures import TIMED_OUT
+from metastore.etcd.failures import AUTH_NOT_ENABLED, TIMED_OUT
 from metastore.etcd.tests.access.access_setup import CHEAP, SECRET, Setup, logged_in, refused
-from metastore.transport.protocol.auth_ops import (
-    AUTH_NOT_ENABLED,
-    AuthEnable,
-    CredentialsOk,
-    UserFlag,
-)
+from metastore.transport.protocol.auth_ops import AuthEnable, CredentialsOk, UserFlag
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.results import StoreOk
 from metastore.transport.protocol.rules import SECRET_BYTES

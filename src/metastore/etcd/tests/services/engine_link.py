@@ -58,7 +58,7 @@ class EngineLink:
         self.asked.append((caller, operation, level))
         (result,) = self.apply(operation)
         if isinstance(result, Failure):
-            raise ApiError(Status(result.code), result.message)
+            raise ApiError(Status(result.code), result.message, result.reason)
         if isinstance(result, RangeOk) and len(result.rows) > self.answer_keys_max:
             raise ResultTooLarge("too many bytes for one")
         if self.slow_txns is not None and type(operation) is Txn:

@@ -17,15 +17,9 @@ from metastore.etcd.services.auth import AuthService
 from metastore.etcd.tests.services.engine_link import EngineLink
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.tokens import Token, format_url
-from metastore.transport.protocol.auth_ops import (
-    PERMISSION_DENIED,
-    USER_EMPTY,
-    Permission,
-    RoleGrant,
-    TokenAdd,
-    TokenRevoke,
-)
+from metastore.transport.protocol.auth_ops import Permission, RoleGrant, TokenAdd, TokenRevoke
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Operation
 from metastore.transport.protocol.results import Result
 from metastore.transport.protocol.schema import put, range_
@@ -112,8 +106,8 @@ async def test_a_caller_without_permission_causes_no_password_hash(
     monkeypatch.setattr(gateway.access.passwords, "hash", never)
     service = gateway.service
     for caller, answer in (
-        (NOBODY, (3, USER_EMPTY)),
-        (ann, (7, PERMISSION_DENIED)),
+        (NOBODY, (3, Reason.USER_EMPTY.message)),
+        (ann, (7, Reason.PERMISSION_DENIED.message)),
         (Caller("no token"), (16, INVALID_TOKEN)),
     ):
         add = rpc.AuthUserAddRequest(name="x", password="p")
@@ -149,7 +143,7 @@ async def test_disabling_auth_invalidates_all_tokens_even_after_it_is_enabled_ag
     await gateway.service.auth_enable(rpc.AuthEnableRequest(), NOBODY)
     for one in (gateway, other):
         assert await outcome(one.service.user_get(get, root)) == (16, INVALID_TOKEN)
-        assert await outcome(one.service.user_get(get, NOBODY)) == (3, USER_EMPTY)
+        assert await outcome(one.service.user_get(get, NOBODY)) == (3, Reason.USER_EMPTY.message)
 
 
 async def test_a_certificate_is_accepted_by_a_gateway_that_cached_auth_as_disabled(
@@ -174,7 +168,7 @@ async def test_an_invalid_role_grant_by_an_unprivileged_user_returns_permission_
     without = rpc.AuthRoleGrantPermissionRequest(name="role")
     unknown = rpc.AuthRoleGrantPermissionRequest(name="role", perm=authpb.Permission(permType=7))
     for request in (without, unknown):
-        assert await outcome(grant(request, ann)) == (7, PERMISSION_DENIED)
+        assert await outcome(grant(request, ann)) == (7, Reason.PERMISSION_DENIED.message)
         assert (await outcome(grant(request, root)))[0] == 3
     assert RoleGrant not in actions_of(gateway.link)
 

@@ -11,10 +11,10 @@ from msgspec import structs
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services.cluster import ClusterService
-from metastore.transport.protocol.auth_ops import PERMISSION_DENIED, Need
+from metastore.transport.protocol.auth_ops import Need
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import (
-    WOULD_LOSE_QUORUM,
     Announcement,
     ListMembers,
     MemberChange,
@@ -55,7 +55,7 @@ class MembersLink:
 
     async def check(self, caller: Caller, need: Need) -> None:
         if not self.may_admin:
-            raise ApiError(Status.PERMISSION_DENIED, PERMISSION_DENIED)
+            raise ApiError(Status.PERMISSION_DENIED, Reason.PERMISSION_DENIED.message)
         if (caller, need) != (CALLER, Need.ADMIN):
             raise AssertionError("asked for another right, or for somebody else")
 
@@ -278,25 +278,33 @@ def test_the_peer_url_of_a_member_can_be_changed() -> None:
 
 
 @pytest.mark.parametrize(
-    ("code", "text", "expected"),
+    ("reason", "text", "expected"),
     [
-        (5, "metastore: there is no such member: 3; see `member list`", NOT_FOUND),
-        (9, f"{WOULD_LOSE_QUORUM}: of the voters 1, 2 only 1 answers", UNHEALTHY),
-        (9, "metastore: tcp://h9:2380 is an address of node 5; give", EXISTS),
         (
-            9,
+            Reason.NO_SUCH_MEMBER,
+            "metastore: there is no such member: 3; see `member list`",
+            NOT_FOUND,
+        ),
+        (Reason.WOULD_LOSE_QUORUM, "reworded", UNHEALTHY),
+        (Reason.PEER_IN_USE, "reworded", EXISTS),
+        (
+            Reason.NOT_POSSIBLE,
             "metastore: tcp://h9:5380 is an address of",
             (9, "metastore: h9:5380 is an address of"),
         ),
-        (8, "metastore: a cluster can have at most 64 members; remove one first", None),
-        (14, "etcdserver: request timed out", None),
+        (
+            Reason.TOO_MANY_MEMBERS,
+            "metastore: a cluster can have at most 64 members; remove one first",
+            None,
+        ),
+        (None, "etcdserver: request timed out", None),
     ],
 )
 def test_an_error_of_the_leader_is_replaced_by_the_matching_etcd_error_if_there_is_one(
-    code: int, text: str, expected: tuple[int, str] | None
+    reason: Reason | None, text: str, expected: tuple[int, str] | None
 ) -> None:
-    link = three()
-    link.refusal = ApiError(Status(code), text)
+    link, code = three(), Status(reason.failure.code) if reason else Status.UNAVAILABLE
+    link.refusal = ApiError(code, text, reason)
     assert refusal(link, "update", ID=3, peerURLs=[NEW]) == (expected or (code, text))
     assert refusal(link, "add", peerURLs=[NEW]) == (expected or (code, text))
 
@@ -305,7 +313,7 @@ def test_a_promotion_that_the_leader_refuses_returns_the_matching_etcd_error() -
     link = three(info(4, "learner"))
     link.refusal = ApiError(Status(9), "metastore: node 4 has not caught up with the log yet; see")
     assert refusal(link, "promote", ID=4) == NOT_READY
-    link.refusal = ApiError(Status(9), f"{WOULD_LOSE_QUORUM}: of the voters")
+    link.refusal = ApiError(Status(9), "reworded", Reason.WOULD_LOSE_QUORUM)
     assert refusal(link, "promote", ID=4) == UNHEALTHY
 
 
@@ -315,6 +323,6 @@ def test_member_changes_require_admin_permission_but_the_list_does_not(method: s
     link.may_admin = False
     fields = {"ID": 4} if method in ("remove", "promote") else {"peerURLs": [NEW]}
     fields |= {"ID": 4} if method == "update" else {}
-    assert refusal(link, method, **fields) == (7, PERMISSION_DENIED)
+    assert refusal(link, method, **fields) == (7, Reason.PERMISSION_DENIED.message)
     assert not link.levels
     assert answer(link, "list").members

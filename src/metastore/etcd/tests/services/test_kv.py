@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from metastore.etcd.calls import ApiError, Status
-from metastore.etcd.failures import TOO_LARGE
+from metastore.etcd.failures import INVALID_SORT_OPTION, TOO_LARGE
 from metastore.etcd.protocol.messages import mvcc, rpc
 from metastore.etcd.services import translation
 from metastore.etcd.services.kv import SHARED_BYTES_MAX, KvService
@@ -15,6 +15,7 @@ from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, header
 from metastore.transport.limits import DEFAULT_LIMITS, RequestLimits
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Reason
 
 
 @pytest.fixture
@@ -81,7 +82,7 @@ async def test_a_small_put_and_the_read_of_one_key_are_served_without_a_task(
     levels = [level for _, _, level in link.asked]
     assert levels == [ReadLevel.LINEARIZABLE, ReadLevel.LINEARIZABLE, ReadLevel.LOCAL]
     service.start_put(put(b"a", lease=9), CALLER, call)
-    assert call.outcomes[-1].message == schema.LEASE_NOT_FOUND
+    assert call.outcomes[-1].message == Reason.LEASE_NOT_FOUND.message
 
 
 async def test_only_small_operations_are_served_without_a_task(
@@ -127,9 +128,9 @@ def put_of(total_bytes: int, **options: Any) -> Any:
 @pytest.mark.parametrize("value", [-1, 9])
 def test_an_unknown_sort_option_is_refused(option: str, value: int) -> None:
     request = rpc.RangeRequest(key=b"k", **{option: value})
-    assert refused(to_range, request) == schema.INVALID_SORT_OPTION
+    assert refused(to_range, request) == INVALID_SORT_OPTION
     inside = rpc.TxnRequest(failure=[rpc.RequestOp(request_range=request)])
-    assert refused(partial(to_txn, limits=DEFAULT_LIMITS), inside) == schema.INVALID_SORT_OPTION
+    assert refused(partial(to_txn, limits=DEFAULT_LIMITS), inside) == INVALID_SORT_OPTION
 
 
 @pytest.mark.parametrize("limits", [DEFAULT_LIMITS, RequestLimits(size_bytes=4000)])

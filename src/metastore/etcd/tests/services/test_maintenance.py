@@ -11,8 +11,9 @@ from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import TIMED_OUT
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services.maintenance import MaintenanceService
-from metastore.transport.protocol.auth_ops import PERMISSION_DENIED, USER_EMPTY, Need
+from metastore.transport.protocol.auth_ops import Need
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import MoveLeader, MoveOk
 from metastore.transport.protocol.operations import Alarm, AlarmChange, ListAlarms, Unquarantine
 from metastore.transport.protocol.results import AlarmsOk, HashOk, Ok, StoreOk
@@ -209,8 +210,12 @@ def test_checksums_have_32_bits_and_are_of_the_own_node() -> None:
 )
 def test_checksums_and_defragment_require_admin_permission(name: str, request_: Any) -> None:
     for code, text, reported in (
-        (Status.INVALID_ARGUMENT, USER_EMPTY, (2, "auth: user name is empty")),
-        (Status.PERMISSION_DENIED, PERMISSION_DENIED, (2, "auth: permission denied")),
+        (Status.INVALID_ARGUMENT, Reason.USER_EMPTY.message, (2, "auth: user name is empty")),
+        (
+            Status.PERMISSION_DENIED,
+            Reason.PERMISSION_DENIED.message,
+            (2, "auth: permission denied"),
+        ),
         (Status.UNAUTHENTICATED, INVALID_TOKEN, (2, "auth: invalid auth token")),
         (Status.UNAVAILABLE, TIMED_OUT, (14, TIMED_OUT)),  # unrelated to permissions
     ):

@@ -11,6 +11,7 @@ from metastore.etcd.services import kv, ranges
 from metastore.etcd.services.kv import KvService
 from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, fill, header
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Compact, Flag
 
 
@@ -101,7 +102,7 @@ async def test_a_range_at_a_requested_revision_fails_if_that_revision_is_compact
     link.before_ask = [lambda: None, lambda: link.apply(Compact(52, True))]
     with pytest.raises(ApiError) as caught:
         await service.range(all_keys(revision=51), CALLER)
-    assert caught.value.message == schema.COMPACTED
+    assert caught.value.message == Reason.COMPACTED.message
     assert len(link.asked) == 2
 
 
@@ -118,7 +119,7 @@ async def test_a_range_fails_after_too_many_compactions(
     link.before_ask = [compact] * 20
     with pytest.raises(ApiError) as caught:
         await service.range(all_keys(), CALLER)
-    assert caught.value.message == schema.COMPACTED
+    assert caught.value.message == Reason.COMPACTED.message
     assert len(link.asked) == 2 * ranges.ATTEMPTS_MAX
 
 
