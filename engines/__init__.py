@@ -3,6 +3,7 @@
     store, durable_log       what a node calls; contract.py has the values and errors of the calls
     state                    applies the entries of the log to the state of the cluster
     mvcc                     the semantics of keys, with reading/ and validation.py
+    meter                    the budget of a request, and the slices in which it is carried out
     transactions             transactions and atomic operations
     queues                   the claims of messages; queue_search.py finds the free ones
     rate_limits              the counters of rate limits

@@ -11,9 +11,6 @@ from msgspec import Struct
 from metastore.engines.records import KeyValue
 from metastore.transport.protocol.raft_status import RaftStatus as RaftStatus
 
-# In place of a reply: the request was not carried out, because the earlier requests of its entry
-# have read too much. The client can send it again.
-SKIPPED = b""
 STANDALONE = "standalone"
 
 
@@ -120,7 +117,7 @@ class EntryUnreadable(FromLaterRelease):
 class Applied(Struct, frozen=True):
     """The replies to the requests of one applied entry, in the order of the requests.
 
-    Each reply is encoded by schema.encode_results, or is SKIPPED."""
+    Each reply is encoded by schema.encode_results."""
 
     index: int
     replies: Sequence[bytes]

@@ -1,39 +1,25 @@
 """The key-value semantics of etcd: the effect and the result of each operation, for all engines.
 
-The largest parts are in ranges.py and transactions.py. The code is deterministic: it uses no clock,
-no random numbers and no hash order. The space quota is not checked here; state.py refuses writes
-while the alarm NOSPACE is set.
+The largest parts are in reading/ranges.py and transactions.py. The code is deterministic: it uses
+no clock, no random numbers and no hash order. The space quota is not checked here; state.py refuses
+writes while the alarm NOSPACE is set.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain
+from collections.abc import Iterator
 from operator import itemgetter
 
 from metastore.engines import transactions
 from metastore.engines.contract import Event, KeySpan, StorageDamaged
 from metastore.engines.leases import Leases
 from metastore.engines.meta_rows import Scalars
-from metastore.engines.reading.range_counts import OldCounts
-from metastore.engines.reading.ranges import old_records, pages, read_range
-from metastore.engines.reading.response_budget import (
-    Kept,
-    ReadUnfinished,
-    ResponseBudget,
-)
-from metastore.engines.reading.write_costs import (
-    PlainOperation,
-    WriteBudget,
-    first_records,
-    records_read,
-)
+from metastore.engines.meter import Meter
+from metastore.engines.reading.metered import MeteredRecords, ReplicatedRecords
+from metastore.engines.reading.ranges import read_range
 from metastore.engines.records import (
     CREATE,
     KEY,
     LEASE,
     MOD,
-    SLICE_COST_OF_READ,
-    SLICE_COST_OF_SEARCH,
-    VALUE,
     VERSION,
     KeyValue,
     Records,
@@ -74,13 +60,7 @@ from metastore.transport.protocol.results import (
 # The number of changes that a physical Compact processes before its reply. The rest is processed in
 # the background, because a long history would block the loop of every node.
 COMPACT_AT_ONCE_CHANGES = 1_000
-DELETED_AT_ONCE = 500  # keys in one slice; takes about 2 ms in memory, and 10 ms with RocksDB
-BYTES_PER_KEY = 4096  # deleting values of this size counts as one more key of the slice
-KEY_COPIES = 6  # how often RocksDB writes a key to delete it, which matters for very long keys
 EVENTS_MAX = 1_000  # a delete adds no events beyond this number; see `unreported`
-# Small operations can replace or delete large values, which the events and the unwritten changes of
-# an engine then hold in memory. After so many bytes, both are released.
-REPLACED_BYTES_MAX = 16 << 20
 
 
 class KeySpace:
@@ -88,16 +68,19 @@ class KeySpace:
 
     Methods with an `operation` return its result. The operation must have been checked by
     schema.decode_request. Methods that can take long work in slices. Between two slices, the key
-    space can contain a part of a revision, which no client may see.
+    space can contain a part of a revision, which no client may see. Operations use the records
+    through `metered`, and can raise BudgetExceeded before their first change (meter.py).
 
     A key changes at most once per revision. Snapshots, watches and the engines rely on that. All
     changes go through `put_at` and `delete_at`, which enforce it.
 
     Every new version is appended to `events`, unless `events` is None. The events of a large delete
-    are left out, and so are events with many replaced bytes. `unreported` includes their keys."""
+    are left out, and `unreported` includes their keys."""
 
     def __init__(self, records: Records, leases: Leases, scalars: Scalars) -> None:
         self.records = records
+        self.meter = Meter()
+        self.metered = ReplicatedRecords(self, self.meter)
         self.revision = scalars.revision
         self.compacted_revision = scalars.compacted_revision
         self.size_bytes = scalars.size_bytes
@@ -107,20 +90,12 @@ class KeySpace:
         self.events: list[Event] | None = None
         self.unreported: KeySpan | None = None
         self.compaction_pauses = 0  # the number of readers that still need the old versions
-        # The limit of the read-only request that is being served; None while entries are applied.
-        self.budget: ResponseBudget | None = None
-        # The limit of the request that is being applied; None while reads are served.
-        self.write_budget: WriteBudget | None = None
-        self.replaceable_bytes = REPLACED_BYTES_MAX  # if negative, the caller must call `end_slice`
-        self.left_in_slice: float = DELETED_AT_ONCE  # likewise if it is not positive
         # The attempts to change a key twice in one revision. Each one is a bug of an operation.
         self.repeated_changes = 0
         self._last_delete_revision = 0
         self.now_ms = 0  # the time in the entry that is being applied, if it has one
         self._physically_compacted = 0
         self._is_compaction_urgent = False
-        self._slice_keys = DELETED_AT_ONCE
-        self._old_counts = OldCounts()
         self._leases = leases
         self._get = records.get  # the hot path
         self._put = records.put
@@ -130,91 +105,9 @@ class KeySpace:
             refusal = put_refusal(operation) or self._put_problem(operation)
             if refusal is not None:
                 return refusal
-            if operation.has_read_cost and self.write_budget is not None:
-                self.write_budget.check()
-                if (previous := self._get(operation.key)) is not None:
-                    self.write_budget.take_one(previous)
+            if operation.has_read_cost:
+                self.metered.take(operation.key)
         return self.put_at(operation, self.revision + 1)
-
-    def charge(self, operations: Sequence[PlainOperation]) -> Sliced[None]:
-        """Counts what the operations will read against `write_budget`. Must be called before they
-        are carried out. Raises BudgetExceeded."""
-        budget = self.write_budget
-        if budget is None or not any(operation.has_read_cost for operation in operations):
-            return
-        budget.check_work()
-        for item in records_read(budget, self.records, operations):
-            if not isinstance(item, int):
-                budget.take_one(item)
-            self.left_in_slice -= SLICE_COST_OF_READ * (item if isinstance(item, int) else 1)
-            if self.left_in_slice <= 0:
-                yield from self.end_slice()
-        puts_before = 0
-        for operation in operations:
-            if isinstance(operation, Range):
-                yield from self._charge_unreturned(budget, operation, puts_before)
-            puts_before += isinstance(operation, Put)
-
-    def _charge_unreturned(
-        self, budget: WriteBudget, operation: Range, puts_before: int
-    ) -> Sliced[None]:
-        """Counts the work of a range beyond the records that it returns: its count, and the record
-        after its limit. RocksDB loads the values of these records, so they must be visited here."""
-        key, end, flags = operation.key, operation.range_end, operation.flags
-        is_old = bool(end) and operation.revision > 0
-        is_limited = 0 < operation.limit < rules.LIMIT_MAX and not operation.reads_whole_range
-        reads_more = bool(flags & Flag.COUNT_ONLY or (end and is_limited))
-        if is_old or reads_more:
-            budget.check_work()
-            self.add_work(rules.OLD_RANGE_WORK if is_old else rules.COUNT_WORK + puts_before)
-        if not reads_more:
-            return
-        items: Iterable[KeyValue | int]
-        limit = operation.limit + 1 if flags & Flag.NO_COUNT and not flags & Flag.COUNT_ONLY else 0
-        if operation.revision > 0:
-            items = old_records(self.records, key, end, operation.revision)
-        else:
-            items = chain.from_iterable(pages(self.records, key, end, limit or rules.SLICE_KEYS))
-        # Counted by record, because the pages of an old revision differ between replicas.
-        key_bytes, size = rules.OLD_COUNTED_KEY_BYTES if is_old else rules.COUNTED_KEY_BYTES, 0
-        for item in first_records(items, limit or rules.LIMIT_MAX):
-            if not isinstance(item, int):
-                units, size = divmod(
-                    size + key_bytes + record_bytes(item), rules.BYTES_PER_WORK_UNIT
-                )
-                self.add_work(units)
-            self.left_in_slice -= SLICE_COST_OF_READ * (item if isinstance(item, int) else 1)
-            if self.left_in_slice <= 0:
-                yield from self.end_slice()
-            if budget.work_left < 0:
-                return  # this range still gets its count, but no later one does
-
-    def examine(self, key: bytes) -> KeyValue | None:
-        """Returns the live record of a key that the operation neither returns nor replaces, and
-        counts the read as work. Without this limit, each of thousands of small operations could
-        read the same large value from the disk."""
-        record = self._get(key)
-        self.left_in_slice -= SLICE_COST_OF_READ
-        if record is not None and (size := len(record[VALUE])) >= rules.BYTES_PER_WORK_UNIT:
-            self.add_work(size // rules.BYTES_PER_WORK_UNIT)
-        return record
-
-    def examined(self, records: Sequence[KeyValue]) -> None:
-        """Counts records that the caller has read, as `examine` does."""
-        self.left_in_slice -= len(records) * SLICE_COST_OF_READ
-        self.add_work(total_bytes(records) // rules.BYTES_PER_WORK_UNIT)
-
-    def add_work(self, units: int) -> None:
-        """Counts work against the slice and `write_budget`. Never raises."""
-        self.left_in_slice -= units * SLICE_COST_OF_READ
-        if self.write_budget is not None:
-            self.write_budget.work_left -= units
-
-    def check_work(self) -> None:
-        """Raises BudgetExceeded if the request has used up its work. An operation may call this
-        method only before its first change."""
-        if self.write_budget is not None:
-            self.write_budget.check_work()
 
     def put_at(self, operation: Put, revision: int) -> PutOk:
         """Carries out a put that was already found to be valid, at `revision`.
@@ -240,7 +133,7 @@ class KeySpace:
                 self._move(key, old_lease, lease)
             record = (key, value, created, revision, version + 1, lease)
             self.live_bytes += len(value) - len(old_value)
-            self.replaceable_bytes -= len(old_value)
+            self.meter.slice_left -= len(old_value)  # it stays in memory until the next pause
         self._put(record, previous)
         self.put_count += 1
         self.revision = revision
@@ -281,25 +174,12 @@ class KeySpace:
         if new:
             self._leases.attach(new, key)
 
-    def begin_slice(self, keys_max: int) -> None:
-        """Begins a slice. This one and all later ones end after about `keys_max` deleted keys, or
-        after other work that takes as long.
-
-        Operations share a slice, so many small deletes are interrupted like a large one."""
-        self._slice_keys = self.left_in_slice = keys_max
-        self.replaceable_bytes = REPLACED_BYTES_MAX
-
-    def end_slice(self) -> Sliced[None]:
-        """Pauses, so that the engine writes its changes and the node serves its peers. Drops the
-        events if they hold too many replaced bytes."""
-        if self.replaceable_bytes < 0:
-            self.replaceable_bytes = REPLACED_BYTES_MAX
-            if self.events:
-                keys = [record[KEY] for record, _ in self.events]
-                self._leave_unreported(min(keys), max(keys))
-                self.events.clear()
-        yield
-        self.left_in_slice = self._slice_keys
+    def drop_events(self) -> None:
+        """Frees the events, which keep replaced values in memory."""
+        if self.events:
+            keys = [record[KEY] for record, _ in self.events]
+            self._leave_unreported(min(keys), max(keys))
+            self.events.clear()
 
     def _leave_unreported(self, first: bytes, last: bytes) -> None:
         lowest, highest = self.unreported or (first, last)
@@ -309,7 +189,7 @@ class KeySpace:
         if not operation.key:
             return NO_KEY
         if operation.has_read_cost:
-            yield from self.charge((operation,))
+            yield from read_range(self.metered, transactions.previous_range(operation))
         return (yield from self.delete_range_at(operation, self.revision + 1))
 
     def delete_range_at(self, operation: DeleteRange, revision: int) -> Sliced[DeleteOk]:
@@ -317,15 +197,10 @@ class KeySpace:
 
         If the range contains no key, the revision of the store does not change."""
         self.delete_count += 1
-        self.left_in_slice -= SLICE_COST_OF_SEARCH if operation.range_end else 0
         deleted_count = 0
         previous: list[KeyValue] = []
-        for deleted in pages(self.records, operation.key, operation.range_end, self._slice_keys):
-            if total_bytes(deleted) <= rules.PAGE_BYTES:
-                yield from self.delete_at(deleted, revision)
-            else:  # a slice must be able to end between large records
-                for record in deleted:
-                    yield from self.delete_at([record], revision)
+        for deleted in self.metered.pages_to_delete(operation.key, operation.range_end):
+            yield from self.delete_at(deleted, revision)
             deleted_count += len(deleted)
             if operation.flags & Flag.PREV_KV:
                 previous += deleted
@@ -333,7 +208,7 @@ class KeySpace:
 
     def delete_leased(self, lease: int) -> Sliced[None]:
         """Deletes all keys of the lease, in key order and at one revision."""
-        revision, limit = self.revision + 1, min(rules.SLICE_KEYS, self._slice_keys)
+        revision, limit = self.revision + 1, min(rules.SLICE_KEYS, self.meter.slice_keys)
         while keys := self._leases.keys_of(lease)[:limit]:
             deleted, size = [], 0
             for record in map(self._get, keys):
@@ -354,94 +229,45 @@ class KeySpace:
         if revision <= self.revision:
             revision = self._revision_after(self.revision in map(itemgetter(MOD), deleted))
         self._last_delete_revision = revision
-        tombstones = self.records.delete(deleted, revision)
+        tombstones = self.metered.delete(deleted, revision)
         leased: dict[int, list[bytes]] = {}
         for record in deleted:
             if record[LEASE]:
                 leased.setdefault(record[LEASE], []).append(record[KEY])
         for lease, keys in leased.items():
             self._leases.detach_all(lease, keys)
-        key_bytes = total_bytes(tombstones)
-        self.size_bytes += key_bytes
-        deleted_bytes = total_bytes(deleted)
-        self.live_bytes -= deleted_bytes
+        self.size_bytes += total_bytes(tombstones)
+        self.live_bytes -= total_bytes(deleted)
         self.revision = revision
         if self.events is not None and len(self.events) + len(deleted) <= EVENTS_MAX:
             self.events.extend(zip(tombstones, deleted, strict=True))
         elif self.events is not None:
             self._leave_unreported(deleted[0][KEY], deleted[-1][KEY])
-        self.left_in_slice -= len(deleted) + deleted_bytes // BYTES_PER_KEY
-        if key_bytes > len(deleted) * BYTES_PER_KEY:
-            self.left_in_slice -= KEY_COPIES * key_bytes // BYTES_PER_KEY
-        self.replaceable_bytes -= deleted_bytes
-        if self.replaceable_bytes < 0 or self.left_in_slice <= 0:
-            yield from self.end_slice()
+        if self.meter.should_pause():
+            yield
 
     def range(
-        self, operation: Range, *, may_encode: bool = False, kept: Kept | None = None
-    ) -> RangeOk | Failure:
-        """Carries out a range. The result contains the records, not copies.
-        With `may_encode`, the result can contain EncodedRecords.
-
-        Raises BudgetExceeded if the operation reads more than `budget` allows. With `kept`, which
-        is for `range_in_slices`, raises ReadUnfinished instead."""
+        self, operation: Range, records: MeteredRecords | None = None
+    ) -> RangeOk | Failure | Sliced[RangeOk]:
+        """Carries out a range in the log, or for a read-only request with its own `records`. The
+        result contains the records, not copies. A single key needs no generator."""
         self.range_count += 1
-        key, revision = operation.key, operation.revision
-        if (
-            key
-            and type(operation) is Range
-            and not (operation.range_end or revision or operation.flags)
-        ):
-            record = self._get(key)
-            if record is None:
-                return RangeOk(self.revision, (), False, 0)
-            if self.budget is not None:
-                self.budget.take_one(record)
-            return RangeOk(self.revision, (record,), False, 1)
+        key, revision, records = operation.key, operation.revision, records or self.metered
         if not key:
             return NO_KEY
+        if type(operation) is Range and not (operation.range_end or revision or operation.flags):
+            rows = () if (record := records.take(key)) is None else (record,)
+            return RangeOk(self.revision, rows, False, len(rows))
         if revision > self.revision:
             return IN_THE_FUTURE
         if 0 < revision < self.compacted_revision:
             return COMPACTED_AWAY
-        budget = (
-            self.budget if kept is None else ResponseBudget(rules.LIMIT_MAX, rules.LIMIT_MAX, kept)
-        )
-        result = read_range(
-            self.records,
-            operation,
-            self.revision,
-            self._old_counts,
-            budget,
-            may_encode=may_encode,
-            is_writing=kept is not None,
-        )
-        self.left_in_slice -= SLICE_COST_OF_SEARCH + len(result.rows) * SLICE_COST_OF_READ
-        return result
+        return read_range(records, operation, may_encode=True)
 
-    def charged_range(self, operation: Range) -> Sliced[Result]:
-        """Carries out a range outside of a transaction, within `write_budget`."""
-        key, revision = operation.key, operation.revision
-        if key and (revision <= 0 or self.compacted_revision <= revision <= self.revision):
-            yield from self.charge((operation,))
-        return (yield from self.range_in_slices(operation))
-
-    def range_in_slices(self, operation: Range) -> Sliced[RangeOk | Failure]:
-        """Carries out a range. In a write, which `charge` has accepted, pauses while the range
-        counts or skips many keys."""
-        kept: Kept | None = None if self.write_budget is None else {}
-        while True:
-            try:
-                return self.range(operation, kept=kept)
-            except ReadUnfinished:
-                if kept is None:
-                    raise
-                self.range_count -= 1
-                yield from self.end_slice()
-
-    def txn(self, operation: Txn) -> Sliced[Result]:
+    def txn(self, operation: Txn, records: MeteredRecords | None = None) -> Sliced[Result]:
+        """Carries out a transaction; `records` is as in `range`."""
         self.txn_count += 1
-        return transactions.execute(self, self._leases, operation)
+        return transactions.execute(self, self._leases, operation, records or self.metered)
 
     def atomic(self, operation: AtomicOperation) -> Sliced[Result]:
         if (

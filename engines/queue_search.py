@@ -18,7 +18,6 @@ from metastore.engines.meta_rows import MetaRow
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import (
     KEY,
-    SLICE_COST_OF_SEARCH,
     VERSION,
     KeyValue,
     Sliced,
@@ -154,7 +153,7 @@ class Search:
         self.head = None
         while not self._is_out_of_work():
             if self._freed:
-                if (record := keys.examine(queue + self._freed[0])) is None:
+                if (record := keys.metered.get(queue + self._freed[0])) is None:
                     del self._freed[0]
                     continue
             elif self._page or self._read_page():
@@ -165,20 +164,18 @@ class Search:
             # The claim deletes an invalid key like an index key without a body, so that no later
             # search has to skip it.
             parsed = parse_index_key(index_key)
-            if parsed is None or keys.examine(queue + TAKEN + index_key) is None:
+            if parsed is None or keys.metered.get(queue + TAKEN + index_key) is None:
                 self.head = FreeIndexKey(record, index_key, *(parsed or (b"", 0, 0)))
                 return
             self._pass_key()
-            keys.add_work(rules.SKIP_WORK)
-            if keys.left_in_slice <= 0:
-                yield from keys.end_slice()
+            keys.meter.spend(rules.SKIP_WORK)
+            if keys.meter.should_pause():
+                yield
 
     def _read_page(self) -> bool:
         """Reads the next index keys, and returns whether there are any."""
         start, end = self._queue + self._position, prefix_end(self._queue + self._kind)
-        page = self._keys.records.select(start, end, self._page_keys)
-        self._keys.examined(page)
-        self._keys.left_in_slice -= SLICE_COST_OF_SEARCH / 2
+        page = self._keys.metered.select(start, end, self._page_keys)
         if total_bytes(page) < rules.PAGE_BYTES:
             self._page_keys = min(max(2 * self._page_keys, self._wanted), rules.PAGE_KEYS_MAX)
         else:
@@ -194,8 +191,7 @@ class Search:
             self._position = self._page.pop()[KEY][len(self._queue) :] + b"\0"
 
     def _is_out_of_work(self) -> bool:
-        budget = self._keys.write_budget
-        self.is_unfinished = budget is not None and budget.work_left < 0
+        self.is_unfinished = self._keys.meter.is_exhausted
         return self.is_unfinished
 
     def _resume(self, cursor: Cursor) -> Sliced[None]:
@@ -206,17 +202,15 @@ class Search:
             return
         position, skipped, freed = cursor.position, cursor.skipped, set(cursor.freed)
         index_keys, claims = queue + self._kind, queue + TAKEN + self._kind
-        for number, change in enumerate(keys.records.changes(cursor.revision + 1, keys.revision)):
+        for number, change in enumerate(keys.metered.changes(cursor.revision + 1)):
             if number >= cursor.changes_max or self._is_out_of_work():
                 return
-            keys.examined((change,))
-            keys.add_work(1)
             key = change[KEY]
             if change[VERSION] == 1 and key.startswith(index_keys):
                 freed.add(key[len(queue) :])
             elif not change[VERSION] and key.startswith(claims):
                 skipped -= 1
-                if keys.examine(queue + (index_key := key[len(queue + TAKEN) :])) is not None:
+                if keys.metered.get(queue + (index_key := key[len(queue + TAKEN) :])) is not None:
                     freed.add(index_key)
         for index_key in sorted(freed):
             if index_key >= position:
@@ -226,5 +220,5 @@ class Search:
                 break
             self._freed.append(index_key)
         self._position, self._skipped = position, skipped
-        if keys.left_in_slice <= 0:
-            yield from keys.end_slice()
+        if keys.meter.should_pause():
+            yield

@@ -84,9 +84,9 @@ class QueueOperations:
         ):
             value = join_value(*_claims_and_note(free.record))
             total += (size := 2 * (len(queue) + rules.INDEX_KEY_BYTES) + len(value))
-            if (moves and total > rules.CLAIM_BYTES_MAX) or not self._fits(size):
+            if (moves and total > rules.CLAIM_BYTES_MAX) or not keys.meter.try_hold(size):
                 break
-            keys.add_work(rules.MESSAGE_WORK)
+            keys.meter.spend(rules.MESSAGE_WORK)
             moves.append((free, value))
             yield from timed.advance()
         revision = keys.revision + 1
@@ -110,33 +110,28 @@ class QueueOperations:
                 break
             body = None
             if free.message_id:
-                body = keys.examine(operation.queue + BODIES + free.message_id)
+                body = keys.metered.get(operation.queue + BODIES + free.message_id)
             # The claim writes two keys and the note, and returns the note and the body.
             size = 2 * (len(operation.queue) + rules.INDEX_KEY_BYTES)
             if body is not None:
                 size += len(_claims_and_note(free.record)[1]) + len(body[VALUE])
             total += size
-            if (chosen and total > rules.CLAIM_BYTES_MAX) or not self._fits(size):
+            if (chosen and total > rules.CLAIM_BYTES_MAX) or not keys.meter.try_hold(size):
                 break
-            keys.add_work(rules.MESSAGE_WORK)
+            keys.meter.spend(rules.MESSAGE_WORK)
             chosen.append((free, body))
             yield from search.advance()
         return chosen
 
-    def _fits(self, size_bytes: int) -> bool:
-        budget = self._keys.write_budget
-        return budget is None or budget.take_if_left(size_bytes)
-
     def settle(self, operation: Settle) -> Sliced[Result]:
         """Raises BudgetExceeded, and writes nothing in this case."""
-        keys, queue, get = self._keys, operation.queue, self._keys.records.get
+        keys, queue = self._keys, operation.queue
         if not queue or (parsed := parse_index_key(operation.index_key)) is None:
             return Reason.NOT_AN_INDEX_KEY.failure
-        keys.check_work()
-        claim = keys.examine(queue + TAKEN + operation.index_key)
+        claim = keys.metered.examine(queue + TAKEN + operation.index_key)
         if claim is None or claim[LEASE] != operation.lease or claim[CREATE] > operation.token:
             return SettleOk(keys.revision, False)
-        index_key, revision = get(queue + operation.index_key), keys.revision + 1
+        index_key, revision = keys.metered.get(queue + operation.index_key), keys.revision + 1
         if index_key is not None:  # otherwise another application has deleted the message
             yield from self._leave(operation, index_key, parsed, revision)
         # The claim goes last, so that waiting workers do not take its end for a chance.
@@ -151,18 +146,17 @@ class QueueOperations:
         message_id, _, priority = parsed
         # Large bodies must not use up the work of a request that only returns messages. The next
         # claim then checks the body instead.
-        is_cheap = keys.write_budget is None or keys.write_budget.work_left > rules.WORK_MAX // 2
+        is_cheap = keys.meter.work_left > rules.WORK_MAX // 2
         if is_cheap or ending in (Ending.DONE, Ending.DEAD):
-            read = keys.records.get if ending == Ending.DONE else keys.examine
+            read = keys.records.get if ending == Ending.DONE else keys.metered.get
             body = read(queue + BODIES + message_id)
             if ending == Ending.DONE or body is None:
                 yield from keys.delete_at([body, index_key] if body else [index_key], revision)
                 return
         key, value = index_key[KEY], join_value(0, operation.note)
         if ending == Ending.RELEASE:
-            keys.examined([index_key])
             claims, note = _claims_and_note(index_key)
-            if not self._fits(len(key) + len(note)):
+            if not keys.meter.try_hold(len(key) + len(note)):
                 return  # the claim then counts as an attempt, as if its lease had ended
             value = join_value(max(0, claims - 1), note)
         elif ending == Ending.DEAD:

@@ -17,7 +17,7 @@ import re
 from typing import NamedTuple
 
 from metastore.engines.mvcc import KeySpace
-from metastore.engines.records import KEY, SLICE_COST_OF_SEARCH, VALUE, KeyValue, Sliced
+from metastore.engines.records import KEY, VALUE, KeyValue, Sliced
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import HIT_INDEX, Hit, Put, prefix_end
@@ -62,10 +62,10 @@ def hit(keys: KeySpace, operation: Hit) -> Sliced[Result]:
     prefix, name, amount = operation.prefix, operation.name, operation.amount
     if not prefix or not name or name.startswith(HIT_INDEX):
         return Reason.NO_LIMIT_NAME.failure
-    keys.check_work()
+    keys.meter.check()
     now_ms, revision = keys.now_ms, keys.revision + 1
     index = Index(keys, prefix, revision)
-    stored = _counter_or_none(keys.examine(prefix + name))
+    stored = _counter_or_none(keys.metered.get(prefix + name))
     counter = (stored and stored.at(now_ms)) or Counter(now_ms, operation.window_ms, now_ms, 0, 0)
     weighted = counter.previous * counter.left_ms(now_ms) // counter.window_ms + counter.current
     is_allowed = operation.limit is None or weighted + amount <= operation.limit
@@ -99,7 +99,7 @@ class Index:
         self._prefix = prefix
         self._key = prefix + HIT_INDEX
         self._revision = revision
-        record = keys.examine(self._key)
+        record = keys.metered.get(self._key)
         found = _SUMMARY.fullmatch(record[VALUE]) if record else None
         self._stored = (
             Summary(*map(int, found.groups())) if found else Summary(0, rules.NEVER_MS, 0, 0)
@@ -118,17 +118,16 @@ class Index:
             return True
         keys = self._keys
         start, end = (b"%s%016d" % (self._key, ms) for ms in (self._first_ms, self._now_ms + 1))
-        due = keys.records.select(start, end, rules.VISITS_MAX)
-        keys.examined(due)
+        due = keys.metered.select(start, end, rules.VISITS_MAX)
         names = (one[KEY][len(start) :] for one in due)
-        counters = (_counter_or_none(keys.examine(self._prefix + name)) for name in names)
+        counters = (_counter_or_none(keys.metered.get(self._prefix + name)) for name in names)
         return bool(due) and all(one and one.expires_ms > keys.now_ms for one in counters)
 
     def add(self, name: bytes, expires_ms: int) -> None:
         """Adds an index key. `expires_ms` is a future time on the leader's clock."""
         due_ms = expires_ms + self._offset_ms
         key = b"%s%016d%s" % (self._key, due_ms, name)
-        if self._keys.examine(key) is None:  # a deleted counter can have left it
+        if self._keys.metered.get(key) is None:  # a deleted counter can have left it
             self._keys.put_at(Put(key, b"", 0, 0), self._revision)
             self._entries += 1
             self._first_ms = min(self._first_ms, due_ms)
@@ -139,11 +138,9 @@ class Index:
             return
         start, end = b"%s%016d" % (self._key, self._first_ms), prefix_end(self._key)
         for visits in range(rules.VISITS_MAX + 1):
-            if not (page := keys.records.select(start, end, 1)):
+            if not (page := keys.metered.select(start, end, 1)):
                 self._entries, self._first_ms = 0, rules.NEVER_MS
                 return
-            keys.examined(page)
-            keys.left_in_slice -= SLICE_COST_OF_SEARCH / 2
             start = page[0][KEY]
             if entry := _ENTRY.fullmatch(start, len(self._key)):
                 self._first_ms = int(entry[1])
@@ -157,7 +154,7 @@ class Index:
     def _visit(self, name: bytes) -> Sliced[None]:
         """Deletes the counter of a due entry, or gives it a new entry if it is still in use."""
         keys = self._keys
-        if (record := keys.examine(self._prefix + name)) is None:
+        if (record := keys.metered.get(self._prefix + name)) is None:
             return
         stored = _counter_or_none(record)
         if stored is None or (counter := stored.at(keys.now_ms)) is None:

@@ -5,7 +5,7 @@ record of a deletion and has version 0. The semantics of etcd (mvcc.py and the m
 are written once, on top of this protocol. So an engine only has to store records.
 """
 
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from operator import itemgetter
 from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
@@ -16,11 +16,6 @@ T = TypeVar("T")
 Sliced: TypeAlias = Generator[None, None, T]
 """Work that may take long. Each `next` carries out one slice. The generator returns the result,
 which does not depend on the size of the slices."""
-
-# The share of a slice that other work than a delete takes, where 1 is a deleted key.
-SLICE_COST_OF_OPERATION = 0.1  # so that the largest batch of plain puts needs no pause
-SLICE_COST_OF_READ = 0.125
-SLICE_COST_OF_SEARCH = 6  # the start of a range; RocksDB loads the next value even for an empty one
 
 ChangePosition: TypeAlias = tuple[int, int]
 """A position in the list of changes: (revision, number of earlier changes of this revision)."""
@@ -35,6 +30,8 @@ MOD: Final = 3
 VERSION: Final = 4
 LEASE: Final = 5
 
+NO_END = b"\x00"  # as range_end, this selects all keys from `key` on
+
 
 def at_once(work: Sliced[T]) -> T:
     """Carries out all slices and returns the result."""
@@ -44,6 +41,16 @@ def at_once(work: Sliced[T]) -> T:
     except StopIteration as end:
         result: T = end.value
         return result
+
+
+def end_of(range_end: bytes) -> bytes | None:
+    """Returns the `end` that Records expects for the `range_end` of an operation."""
+    return None if range_end == NO_END else range_end
+
+
+def next_page_keys(page_bytes: int) -> int:
+    """Returns how many records to read after a page of this size."""
+    return rules.SLICE_KEYS if page_bytes < rules.PAGE_BYTES else rules.FIRST_PAGE_KEYS
 
 
 def tombstone(key: bytes, revision: int) -> KeyValue:
@@ -122,20 +129,22 @@ class Records(Protocol):
         The returned version can be a tombstone."""
         ...
 
-    def count(self, start: bytes, end: bytes | None, *, at_once: int = 0) -> int:
-        """Returns the number of live keys in the range.
-
-        May raise ReadUnfinished after `at_once` keys, unless this is 0."""
+    def count(
+        self, start: bytes, end: bytes | None, should_pause: Callable[[int], bool]
+    ) -> Sliced[int]:
+        """Returns the number of live keys in the range when the last slice ends. The records may
+        change between slices. An engine that must read the keys passes that work (meter.py) to
+        `should_pause`."""
         ...
 
     def added_keys(
-        self, start: bytes, end: bytes | None, first: ChangePosition, changes_max: int
+        self, start: bytes, end: bytes | None, first: ChangePosition, last: int, changes_max: int
     ) -> tuple[int, ChangePosition | None]:
-        """Returns how many live keys the changes from `first` on have added to the range. The
-        number is negative if more keys were deleted than created.
+        """Returns how many live keys the changes from `first` to the end of the revision `last`
+        have added to the range. The number is negative if more keys were deleted than created.
 
-        Examines at most `changes_max` changes; 0 means no limit. Also returns the position from
-        which the next call must continue, or None if no change is left."""
+        Examines at most `changes_max` changes. Also returns the position from which the next
+        call must continue, or None if no change is left."""
         ...
 
     def select(self, start: bytes, end: bytes | None, limit: int) -> list[KeyValue]:

@@ -9,7 +9,6 @@ This module does not use the disk. A store keeps the records (records.py) and th
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
 from itertools import chain
 from types import GeneratorType
 from typing import Any, NamedTuple, TypeAlias
@@ -18,19 +17,19 @@ from metastore.engines.alarms import Alarms, allowed
 from metastore.engines.auth.authorizer import Authorizer
 from metastore.engines.auth.operations import CHANGES, READS, AuthOperations
 from metastore.engines.auth.tables import ADMINISTRATOR, AUTH_ROW, AuthTables
-from metastore.engines.contract import SKIPPED, EntryUnreadable, FromLaterRelease, LogEntry
+from metastore.engines.contract import EntryUnreadable, FromLaterRelease, LogEntry
 from metastore.engines.leases import LEASE_ROW, LEASED_ROW, LeaseOperations, Leases
 from metastore.engines.meta_rows import SCALARS_ROW, MetaRow, Scalars, decode_scalars
+from metastore.engines.meter import OPERATION_PACE, BudgetExceeded, Meter
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.queue_search import CURSOR_ROW, Cursors
 from metastore.engines.queues import QueueOperations
 from metastore.engines.rate_limits import hit
+from metastore.engines.reading.metered import LocalRecords
+from metastore.engines.reading.range_counts import OldCounts
 from metastore.engines.reading.ranges import encode_read_results
-from metastore.engines.reading.response_budget import BudgetExceeded
-from metastore.engines.reading.write_costs import WriteBudget
-from metastore.engines.records import SLICE_COST_OF_OPERATION, Records, Sliced, at_once
+from metastore.engines.records import Records, Sliced, at_once
 from metastore.engines.sessions import REPLY_ROW, SESSION_ROW, SessionTable
-from metastore.transport.protocol import rules
 from metastore.transport.protocol.auth_ops import CallerHeader, TokenHeader
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
@@ -125,7 +124,7 @@ class State:
         # never returns the same position twice.
         self._index = 0
         self._position = 0
-        self.entry_cost = 0.0  # of the last entry so far; see write_costs.py
+        self._old_counts = OldCounts()
         self.is_checked = False  # set when an applied entry requests a digest; Store clears it
         self._listing: _Table = {
             # Without the lease clock, because clocks differ between replicas.
@@ -136,10 +135,8 @@ class State:
         self._all_operations = self._operations()
         self._read_table: _Table = {
             **self._all_operations,
+            **self._listing,
             LeaseTimeToLive: self._time_to_live,
-            Range: partial(self.keys.range, may_encode=True),
-            FilteredRange: self.keys.range,
-            Txn: lambda operation: at_once(self.keys.txn(operation)),
         }
         self._choose_tables()
 
@@ -173,54 +170,60 @@ class State:
                 if type(work) is GeneratorType:
                     yield from work
         replies = []
-        self.entry_cost = 0.0
-        budget = self.keys.write_budget = WriteBudget()
-        unused_bytes, unused_work = budget.bytes_left, budget.work_left
         for operations in requests:
-            reply = yield from self._answer(operations, budget)
+            reply = yield from self._answer(operations)
             replies.append(reply)
-            if budget.bytes_left != unused_bytes or budget.work_left != unused_work:
-                self.entry_cost += budget.cost
-                budget = self.keys.write_budget = WriteBudget()
-        self.keys.write_budget = None
         if self.leases.emptied:
             self.leases.remove_emptied(len(entry.data))
         return replies
 
     def read(self, request: bytes | Sequence[Operation]) -> bytes:
-        """Returns the encoded reply to a read-only request, from the current state. The reply is an
-        error if the request is malformed, contains a write or contains Hash."""
+        """Does the same as `begin_read`, at once and without a budget."""
+        reply = self.begin_read(request, Meter())
+        return reply if isinstance(reply, bytes) else at_once(reply)
+
+    def begin_read(
+        self, request: bytes | Sequence[Operation], meter: Meter
+    ) -> bytes | Sliced[bytes]:
+        """Returns the encoded reply to a read-only request from the current state, or the slices
+        that compute it. The reply is an error if the request is malformed, contains a write or
+        contains Hash. Raises BudgetExceeded, and so do the slices."""
         try:
             operations = decode_request(request) if isinstance(request, bytes) else request
         except MalformedRequest as error:
             return _invalid(str(error))
         if not is_read_only(operations):
             return _invalid(NOT_A_READ)
-        table = self._read_table
         if type(header := operations[0]) in HEADERS and isinstance(header, CallerHeader):
-            table, operations = self._as_user(table, header, operations[1:])
-        return encode_read_results([table[type(operation)](operation) for operation in operations])
+            operations = operations[1:]
+            if (refusal := self.authorizer.refusal_or_none(header, operations)) is not None:
+                return encode_results([refusal] * len(operations))
+        keys, results = self.keys, []
+        records = LocalRecords(keys, meter, self._old_counts)
+        # Only keys have old revisions, so everything else is read before the first pause.
+        for operation in operations:
+            if isinstance(operation, Range):
+                result: Any = keys.range(operation, records)
+            elif type(operation) is Txn:
+                result = keys.txn(operation, records)
+            else:
+                result = self._read_table[type(operation)](operation)
+                if operation.has_read_cost:
+                    meter.hold_list(result)
+            results.append(result)
+        if GeneratorType in map(type, results):
+            return _finish_read(results, meter)
+        return encode_results(results)
 
-    def read_lists(self, operation: Operation) -> Result:
-        """Returns the result of a ListLeases, a LeaseTimeToLive or an AuthRead, as when the
-        operation is applied."""
+    def _list(self, operation: Operation) -> Result:
+        self.keys.meter.check()
         result: Result = self._listing[type(operation)](operation)
+        self.keys.meter.hold_list(result)
         return result
 
-    def _lists_within_budget(self, operation: Operation) -> Result:
-        if self.keys.write_budget is not None:
-            self.keys.write_budget.check()
-        return self._within_budget(self.read_lists(operation))
-
-    def _within_budget(self, result: Result) -> Result:
-        if budget := self.keys.budget or self.keys.write_budget:
-            budget.take_lists(result)
-        return result
-
-    def _answer(self, operations: Sequence[Operation], budget: WriteBudget) -> Sliced[bytes]:
+    def _answer(self, operations: Sequence[Operation]) -> Sliced[bytes]:
         """Carries out one request and returns its reply. A request with a SessionHeader is carried
         out only once."""
-        is_entry_full = self.entry_cost >= rules.ENTRY_COST_MAX
         table, self.leases.next_owner = self._table, ADMINISTRATOR
         # A token comes before the session, because only its owner may get the stored replies.
         if type(token := operations[0]) is TokenHeader:
@@ -231,24 +234,20 @@ class State:
                 first.session, first.sequence, first.answered_below, position
             )
             if kept is not None:
-                budget.take_bytes(kept)  # the node copies it for each repetition
-                return SKIPPED if is_entry_full else kept
+                return kept
             operations = operations[1:]
-        # Other requests continue. A renewal must, because it can have been confirmed in advance.
-        if is_entry_full and any(operation.has_read_cost for operation in operations):
-            return SKIPPED
         if type(header := operations[0]) in HEADERS and isinstance(header, CallerHeader):
             table, operations = self._as_user(table, header, operations[1:])
-        results, keys = [], self.keys
+        results, meter = [], self.keys.meter
+        meter.begin_request()
         for operation in operations:
             try:
                 result = table[type(operation)](operation)
                 results.append((yield from result) if type(result) is GeneratorType else result)
             except BudgetExceeded:
                 results.append(Reason.READS_TOO_MUCH.failure)
-            keys.left_in_slice -= SLICE_COST_OF_OPERATION
-            if keys.replaceable_bytes < 0 or keys.left_in_slice <= 0:
-                yield from keys.end_slice()
+            if meter.should_pause(OPERATION_PACE):
+                yield
         reply = encode_results(results)
         if type(first) is SessionHeader:
             self.sessions.keep(first.session, first.sequence, results, reply)
@@ -275,8 +274,8 @@ class State:
         return {
             Put: keys.put,
             DeleteRange: keys.delete_range,
-            Range: keys.charged_range,
-            FilteredRange: keys.charged_range,
+            Range: keys.range,
+            FilteredRange: keys.range,
             Txn: keys.txn,
             ExtendedPut: keys.atomic,
             Add: keys.atomic,
@@ -289,7 +288,7 @@ class State:
             SharedLeaseGrant: self._grant,
             LeaseRevoke: leases.revoke,
             LeaseKeepAlive: self._keep_alive,
-            **dict.fromkeys(self._listing, self._lists_within_budget),
+            **dict.fromkeys(self._listing, self._list),
             **dict.fromkeys(CHANGES, self._auth_operations.execute),
             Hash: _refuse_hash,
             ListAlarms: self._list_alarms,
@@ -319,10 +318,10 @@ class State:
         return self._lease_operations.keep_alive(operation, self._index)
 
     def _time_to_live(self, operation: LeaseTimeToLive) -> Result:
-        if self.remaining_s is None or not self.leases.exists(operation.lease):
-            return self._lists_within_budget(operation)
-        remaining_s = self.remaining_s(operation.lease)
-        return self._within_budget(self._lease_operations.time_to_live(operation, remaining_s))
+        remaining_s = None
+        if self.remaining_s is not None and self.leases.exists(operation.lease):
+            remaining_s = self.remaining_s(operation.lease)
+        return self._lease_operations.time_to_live(operation, remaining_s)
 
     def _list_alarms(self, _: ListAlarms) -> Result:
         return AlarmsOk(self.keys.revision, self.alarms.active, self.alarms.quarantined)
@@ -421,6 +420,15 @@ class State:
             alarms.quarantined,
             self.timeline,
         )
+
+
+def _finish_read(results: list[Any], meter: Meter) -> Sliced[bytes]:
+    for position, result in enumerate(results):
+        if type(result) is GeneratorType:
+            if position and meter.should_pause():
+                yield
+            results[position] = yield from result
+    return encode_read_results(results)
 
 
 def decode_entry(

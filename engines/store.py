@@ -3,10 +3,8 @@
 Store serves calls from the current state. Each engine adds the code that makes this state durable.
 """
 
-import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from copy import copy
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -24,10 +22,7 @@ from metastore.engines.contract import (
     StorageFailed,
 )
 from metastore.engines.meta_rows import MetaRow
-from metastore.engines.mvcc import DELETED_AT_ONCE, KeySpace
-from metastore.engines.reading.ranges import select_within
-from metastore.engines.reading.response_budget import BudgetExceeded, ReadTooSlow, ResponseBudget
-from metastore.engines.reading.write_costs import WriteBudget
+from metastore.engines.meter import DELETED_AT_ONCE, Meter
 from metastore.engines.records import KeyValue, Sliced, at_once
 from metastore.engines.snapshots.background import Work
 from metastore.engines.snapshots.digests import Digest, FrozenState, digest_of, hash_reply
@@ -36,21 +31,13 @@ from metastore.engines.snapshots.snapshot_format import SnapshotHeader
 from metastore.engines.state import State
 from metastore.engines.timeline import Timeline
 from metastore.transport.protocol.auth_ops import CallerHeader
-from metastore.transport.protocol.operations import (
-    Claim,
-    DeleteRange,
-    ExtendedPut,
-    Flag,
-    Operation,
-    Put,
-    Range,
-    Settle,
-    Txn,
-    with_nested,
-)
+from metastore.transport.protocol.operations import Operation, Range, with_nested
 from metastore.transport.protocol.results import Failure
 
 WRITER, HASHER, DIGESTER = "snapshot-writer", "hasher", "digester"  # names of background work
+# Small requests can replace or return large values. After so many bytes, the store frees the events
+# or hands over the replies that keep these values in memory.
+PILED_UP_BYTES_MAX = 16 << 20
 
 T = TypeVar("T")
 
@@ -176,16 +163,20 @@ class Store(ABC):
     def apply_in_slices(
         self, entries: Sequence[LogEntry], slice_keys: int
     ) -> Sliced[Sequence[Applied]]:
-        """Does the same as `apply`, but pauses after the work of about `slice_keys` deletions,
-        and when many bytes were replaced. Leaves out the remaining entries when the first ones have
-        read much, so that the caller can release their replies."""
+        """Does the same as `apply`, but pauses after the work of about `slice_keys` deletions.
+        Leaves out the remaining entries when the first ones have large replies, so that the caller
+        can release those."""
         for previous, entry in enumerate(entries, self.applied.index):
             self._check_next(entry.index, previous)
         keys = self._state.keys
-        keys.begin_slice(slice_keys)
+        keys.meter.begin_slice(slice_keys)
         before = _KeyTotals(keys.revision, len(keys.records), keys.size_bytes, keys.live_bytes)
         applied: list[Applied] = []
+        history_bytes = keys.size_bytes - keys.live_bytes
         for _ in self._apply(entries, applied):
+            if keys.size_bytes - keys.live_bytes > history_bytes + PILED_UP_BYTES_MAX:
+                history_bytes = keys.size_bytes - keys.live_bytes
+                keys.drop_events()
             self._before, self.is_busy = before, True
             yield
             self.is_busy = False
@@ -193,7 +184,7 @@ class Store(ABC):
 
     def _apply(self, entries: Sequence[LogEntry], applied: list[Applied]) -> Sliced[None]:
         """Applies the entries, and adds their replies to `applied`."""
-        for entry in self._affordable(entries):
+        for entry in self._affordable(entries, applied):
             replies = yield from self._state.apply_in_slices(entry)
             self.applied = SnapshotMeta(entry.index, entry.term, self.applied.configuration)
             applied.append(Applied(entry.index, replies))
@@ -201,31 +192,60 @@ class Store(ABC):
                 self._start_digest()
         self._state.keys.compact_if_urgent()
 
-    def _affordable(self, entries: Sequence[LogEntry]) -> Iterator[LogEntry]:
-        """Yields entries for the caller to apply, until they have read as much as a request may."""
-        cost = 0.0
+    def _affordable(
+        self, entries: Sequence[LogEntry], applied: Sequence[Applied]
+    ) -> Iterator[LogEntry]:
+        """Yields entries for the caller to add to `applied`, until their replies are large."""
+        size_bytes = 0
         for entry in entries:
             yield entry
-            cost += self._state.entry_cost
-            if cost >= 1.0:
+            size_bytes += sum(map(len, applied[-1].replies))
+            if size_bytes >= PILED_UP_BYTES_MAX:
                 return
 
-    def read(
-        self, request: bytes | Sequence[Operation], budget: ResponseBudget | None = None
-    ) -> bytes:
+    def read(self, request: bytes | Sequence[Operation], meter: Meter | None = None) -> bytes:
         """Returns the reply to a read-only request (`is_read_only`) from the current state.
 
         Hash gets an error, because a hash takes too long; use `hash_at`. Raises BudgetExceeded if
-        the request reads more than `budget` allows. A caller that has decoded the request passes
-        its operations.
+        the request needs more than `meter` allows. A caller that has decoded the request passes its
+        operations.
         """
-        self._refuse_if_busy()
-        keys = self._state.keys
-        keys.budget = budget
-        try:
-            return self._state.read(request)
-        finally:
-            keys.budget = None
+        self._refuse_if_unreadable()
+        reply = self._state.begin_read(request, meter or Meter())
+        return reply if isinstance(reply, bytes) else at_once(reply)
+
+    def begin_read(
+        self, operations: Sequence[Operation], meter: Meter
+    ) -> bytes | Sliced[bytes | None]:
+        """Does the same as `read`, but returns the slices of a read that may take long. The first
+        slice must follow at once. Entries may be applied between the others, and the reply still
+        shows the state at this call.
+
+        The slices return None if a compaction or a snapshot has removed a revision that they need.
+        """
+        self._refuse_if_unreadable()
+        reply = self._state.begin_read(operations, meter)
+        return reply if isinstance(reply, bytes) else self._while_readable(operations, reply)
+
+    def _while_readable(
+        self, operations: Sequence[Operation], slices: Sliced[bytes]
+    ) -> Sliced[bytes | None]:
+        state, compacted, revision = self._state, self.compacted_revision, self.revision
+        while self._state is state:
+            if self.compacted_revision != compacted:
+                ranges = (one for one in with_nested(operations) if isinstance(one, Range))
+                needed = (revision, *(one.revision for one in ranges if one.revision > 0))
+                if any(compacted <= one < self.compacted_revision for one in needed):
+                    break
+                compacted = self.compacted_revision
+            try:
+                next(slices)
+            except StopIteration as end:
+                reply: bytes = end.value
+                return reply
+            yield
+            self._refuse_if_unreadable()
+        return None
 
     def collect_events(self, wanted: bool) -> None:
         """Starts or stops keeping events for `take_events`."""
@@ -302,27 +322,6 @@ class Store(ABC):
         """Returns the error that the operations would get now because of the user in the header
         (auth_ops.py), or None if they are allowed. Also works while the store is busy."""
         return self._state.authorizer.refusal_or_none(header, operations)
-
-    def cost_of(
-        self, operations: Sequence[Operation], is_overdue: Callable[[], bool] | None = None
-    ) -> float:
-        """Returns how much a write would read from the current state, as a share of READ_BYTES_MAX
-        or READ_KEYS_MAX. The result is infinite if the write exceeds a limit. The estimate ends
-        early when `is_overdue` returns True."""
-        reading = [operation for operation in operations if operation.has_read_cost]
-        if not reading:
-            return 0.0
-        budget = WriteBudget(is_overdue)
-        try:
-            _read(self._state, reading, budget)
-        except ReadTooSlow:
-            # The replicas enforce the limits in slices. But they cannot count the deleted keys that
-            # a read of an old revision skips, because their compactions differ.
-            ranges = (one for one in with_nested(reading) if isinstance(one, Range))
-            return math.inf if any(one.revision > 0 and one.range_end for one in ranges) else 1.0
-        except BudgetExceeded:
-            return math.inf
-        return budget.cost
 
     def history(self, first: int, last: int, skipped: int = 0) -> Iterator[Event]:
         """Yields the events with first <= revision <= last, without the first `skipped` events of
@@ -476,6 +475,9 @@ class Store(ABC):
         if self.is_busy:
             raise StorageFailed("the state was used in the middle of a delete")
 
+    def _refuse_if_unreadable(self) -> None:
+        self._refuse_if_busy()
+
     def _check_next(self, index: int, before: int) -> None:
         self._refuse_if_busy()
         if index != before + 1:
@@ -493,53 +495,3 @@ class Store(ABC):
         before.let_go()
         self._state = state
         self.applied = applied
-
-
-# The estimated cost of a write. With it, the leader refuses most writes that read too much as a
-# whole, and decides how many writes share an entry. Earlier operations can make the estimate wrong,
-# so every replica counts again (write_costs.py).
-
-
-def _read(state: State, operations: Sequence[Operation], budget: ResponseBudget) -> None:
-    """Reads what the operations would return. Raises BudgetExceeded."""
-    records = state.keys.records
-    for operation in operations:
-        if not operation.has_read_cost:
-            continue
-        match operation:
-            case Txn():
-                for compare in operation.compares:
-                    if compare.range_end:
-                        select_within(budget, records, compare.key, compare.range_end, 0, 0, True)
-                other = copy(budget)
-                _read(state, operation.success, budget)
-                _read(state, operation.failure, other)
-                budget.reduce_to(other)
-            case Claim() | Settle():
-                pass  # they adapt to the budget, so that no content of a queue gets them refused
-            case Put(key=key) | ExtendedPut(key=key):
-                record = records.get(key)
-                if record is not None:
-                    budget.take_one(record)
-            case DeleteRange(key=key, range_end=range_end):
-                select_within(budget, records, key, range_end, 0, 0, False)
-            case Range():
-                _read_range(state.keys, operation, budget)
-            case _:
-                budget.take_lists(state.read_lists(operation))
-
-
-def _read_range(keys: KeySpace, operation: Range, budget: ResponseBudget) -> None:
-    key, range_end, flags = operation.key, operation.range_end, operation.flags
-    limit, revision = operation.limit, operation.revision
-    # Earlier writes can make the newest or a future revision an old one, and delete any key of it.
-    is_future = revision > keys.revision
-    revision = min(revision, keys.revision) if revision >= keys.compacted_revision else 0
-    counts_all = (
-        bool(revision) and not flags & Flag.NO_COUNT and bool(flags & Flag.COUNT_ONLY or limit > 0)
-    )
-    if not key or (flags & Flag.COUNT_ONLY and not revision):
-        return
-    # The count of an old revision can need a look at every key of the range.
-    wanted = 0 if operation.reads_whole_range or counts_all or is_future or limit <= 0 else limit
-    select_within(budget, keys.records, key, range_end, revision, wanted, counts_all)

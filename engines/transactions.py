@@ -5,8 +5,8 @@ Used by mvcc.py. A transaction is executed in three steps, as in etcd:
 1. Check that the operation is well formed, independently of the state.
 2. Select the branches, and resolve their atomic operations into puts. Both
    use the state before the transaction, also in nested transactions.
-3. Check that every operation on the selected branches can be applied, and that they do not read
-   too much.
+3. Check that every operation on the selected branches can be applied, and that their reads fit
+   the budget of the request. A branch that is not selected costs nothing.
 
 After these steps, no write can fail.
 
@@ -16,30 +16,19 @@ write.
 """
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from operator import eq, gt, lt, ne
-from typing import Any, NamedTuple, Protocol, TypeAlias, cast
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from msgspec import structs
 
 from metastore.engines.leases import Leases
-from metastore.engines.reading.ranges import pages, select_within
-from metastore.engines.reading.response_budget import ResponseBudget
-from metastore.engines.reading.write_costs import PlainOperation, WriteBudget
-from metastore.engines.records import (
-    CREATE,
-    KEY,
-    LEASE,
-    MOD,
-    SLICE_COST_OF_OPERATION,
-    SLICE_COST_OF_SEARCH,
-    VALUE,
-    VERSION,
-    KeyValue,
-    Records,
-    Sliced,
-    tombstone,
-)
+from metastore.engines.meter import OPERATION_PACE, Meter
+from metastore.engines.reading.metered import LocalRecords, MeteredRecords, ReplicatedRecords
+from metastore.engines.reading.preview import Preview
+from metastore.engines.reading.range_counts import OldCounts
+from metastore.engines.reading.ranges import read_range
+from metastore.engines.records import CREATE, LEASE, MOD, VALUE, VERSION, Records, Sliced
 from metastore.engines.validation import (
     COMPACTED_AWAY,
     IGNORES,
@@ -124,6 +113,7 @@ class Resolver:
     def __init__(self, keys: "TxnKeys") -> None:
         self.is_used = False
         self._keys = keys
+        self._records = keys.metered
         self._number = (keys.revision + 1) * rules.KEYS_PER_REVISION
 
     def resolve(self, operation: AtomicOperation) -> Resolved:
@@ -142,10 +132,9 @@ class Resolver:
         key, flags = operation.key, operation.flags
         if flags & Flag.SEQUENTIAL:
             key = self._next_key(key)
-        previous = _examine(self._keys, key) if flags & (Flag.PREV_KV | Flag.IF_ABSENT) else None
-        shown = previous if flags & Flag.PREV_KV else None
-        if shown is not None and self._keys.write_budget is not None:
-            self._keys.write_budget.take_one(shown)
+        shown = previous = self._records.take(key) if flags & Flag.PREV_KV else None
+        if flags & Flag.IF_ABSENT and not flags & Flag.PREV_KV:
+            previous = self._records.examine(key)
         if flags & Flag.IF_ABSENT and previous is not None:
             return Resolved((), ExtendedPutOk(_NO_REVISION, shown, None))
         write = put(key, operation.value, lease=operation.lease)
@@ -155,14 +144,14 @@ class Resolver:
         while True:
             key = b"%s%020d" % (prefix, self._number)
             self._number += 1
-            if self._keys.examine(key) is None:  # a plain put can have taken the name
+            if self._records.get(key) is None:  # a plain put can have taken the name
                 return key
-            self._keys.add_work(rules.TAKEN_NAME_WORK)
-            self._keys.check_work()
+            self._records.meter.spend(rules.TAKEN_NAME_WORK)
+            self._records.meter.check()
 
     def _add(self, key: bytes, amount: int) -> tuple[Put, int]:
         """Returns the put that stores the sum, and the sum."""
-        record = _examine(self._keys, key)
+        record = self._records.examine(key)
         if record is not None and not _NUMBER.fullmatch(record[VALUE]):
             raise OperationRefused(NOT_A_NUMBER)
         number = amount if record is None else int(record[VALUE]) + amount
@@ -182,6 +171,7 @@ class Resolver:
         return Resolved(puts, ExtendedPutOk(_NO_REVISION, None, key))
 
 
+PlainOperation: TypeAlias = Put | DeleteRange | Range
 _Step: TypeAlias = "PlainOperation | Resolved | _Branch"
 
 
@@ -189,21 +179,12 @@ class TxnKeys(Protocol):
     """The part of the key space that a transaction uses; see KeySpace in mvcc.py."""
 
     records: Records
-    budget: ResponseBudget | None
-    write_budget: WriteBudget | None
-    replaceable_bytes: int
-    left_in_slice: float
+    metered: ReplicatedRecords
+    range_count: int
     revision: int
     compacted_revision: int
     now_ms: int
 
-    def charge(self, operations: Sequence[PlainOperation]) -> Sliced[None]: ...
-    def examine(self, key: bytes) -> KeyValue | None: ...
-    def examined(self, records: Sequence[KeyValue]) -> None: ...
-    def add_work(self, units: int) -> None: ...
-    def check_work(self) -> None: ...
-    def end_slice(self) -> Sliced[None]: ...
-    def range_in_slices(self, operation: Range) -> Sliced[RangeOk | Failure]: ...
     def put_at(self, operation: Put, revision: int) -> PutOk: ...
     def delete_range_at(self, operation: DeleteRange, revision: int) -> Sliced[DeleteOk]: ...
 
@@ -215,93 +196,83 @@ class _Branch(NamedTuple):
     steps: list[_Step]
 
 
-def execute(keys: TxnKeys, leases: Leases, operation: Txn) -> Sliced[Result]:
-    """Executes a Txn operation and returns its result. Returns an error result, and writes nothing,
-    if any check fails. Raises BudgetExceeded if the transaction reads or compares more than
-    `keys.budget` or `keys.write_budget` allows. Nothing is written in this case either."""
-    return txn_refusal(operation) or (yield from _execute(keys, leases, operation))
+def execute(
+    keys: TxnKeys, leases: Leases, operation: Txn, records: MeteredRecords
+) -> Sliced[Result]:
+    """Executes a Txn operation, which reads from `records`, and returns its result. Returns an
+    error result if any check fails, and raises BudgetExceeded if the transaction reads or compares
+    too much. Nothing is written in both cases."""
+    return txn_refusal(operation) or (yield from _execute(keys, leases, operation, records))
 
 
 def execute_atomic(keys: TxnKeys, leases: Leases, operation: AtomicOperation) -> Sliced[Result]:
     """Executes the operation as a transaction of one step."""
     alone = Txn((), (operation,), ())
-    result = atomic_refusal(operation) or (yield from _execute(keys, leases, alone))
+    result = atomic_refusal(operation) or (yield from _execute(keys, leases, alone, keys.metered))
     return result.results[0] if isinstance(result, TxnOk) else result
 
 
-def _execute(keys: TxnKeys, leases: Leases, operation: Txn) -> Sliced[TxnOk | Failure]:
+def previous_range(operation: DeleteRange) -> Range:
+    """Returns the range that reads what a delete with PREV_KV returns."""
+    return Range(operation.key, operation.range_end, 0, 0, 0)
+
+
+def _execute(
+    keys: TxnKeys, leases: Leases, operation: Txn, records: MeteredRecords
+) -> Sliced[TxnOk | Failure]:
     resolver = Resolver(keys)
     try:
-        plan = yield from _plan(keys, resolver, operation)
+        plan = yield from _plan(records, resolver, operation)
         operations = list(_flat(plan, leases))
     except OperationRefused as refused:
         return refused.result
     # The keys of resolved operations were not known when the transaction was validated.
     if resolver.is_used and len(operations) > 1 and writes_twice(operations):
         return KEY_TWICE
-    refusal = _put_problem(keys, operations, leases.exists)
-    refusal = refusal or _range_problem(keys, operations)
+    refusal = _put_problem(records, operations, leases.exists)
+    refusal = refusal or _range_problem(operations, keys.compacted_revision, records.revision)
     if refusal is not None:
         return refusal
-    yield from keys.charge(operations)
-    results = yield from _run(keys, leases, plan, keys.revision + 1)
-    return TxnOk(keys.revision, plan.succeeded, results)
+    ranges: Sequence[RangeOk | Meter] = ()
+    if any(one.has_read_cost for one in operations):
+        ranges = yield from _read_ahead(keys, records, operations)
+    results = yield from _run(keys, leases, plan, records, iter(ranges), keys.revision + 1)
+    return TxnOk(records.revision, plan.succeeded, results)
 
 
-def _plan(keys: TxnKeys, resolver: Resolver, operation: Txn) -> Sliced[_Branch]:
+def _plan(records: MeteredRecords, resolver: Resolver, operation: Txn) -> Sliced[_Branch]:
     succeeded = True
     for compare in operation.compares:
-        if not (succeeded := (yield from _compare(keys, compare))):
+        if not (succeeded := (yield from _compare(records, compare))):
             break
     steps: list[_Step] = []
     for step in operation.success if succeeded else operation.failure:
         if isinstance(step, PlainOperation):
             steps.append(step)
         elif isinstance(step, Txn):
-            steps.append((yield from _plan(keys, resolver, step)))
+            steps.append((yield from _plan(records, resolver, step)))
         else:
             steps.append(resolver.resolve(step))
-            if keys.left_in_slice <= 0:
-                yield from keys.end_slice()
+            if records.meter.should_pause():
+                yield
     return _Branch(succeeded, steps)
 
 
-def _examine(keys: TxnKeys, key: bytes) -> KeyValue | None:
-    """Raises BudgetExceeded."""
-    keys.check_work()
-    return keys.examine(key)
-
-
-def _compare(keys: TxnKeys, compare: Compare) -> Sliced[bool]:
+def _compare(records: MeteredRecords, compare: Compare) -> Sliced[bool]:
     """Returns whether a comparison holds. A comparison of a range must hold for every key in it."""
-    target, key, range_end = compare.target, compare.key, compare.range_end
-    budget = keys.write_budget if range_end else None
-    if budget is not None:
-        budget.check()
-    keys.check_work()
-    found: Iterable[list[KeyValue]]
-    if keys.budget is None:
-        found = pages(keys.records, key, range_end)
-    else:
-        strips = target != CompareTarget.VALUE
-        found = [select_within(keys.budget, keys.records, key, range_end, 0, 0, strips)]
-    holds, field, is_missing = _HOLDS[compare.result], _FIELD[target], True
-    keys.left_in_slice -= SLICE_COST_OF_SEARCH if range_end else SLICE_COST_OF_OPERATION
-    if keys.left_in_slice <= 0:
-        yield from keys.end_slice()
-    for page in found:
-        keys.check_work()
-        keys.examined(page)
+    holds, field, is_missing = _HOLDS[compare.result], _FIELD[compare.target], True
+    records.meter.check()
+    if records.meter.should_pause():
+        yield
+    for page in records.pages(compare.key, compare.range_end):
         for record in page:
             is_missing = False
-            if budget is not None:
-                budget.take_one(tombstone(record[KEY], 0))  # the value does not stay in memory
             if not holds(record[field], compare.operand):
                 return False
-        if keys.left_in_slice <= 0:
-            yield from keys.end_slice()
+        if records.meter.should_pause():
+            yield
     # A missing key has no value, so no comparison of values holds. Its numbers are 0.
-    return not is_missing or (target != CompareTarget.VALUE and holds(0, compare.operand))
+    return not is_missing or (field != VALUE and holds(0, compare.operand))
 
 
 def _flat(plan: _Branch, leases: Leases) -> Iterator[PlainOperation]:
@@ -318,33 +289,72 @@ def _flat(plan: _Branch, leases: Leases) -> Iterator[PlainOperation]:
 
 
 def _put_problem(
-    keys: TxnKeys, operations: Sequence[Operation], lease_exists: Callable[[int], bool]
+    records: MeteredRecords, operations: Sequence[Operation], lease_exists: Callable[[int], bool]
 ) -> Failure | None:
     for operation in operations:
         if isinstance(operation, Put):
-            if operation.flags & IGNORES and _examine(keys, operation.key) is None:
+            if operation.flags & IGNORES and records.examine(operation.key) is None:
                 return NO_SUCH_KEY
             if operation.lease and not lease_exists(operation.lease):
                 return NO_SUCH_LEASE
     return None
 
 
-def _range_problem(keys: TxnKeys, operations: Sequence[Operation]) -> Failure | None:
+def _range_problem(operations: Sequence[Operation], compacted: int, newest: int) -> Failure | None:
     for operation in operations:
         if isinstance(operation, Range) and (revision := operation.revision):
-            if revision > keys.revision:
+            if revision > newest:
                 return IN_THE_FUTURE
-            if revision < keys.compacted_revision:
+            if revision < compacted:
                 return COMPACTED_AWAY
     return None
 
 
-def _run(keys: TxnKeys, leases: Leases, plan: _Branch, revision: int) -> Sliced[list[StoreOk]]:
+def _read_ahead(
+    keys: TxnKeys, records: MeteredRecords, operations: Sequence[PlainOperation]
+) -> Sliced[list[RangeOk | Meter]]:
+    """Charges everything that the operations will return or copy. Raises BudgetExceeded.
+
+    Returns the result of each range. A range that follows a write must be read again, and gets a
+    meter without a budget instead."""
+    ranges: list[RangeOk | Meter] = []
+    preview, prepaid = None, Meter(slice_keys=records.meter.slice_keys)
+    for operation in operations:
+        if isinstance(operation, Range):
+            keys.range_count += 1
+            if preview is None or operation.revision > 0:
+                ranges.append((yield from read_range(records, operation)))
+            else:
+                yield from preview.charge_range(operation)
+                ranges.append(prepaid)
+        elif isinstance(operation, Put):
+            preview = preview or Preview(keys, records.meter)
+            previous = records.take(operation.key) if operation.has_read_cost else None
+            kept = previous if operation.flags & Flag.IGNORE_VALUE else None
+            preview.add_put(operation.key, kept[VALUE] if kept else operation.value)
+        else:
+            preview = preview or Preview(keys, records.meter)
+            if operation.has_read_cost:
+                yield from read_range(preview, previous_range(operation))
+            preview.add_delete(operation.key, operation.range_end)
+        if records.meter.should_pause(OPERATION_PACE):
+            yield
+    return ranges
+
+
+def _run(
+    keys: TxnKeys,
+    leases: Leases,
+    plan: _Branch,
+    records: MeteredRecords,
+    ranges: Iterator[RangeOk | Meter],
+    revision: int,
+) -> Sliced[list[StoreOk]]:
     """Applies all writes at `revision`. Reads of the current state include the earlier writes."""
     results: list[StoreOk] = []
     for step in plan.steps:
         if isinstance(step, _Branch):
-            nested = yield from _run(keys, leases, step, revision)
+            nested = yield from _run(keys, leases, step, records, ranges, revision)
             results.append(TxnOk(_NO_REVISION, step.succeeded, nested))
         elif isinstance(step, Resolved):
             for write in step.puts:
@@ -355,10 +365,13 @@ def _run(keys: TxnKeys, leases: Leases, plan: _Branch, revision: int) -> Sliced[
             results.append(keys.put_at(step, revision))
         elif isinstance(step, DeleteRange):
             results.append((yield from keys.delete_range_at(step, revision)))
+        elif isinstance(ahead := next(ranges), RangeOk):
+            results.append(structs.replace(ahead, revision=records.revision))
         else:
-            # Its key and revision were checked, so the range cannot fail.
-            results.append(cast(RangeOk, (yield from keys.range_in_slices(step))))
-        keys.left_in_slice -= SLICE_COST_OF_OPERATION
-        if keys.replaceable_bytes < 0 or keys.left_in_slice <= 0:
-            yield from keys.end_slice()
+            # The counts of an unfinished revision must not be cached.
+            results.append((yield from read_range(LocalRecords(keys, ahead, OldCounts()), step)))
+            if ahead.should_pause():
+                yield
+        if records.meter.should_pause(OPERATION_PACE):
+            yield
     return results

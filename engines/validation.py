@@ -8,7 +8,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from metastore.engines.reading.ranges import NO_END
+from metastore.engines.records import NO_END
 from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (

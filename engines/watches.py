@@ -21,8 +21,7 @@ from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
 
 from metastore.engines.contract import Event, KeySpan
-from metastore.engines.reading.ranges import NO_END
-from metastore.engines.records import KEY, MOD, is_tombstone, record_bytes
+from metastore.engines.records import KEY, MOD, NO_END, is_tombstone, record_bytes
 
 T = TypeVar("T")
 Range: TypeAlias = tuple[bytes, bytes]

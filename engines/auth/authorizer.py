@@ -19,7 +19,7 @@ from typing import Final
 
 from metastore.engines.auth.tables import AuthTables, User
 from metastore.engines.leases import Leases
-from metastore.engines.reading.ranges import NO_END
+from metastore.engines.records import NO_END
 from metastore.engines.sessions import SessionTable
 from metastore.engines.validation import NO_KEY, put_refusal, txn_refusal
 from metastore.transport.protocol.auth_ops import (

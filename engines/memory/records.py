@@ -9,7 +9,7 @@ is safe only because `put` and `delete` store the old version before they change
 
 import time
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import chain, groupby, repeat
 from operator import itemgetter
@@ -24,6 +24,7 @@ from metastore.engines.records import (
     ChangePosition,
     KeyValue,
     OldPage,
+    Sliced,
     record_bytes,
     tombstone,
 )
@@ -201,22 +202,25 @@ class MemoryRecords:
         older = bisect_right(past, revision, key=_mod)
         return past[older - 1] if older else None
 
-    def count(self, start: bytes, end: bytes | None, *, at_once: int = 0) -> int:
+    def count(
+        self, start: bytes, end: bytes | None, should_pause: Callable[[int], bool]
+    ) -> Sliced[int]:
+        yield from ()
         return self._keys.count(start, end)
 
     def added_keys(
-        self, start: bytes, end: bytes | None, first: ChangePosition, changes_max: int
+        self, start: bytes, end: bytes | None, first: ChangePosition, last: int, changes_max: int
     ) -> tuple[int, ChangePosition | None]:
         changes = self._changes
         revision, skipped = first
-        low = self._begin_of(revision) + skipped
-        high = low + changes_max if changes_max else len(changes)
+        low, stop = self._begin_of(revision) + skipped, self._begin_of(last + 1)
+        high = min(low + changes_max, stop)
         added = 0
         for key, _, _, _, version, _ in changes[low:high]:
             # Version 1 was created by its change, and version 0 is a tombstone.
             if version < 2 and start <= key and (end is None or key < end):
                 added += 1 if version else -1
-        if high >= len(changes):
+        if high == stop:
             return added, None
         revision = changes[high][MOD]
         return added, (revision, high - self._begin_of(revision))

@@ -1,7 +1,7 @@
-"""Reads ranges of keys, with limits for the size of a reply and for the time in the loop.
+"""Reads ranges of keys, within the budget of a request and in slices (see meter.py).
 
-ranges           selects, filters, sorts and counts the keys of a range
-response_budget  limits how much one request reads
-write_costs      limits how much a request in the log reads, in the same way on every replica
-range_counts     caches the number of keys in ranges
+ranges        selects, filters and sorts the keys of a range
+metered       reads the records at one revision, and charges each access to the meter
+range_counts  caches the number of keys in ranges
+preview       charges the reads of a transaction before its writes are carried out
 """

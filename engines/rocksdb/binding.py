@@ -52,15 +52,6 @@ DEFAULT_FAMILY = "default"  # exists in every RocksDB database; the engine keeps
 T = TypeVar("T")
 
 
-def count_rows(rows: Iterator[Row], limit: int) -> tuple[int, bytes | None]:
-    """Counts the rows and returns the same as Binding.count."""
-    counted = deque(enumerate(islice(rows, limit or None), 1), maxlen=1)
-    if not counted:
-        return 0, None
-    ((count, (last, _)),) = counted
-    return count, last + b"\0" if count == limit else None
-
-
 class EngineMissing(Exception):
     """Raised if no binding to RocksDB is installed, or if the requested binding is not available.
     The message explains how to solve the problem."""
@@ -107,21 +98,6 @@ class Binding(Protocol):
         before `start` do not make the call slower, unless `limits` mentions such rows."""
         found = deque(self.iterate(family, start, end), maxlen=1)
         return found[0] if found else None
-
-    def count(
-        self,
-        family: str,
-        start: bytes,
-        end: bytes | None,
-        on_gap: OnGap | None = None,
-        limit: int = 0,
-    ) -> tuple[int, bytes | None]:
-        """Counts the rows that `iterate` would return, at most `limit`; 0 means no limit. May be
-        faster than `iterate`. Raises StorageDamaged if a block is damaged.
-
-        Returns the count and the key from which the next call must count, or None if the end was
-        reached."""
-        return count_rows(self.iterate(family, start, end), limit)
 
     def write(self, batch: Sequence[Write], *, wal: bool = True) -> None:
         """Writes the whole batch, over all its families, or nothing. Batches with the WAL become

@@ -14,7 +14,7 @@ from typing import TypeAlias
 
 from sortedcontainers import SortedDict, SortedList
 
-from metastore.engines.rocksdb.binding import Binding, Row, Write, count_rows
+from metastore.engines.rocksdb.binding import Binding, Row, Write
 
 MANY = 100  # number of rows from which `set_all` discards the key order instead of updating it
 GAPS_MAX = 64  # per family; a scan needs one iterator for each piece between two gaps
@@ -104,19 +104,6 @@ class OverlaidFamily:
             if value is not None:
                 return key, value
         return row
-
-    def count(self, start: bytes, end: bytes | None, limit: int = 0) -> tuple[int, bytes | None]:
-        """Counts the rows with start <= key < end. Returns the same as Binding.count."""
-        if any(True for _ in self._written_keys(start, end)):
-            return count_rows(self.rows_now(start, end), limit)
-        total = 0
-        for piece in self._gaps.pieces(start, end):
-            left = limit - total if limit else 0
-            count, position = self._binding.count(self.name, *piece, self._on_gap, left)
-            total += count
-            if position is not None:
-                return total, position
-        return total, None
 
     def look_for_gap(self, end: bytes) -> None:
         """Scans the deleted rows from the `end` of the previous call to this one, unless a batch is

@@ -6,8 +6,7 @@ other changes. Only the records of the last puts are kept in memory. An iterator
 as its caller uses the iterator.
 """
 
-import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import groupby, islice, repeat, takewhile
 from operator import itemgetter
@@ -23,6 +22,7 @@ from metastore.engines.records import (
     ChangePosition,
     KeyValue,
     OldPage,
+    Sliced,
     is_tombstone,
     record_bytes,
     tombstone,
@@ -44,7 +44,6 @@ from metastore.engines.rocksdb.encoding import (
 from metastore.engines.rocksdb.overlay import MANY, OverlaidFamily
 
 CHANGES_PER_ROW = 128  # a reader of one change decodes its whole row
-COUNTED_ROWS, COUNTING_CPU_S = 256, 0.1  # the time is checked after so many rows
 COMPACTED_KEY_BYTES_MAX = 1 << 20  # in one slice, because RocksDB is slow with very long keys
 _NEWEST = 1 << 64
 _LAST_REVISION = (0xFF << 56) - 1  # the largest that past_key allows; never reached
@@ -221,32 +220,21 @@ class RocksRecords:
             return newest
         return self._newest_past(key, revision + 1)
 
-    def count(self, start: bytes, end: bytes | None, *, at_once: int = 0) -> int:
+    def count(
+        self, start: bytes, end: bytes | None, should_pause: Callable[[int], bool]
+    ) -> Sliced[int]:
         if end is None and start <= b"\x00":
             return self._live_keys
         if end is not None and end <= start:
             return 0
-        return self._counts.count(start, end, self._count_rows, at_once)
-
-    def _count_rows(self, start: bytes, end: bytes | None, limit: int) -> tuple[int, bytes | None]:
-        """Implements range_counts.Scan. With a limit, it also stops after COUNTING_CPU_S, because
-        RocksDB loads the values of the rows, which can have megabytes each."""
-        if not limit:
-            return self._current.count(start, end)
-        total, end_s = 0, time.thread_time() + COUNTING_CPU_S
-        while True:
-            count, position = self._current.count(start, end, min(limit - total, COUNTED_ROWS))
-            total += count
-            if position is None or total == limit or time.thread_time() > end_s:
-                return total, position
-            start = position
+        return (yield from self._counts.count(start, end, self._current.read, should_pause))
 
     def added_keys(
-        self, start: bytes, end: bytes | None, first: ChangePosition, changes_max: int
+        self, start: bytes, end: bytes | None, first: ChangePosition, last: int, changes_max: int
     ) -> tuple[int, ChangePosition | None]:
         added = 0
-        for number, change in enumerate(self._changes.between(first, _LAST_REVISION)):
-            if 0 < changes_max == number:
+        for number, change in enumerate(self._changes.between(first, last)):
+            if number == changes_max:
                 return added, position_of(change)
             _, _, key, _, _, _ = change
             if start <= key and (end is None or key < end):

@@ -3,7 +3,6 @@
 The unusual code in this module works around several quirks of that package.
 """
 
-from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
@@ -136,27 +135,6 @@ class RocksdictBinding(FailStop):
             raise self._not_read(family, error) from error
         return super().last(family, start, end)
 
-    def count(
-        self,
-        family: str,
-        start: bytes,
-        end: bytes | None,
-        on_gap: OnGap | None = None,
-        limit: int = 0,
-    ) -> tuple[int, bytes | None]:
-        if end is not None and end <= start:
-            return 0, None
-        total = 0
-        position: bytes | None = start
-        try:
-            scan = _Scan(self._tables[family], end, on_gap)
-            while position is not None and not 0 < limit <= total:
-                count, position = scan.count_on(position, limit - total if limit else 0)
-                total += count
-        except Exception as error:
-            raise self._not_read(family, error) from error
-        return total, position
-
     def write(self, batch: Sequence[Write], *, wal: bool = True) -> None:
         self._refuse_if_failed()
         try:
@@ -286,17 +264,6 @@ class _Scan:
         if 0 < limit == len(rows):
             return rows, rows[-1][0] + b"\0"
         return rows, self._position_after(rows[-1][0], start)
-
-    def count_on(self, start: bytes, limit: int) -> tuple[int, bytes | None]:
-        """Does the same as `read_on`, but returns the number of rows."""
-        keys = self._table.keys(from_key=start, read_opt=self._options)
-        counted: Any = deque(enumerate(islice(keys, limit or None), 1), maxlen=1)
-        if not counted:
-            return 0, self._position_after(None, start)
-        ((count, last),) = counted
-        if 0 < limit == count:
-            return count, last + b"\0"
-        return count, self._position_after(last, start)
 
     def _position_after(self, last: bytes | None, start: bytes) -> bytes | None:
         """Returns the key from which to continue a scan that has ended, or None if no row is left.

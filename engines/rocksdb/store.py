@@ -27,7 +27,6 @@ from metastore.engines.contract import (
 )
 from metastore.engines.files import Files
 from metastore.engines.meta_rows import MetaRow
-from metastore.engines.reading.response_budget import ResponseBudget
 from metastore.engines.records import KeyValue, Sliced
 from metastore.engines.rocksdb.binding import (
     CACHE_BYTES,
@@ -51,7 +50,6 @@ from metastore.engines.rocksdb.snapshots import Checkpoints
 from metastore.engines.snapshots.background import BackgroundWork, Work
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, WritingStopped
 from metastore.engines.store import WRITER, Store
-from metastore.transport.protocol.operations import Operation
 
 _DATABASE, _SNAPSHOTS = "database", "snapshots"  # names in the store's directory
 
@@ -138,7 +136,7 @@ class RocksStore(Store):
             raise self._failed(error) from error
 
     def _apply_in_memory(self, entries: Sequence[LogEntry], applied: list[Applied]) -> Sliced[None]:
-        for entry in self._affordable(entries):
+        for entry in self._affordable(entries, applied):
             replies = yield from self._state.apply_in_slices(entry)
             applied.append(Applied(entry.index, replies))
             if self._takes_check():
@@ -153,11 +151,9 @@ class RocksStore(Store):
         except Exception as error:
             raise self._failed(error) from error
 
-    def read(
-        self, request: bytes | Sequence[Operation], budget: ResponseBudget | None = None
-    ) -> bytes:
+    def _refuse_if_unreadable(self) -> None:
         self._refuse_if_failed()
-        return super().read(request, budget)
+        self._refuse_if_busy()
 
     def _frozen_versions(self) -> Iterator[KeyValue]:
         return self._iterators.start(self._records.versions())

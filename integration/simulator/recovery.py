@@ -14,7 +14,7 @@ from integration.simulator.cluster import SimulatedNodes
 from integration.simulator.machine.node import SimulatedNode
 from integration.simulator.simulation import Simulation
 from metastore.engines.contract import StorageDamaged
-from metastore.engines.mvcc import DELETED_AT_ONCE
+from metastore.engines.meter import DELETED_AT_ONCE
 from metastore.node.raft.model import LogLost, RaftRole
 from metastore.node.storage.identity import LostData, RemovedFromCluster
 

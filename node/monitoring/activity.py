@@ -22,7 +22,7 @@ from metastore.activity.reader import Item, Page
 from metastore.activity.search import Namespaces, find_namespaces
 from metastore.activity.survey import survey
 from metastore.engines.contract import StorageDamaged, StorageFailed
-from metastore.engines.reading.response_budget import BudgetExceeded, ResponseBudget
+from metastore.engines.meter import BudgetExceeded, Meter
 from metastore.engines.store import Store
 from metastore.node.logs import Logger
 from metastore.node.monitoring.status_board import StatusBoard
@@ -138,7 +138,7 @@ class _SlicedReader:
             try:
                 part = self._read_part(
                     replace(whole, key=start, limit=min(step, wanted - len(items))),
-                    ResponseBudget(READ_BYTES_MAX, step + 1) if step > 1 else None,
+                    Meter(READ_BYTES_MAX, step + 1) if step > 1 else None,
                 )
             except BudgetExceeded:
                 step = 1
@@ -149,8 +149,8 @@ class _SlicedReader:
                 return Page(items, part.more, len(items))
             start = part.rows[-1][0] + b"\0"
 
-    def _read_part(self, part: Range, budget: ResponseBudget | None) -> RangeOk:
-        (result,) = schema.decode_results([part], self._store.read([part], budget))
+    def _read_part(self, part: Range, meter: Meter | None) -> RangeOk:
+        (result,) = schema.decode_results([part], self._store.read([part], meter))
         if not isinstance(result, RangeOk):
             raise ValueError(f"a read was refused: {result}")
         return result

@@ -6,24 +6,19 @@ leader in the turn of its arrival if possible, and its client collects the quoru
 
 While the loop reads, it sends no heartbeats, so the size of a reply and the reading time per turn
 are limited. Otherwise, fifty clients that read all data at once would bring down the leader, and
-then its successor (etcd#12342). Another thread computes a Hash.
+then its successor (etcd#12342). A long read continues over several turns. The clock decides only
+when it pauses, and never whether it is refused. Another thread computes a Hash.
 """
 
 import math
-import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from metastore.engines.reading.response_budget import (
-    BudgetExceeded,
-    Kept,
-    ReadTooSlow,
-    ReadUnfinished,
-    ResponseBudget,
-)
+from metastore.engines.meter import BudgetExceeded, Meter
+from metastore.engines.records import Sliced
 from metastore.engines.store import Store
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.node import RaftCore
@@ -55,14 +50,15 @@ Question = tuple[int, int]
 # After this time, the remaining reads wait for the next turn. The limit is a tenth of a heartbeat
 # interval, and small reads rarely reach it.
 READING_S_PER_TURN: Final = 0.01
-# A read of many ranges or values is refused after this much CPU time in one turn. An election
-# timeout above one second raises the limit in proportion.
-READ_CPU_S_MAX: Final = 0.4
-TOO_SLOW: Final = "the read took too long; read with a limit, or send fewer ranges per request"
+FIRST_TURN_S: Final = 0.05  # most reads end within this time, and then never pause
+SLICE_KEYS: Final = 64  # the work between two looks at the clock; see engines/meter.py
+# Long reads take turns, so that none starves the others. Each one can hold a large reply.
+LONG_READS_MAX: Final = 4
+READ_WORK_MAX: Final = 4 << 30  # takes a few seconds with RocksDB; one range may exceed it
 ENVELOPE_BYTES: Final = 256  # the maximum size of a reply without its records
 TOO_LARGE: Final = (
-    f"the reply would exceed {REPLY_FRAME_BYTES_MAX} bytes or {REPLY_KEYS_MAX} keys; read with a "
-    "limit, or scan"
+    f"the reply would exceed {REPLY_FRAME_BYTES_MAX} bytes or {REPLY_KEYS_MAX} keys, or the "
+    "request compares or counts too many keys; read with a limit, scan, or send fewer ranges"
 )
 TOO_MANY: Final = (
     f"more than {UNSENT_BYTES_MAX} bytes of large replies are waiting to be sent; slow down, or "
@@ -93,11 +89,11 @@ class Hashed(Struct, frozen=True):
 
 
 class LongRead(NamedTuple):
-    """A read that takes several turns. `kept` is what the engine has read so far."""
+    """A read that has paused. `slices` returns whether it has replied; see ReadRequests._read."""
 
     born_tick: int
     request: DecodedRequest
-    kept: Kept
+    slices: Sliced[bool]
 
 
 class PendingReads:
@@ -107,13 +103,13 @@ class PendingReads:
         self._barrier = barrier
         self._batches: deque[ReadBatch] = deque()
         self._ready: deque[tuple[int, DecodedRequest]] = deque()  # with the tick of arrival
-        # Reads that take several turns. Only the first one is continued, by one slice per turn.
-        self._long: deque[LongRead] = deque()
+        self._long: deque[tuple[int, DecodedRequest]] = deque()  # wait for a place in `running`
+        self.running: deque[LongRead] = deque()  # these do not expire
         self._size_bytes = 0  # of all waiting reads
 
     def __len__(self) -> int:
         at_barrier = sum(len(batch.requests) for batch in self._batches)
-        return at_barrier + len(self._ready) + len(self._long)
+        return at_barrier + len(self._ready) + len(self._long) + len(self.running)
 
     def has_capacity(self, request: DecodedRequest) -> bool:
         """Returns whether the request may wait. If not, the caller must refuse the request."""
@@ -134,18 +130,20 @@ class PendingReads:
         self._size_bytes += len(request.data)
 
     def add_long(self, request: DecodedRequest, tick: int) -> None:
-        """Adds a read that takes several turns. Other reads do not wait for this one."""
-        self._long.append(LongRead(tick, request, {}))
+        """Adds a read that must start again as a long one. Other reads do not wait for it."""
+        self._long.append((tick, request))
         self._size_bytes += len(request.data)
 
-    @property
-    def long_or_none(self) -> LongRead | None:
-        """The read that must be continued with the next slice, if there is one."""
-        return self._long[0] if self._long else None
+    def take_long_or_none(self) -> tuple[int, DecodedRequest] | None:
+        """Removes the oldest read of `add_long`, if `running` has room for it."""
+        if not self._long or len(self.running) >= LONG_READS_MAX:
+            return None
+        self._size_bytes -= len(self._long[0][1].data)
+        return self._long.popleft()
 
-    def end_long(self) -> None:
-        """Removes the read that `long_or_none` returns, because it was answered."""
-        self._size_bytes -= len(self._long.popleft().request.data)
+    @property
+    def has_long(self) -> bool:
+        return bool(self._long or self.running)
 
     @property
     def has_ready(self) -> bool:
@@ -173,30 +171,13 @@ class PendingReads:
         expired: list[DecodedRequest] = []
         while self._ready and tick - self._ready[0][0] >= READ_TIMEOUT_TICKS:
             expired.append(self._ready.popleft()[1])
-        while self._long and tick - self._long[0].born_tick >= READ_TIMEOUT_TICKS:
-            expired.append(self._long.popleft().request)
+        while self._long and tick - self._long[0][0] >= READ_TIMEOUT_TICKS:
+            expired.append(self._long.popleft()[1])
         while self._batches and tick - self._batches[0].born_tick >= READ_TIMEOUT_TICKS:
             expired += self._batches.popleft().requests
         for request in expired:
             self._size_bytes -= len(request.data)
         return expired
-
-
-class ReadTimer:
-    """Decides whether one read has taken `limit_s`, both by `clock` and in CPU time. A busy or
-    paused machine must not make a node refuse cheap reads."""
-
-    def __init__(self, clock: Callable[[], float], limit_s: float) -> None:
-        self._clock, self._limit_s = clock, limit_s
-        # None before the first range of a read, so that a get needs no system call.
-        self.deadlines_s: tuple[float, float] | None = None
-
-    def is_overdue(self) -> bool:
-        if self.deadlines_s is None:
-            self.deadlines_s = (self._clock() + self._limit_s, time.thread_time() + self._limit_s)
-            return False
-        wall_s, cpu_s = self.deadlines_s
-        return self._clock() >= wall_s and time.thread_time() >= cpu_s
 
 
 class ReadRequests:
@@ -238,9 +219,6 @@ class ReadRequests:
         self._hashing: dict[Question, list[Waiter]] = {}
         self._served: list[tuple[str, float]] = []  # in this turn; for RequestTimes
         self._reading_s = 0.0  # in this turn
-        election_s = core.config.election_timeout_ticks * ticks.tick_s
-        self._timer = ReadTimer(lambda: times.clock(), READ_CPU_S_MAX * max(1.0, election_s))
-        self._is_overdue = self._timer.is_overdue
 
     def add(self, request: DecodedRequest, level: int) -> None:
         """Serves the read now if this is possible. Otherwise, the read waits."""
@@ -288,13 +266,12 @@ class ReadRequests:
             self._serve(request, tick)
             if self._reading_s >= READING_S_PER_TURN:
                 break
-        long = pending.long_or_none
-        if long is not None and self._read(long.request, long.kept):
-            pending.end_long()
+        if pending.has_long:
+            self._continue_long()
         if self._served:
             self._times.add(self._served)
         self._served, self._reading_s = [], 0.0
-        return needs_barrier or pending.has_ready or pending.long_or_none is not None
+        return needs_barrier or pending.has_ready or pending.has_long
 
     def _serve_provisional(self) -> bool:
         """Serves the provisional reads of this turn, or passes them to the barrier. Returns whether
@@ -305,7 +282,8 @@ class ReadRequests:
         quorums = None if is_busy else self._quorum.required_or_none()
         needs_barrier = False
         for request in requests:
-            if not (quorums and self._may_read() and self._read(request, {}, quorums)):
+            may_read = quorums and self._may_read()
+            if not (may_read and self._run(self._read(request, quorums or ()), FIRST_TURN_S)):
                 self._queue(request, self.pending.add)
                 needs_barrier = True
         return needs_barrier
@@ -328,31 +306,55 @@ class ReadRequests:
         elif isinstance(request.single, ListMembers):
             members = self._members.list_reply()
             self._replies.answer([request.waiter], [members], self._store.last_applied)
-        elif not self._read(request, {}):
-            self.pending.add_long(request, tick)
+        elif not self._run(slices := self._read(request), FIRST_TURN_S):
+            if len(self.pending.running) < LONG_READS_MAX:
+                self.pending.running.append(LongRead(tick, request, slices))
+            else:
+                self.pending.add_long(request, tick)
 
-    def _read(self, request: DecodedRequest, kept: Kept, quorums: tuple[Quorum, ...] = ()) -> bool:
-        """Replies with the result, or refuses the read if its result is too large. Returns False if
-        the read has to visit more keys. The caller must then pass it again with the same `kept`."""
-        began_s = self._times.clock()
+    def _continue_long(self) -> None:
+        pending = self.pending
+        if (waiting := pending.take_long_or_none()) is not None:
+            pending.running.append(LongRead(*waiting, self._read(waiting[1])))
+        read = pending.running.popleft()
+        has_replied = self._run(read.slices, READING_S_PER_TURN)
+        if has_replied is None:
+            pending.running.append(read)
+        elif not has_replied:
+            pending.add_long(read.request, read.born_tick)
+
+    def _run(self, slices: Sliced[bool], limit_s: float) -> bool | None:
+        """Runs slices for about `limit_s`. Returns their result, or None if some are left."""
+        clock = self._times.clock
+        began_s = clock()
+        try:
+            next(slices)
+            while clock() < began_s + limit_s:
+                next(slices)
+        except StopIteration as end:
+            return bool(end.value)
+        finally:
+            self._reading_s += clock() - began_s
+        return None
+
+    def _read(self, request: DecodedRequest, quorums: tuple[Quorum, ...] = ()) -> Sliced[bool]:
+        """Replies with the result, or refuses the read if it exceeds its budget. Returns False if
+        the read must start again, because its revision was compacted during a pause."""
         is_full = self._unsent_bytes() >= UNSENT_BYTES_MAX
         bytes_max = LARGE_REPLY_BYTES if is_full else REPLY_FRAME_BYTES_MAX
-        self._timer.deadlines_s = None
-        budget = ResponseBudget(bytes_max - ENVELOPE_BYTES, REPLY_KEYS_MAX, kept, self._is_overdue)
+        meter = Meter(bytes_max - ENVELOPE_BYTES, REPLY_KEYS_MAX, READ_WORK_MAX, SLICE_KEYS)
+        applied = self._store.last_applied
         try:
-            reply = self._store.read(request.operations, budget)
-            self._replies.answer([request.waiter], [reply], self._store.last_applied, quorums)
-        except ReadUnfinished:
-            return False
-        except ReadTooSlow:
-            self._replies.refuse([request.waiter], ErrorCode.TOO_LARGE, TOO_SLOW)
+            begun = self._store.begin_read(request.operations, meter)
+            reply = begun if isinstance(begun, bytes) else (yield from begun)
+            if reply is None:
+                return False
+            self._replies.answer([request.waiter], [reply], applied, quorums)
         except BudgetExceeded:
             if is_full:
                 self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, TOO_MANY)
             else:
                 self._replies.refuse([request.waiter], ErrorCode.TOO_LARGE, TOO_LARGE)
-        finally:
-            self._reading_s += self._times.clock() - began_s
         self._served.append((request.label, request.arrival_s))
         return True
 
@@ -380,6 +382,8 @@ class ReadRequests:
 
     def give_up(self, reason: str) -> None:
         """Refuses all reads, because the node is stopping."""
-        requests, self._provisional = self._provisional, []
+        requests = self._provisional + [read.request for read in self.pending.running]
+        self._provisional = []
+        self.pending.running.clear()
         waiters = [request.waiter for request in requests + self.pending.take_expired(math.inf)]
         self._replies.refuse(waiters, ErrorCode.UNAVAILABLE, reason)

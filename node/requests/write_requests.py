@@ -1,24 +1,21 @@
 """Proposes the writes of clients, and replies when their entries are applied.
 
-All writes of one turn become one log entry, or several entries if they exceed ENTRY_BYTES_MAX.
+All writes of one turn become one log entry, or several entries if they exceed its limits.
 """
 
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from metastore.engines.contract import SKIPPED
 from metastore.engines.store import Store
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.raft.model import Entry, ProposalDropped, RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.replies import ANSWERED, STOPPING, DecodedRequest, Replies, RequestTimes, Waiter
-from metastore.node.requests.read_requests import ReadTimer
 from metastore.node.services.lease_clock import Downtime
 from metastore.node.services.quota import Quota
 from metastore.node.storage.disk import Disk
 from metastore.transport.protocol import schema, versions
 from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     AtomicOperation,
     Flag,
@@ -32,11 +29,17 @@ from metastore.transport.protocol.queue_keys import SHORT_NOTE_BYTES
 # While this many appends are not durable, new writes wait. The waiting writes are then proposed
 # together.
 APPENDS_IN_FLIGHT_MAX = 2
-ESTIMATE_CPU_S_MAX = 0.25  # for the cost of one write
 WAITING_BYTES_MAX = 64 << 20
 ENTRY_BYTES_MAX = 1 << 20  # an append with one entry stays well below the limit of a peer message
+# Every node holds all replies of an entry in memory. A request that reads can return 16 MiB, and a
+# repetition of any request gets a stored reply of up to 64 KiB (rules.py).
+ENTRY_REQUESTS_MAX = 1024
+ENTRY_READERS_MAX = 8
 # Smaller writes continue while the history is too large, so that locks and leases are not affected.
 LARGE_WRITE_BYTES = 1 << 10
+# A put that keeps its value is small, but can add much to the history. After so many, the next
+# writes wait for a turn, so that the size of the history is checked again.
+COPIES_PER_TURN_MAX = 16
 OVERFLOWING = (
     "the history is growing faster than it can be compacted; slow down, or raise quota_bytes"
 )
@@ -44,7 +47,6 @@ NO_HEADROOM = (
     "the store is full, including its headroom for locks; delete keys, or raise quota_bytes"
 )
 NO_PROPOSALS = "the leader cannot accept writes now; try again"
-ENTRY_FULL = "concurrent writes have used up the read limit of their log entry; try again"
 
 
 class Proposal(NamedTuple):
@@ -81,30 +83,29 @@ class WriteRequests:
         self._members = members
         self._replies = replies
         self._times = times
-        self._timer = ReadTimer(lambda: times.clock(), ESTIMATE_CPU_S_MAX)
         self.pending: dict[int, Proposal] = {}  # by log index
-        # With the weight of each: its share of the reads that one entry may cause (Store.cost_of).
-        self._waiting: list[tuple[DecodedRequest, float]] = []
-        # Writes whose cost and cluster version cannot be checked yet: this leader has not applied
-        # all entries of earlier leaders, or the checks have already read much in this turn.
+        self._waiting: list[DecodedRequest] = []
+        # Writes whose quota and cluster version cannot be checked yet: this leader has not applied
+        # all entries of earlier leaders, or has accepted COPIES_PER_TURN_MAX in this turn.
         self._unchecked: list[DecodedRequest] = []
-        self._checked_weight = 0.0  # of the writes that were checked since the last proposal
+        self._copies = 0
         self._waiting_bytes = 0  # of both lists
         self.failed_count = 0  # writes that were proposed without a known success
 
     def add(self, request: DecodedRequest) -> None:
         """Queues a write, or refuses it."""
         operations = request.operations
+        copies = _count_copies(operations) if _reads(request) else 0
         is_upgrading = self._members.cluster_version < versions.CLUSTER_VERSION_MAX
         if self._core.role is not RaftRole.LEADER:
             self._replies.refuse_not_leader([request.waiter])
         elif self._waiting_bytes + len(request.data) > WAITING_BYTES_MAX:
             text = "too many requests are waiting; slow down"
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, text)
-        elif self._unchecked or self._checked_weight >= 1.0 or self._is_new_leader:
+        elif self._unchecked or self._copies >= COPIES_PER_TURN_MAX or self._is_new_leader:
             self._unchecked.append(request)
             self._waiting_bytes += len(request.data)
-        elif len(request.data) > LARGE_WRITE_BYTES and self._is_overflowing():
+        elif (copies or len(request.data) > LARGE_WRITE_BYTES) and self._is_overflowing():
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, OVERFLOWING)
         elif not self._quota.has_headroom and _may_use_headroom(operations):
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, NO_HEADROOM)
@@ -112,17 +113,8 @@ class WriteRequests:
             # The client retries, because an upgraded member may be about to register its version.
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, text)
         else:
-            self._timer.deadlines_s = None
-            weight = self._store.cost_of(operations, self._timer.is_overdue)
-            self._checked_weight += weight
-            if weight > 1.0:
-                text = Reason.READS_TOO_MUCH.message.removeprefix("metastore: ")
-                self._replies.refuse([request.waiter], ErrorCode.INVALID, text)
-                return
-            if weight and self._is_overflowing() and _copies_values(operations):
-                self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, OVERFLOWING)
-                return
-            self._waiting.append((request, weight))
+            self._waiting.append(request)
+            self._copies += copies
             self._downtime.on_write(operations)
             self._waiting_bytes += len(request.data)
 
@@ -154,7 +146,7 @@ class WriteRequests:
 
     def propose_waiting(self) -> None:
         """Proposes the waiting writes, even if the disk is behind."""
-        self._checked_weight = 0.0
+        self._copies = 0
         if self._unchecked and not self._is_new_leader:
             unchecked, self._unchecked = self._unchecked, []
             self._waiting_bytes -= sum(len(request.data) for request in unchecked)
@@ -192,19 +184,11 @@ class WriteRequests:
         if proposal is None:
             return
         if proposal.term == term:
-            if SKIPPED in results:
-                self._refuse_skipped(proposal.waiters, results)
             self._replies.answer(proposal.waiters, results)
             self._times.add(proposal.arrivals, is_entry=True)
         else:
             self.failed_count += len(proposal.waiters)
             self._replies.refuse_not_leader(proposal.waiters)
-
-    def _refuse_skipped(self, waiters: list[Waiter], results: Sequence[bytes]) -> None:
-        for position, result in enumerate(results):
-            if result == SKIPPED:
-                self._replies.refuse([waiters[position]], ErrorCode.UNAVAILABLE, ENTRY_FULL)
-                waiters[position] = ANSWERED
 
     def reply_early(self, entry: Entry, position: int, result: bytes) -> None:
         """Replies to the request at this position of a committed entry that is not applied yet."""
@@ -223,7 +207,7 @@ class WriteRequests:
         self.failed_count += len(unknown)
         self.pending.clear()
         self._replies.refuse(unknown, ErrorCode.OUTCOME_UNKNOWN, reason)
-        waiting = [*(request for request, _ in self._waiting), *self._unchecked]
+        waiting = [*self._waiting, *self._unchecked]
         self._waiting, self._unchecked, self._waiting_bytes = [], [], 0
         waiters = [request.waiter for request in waiting]
         if is_stopping:  # a redirect to this node itself would be useless
@@ -242,26 +226,33 @@ def _may_use_headroom(operations: Sequence[Operation]) -> bool:
     )
 
 
-def _copies_values(operations: Sequence[Operation]) -> bool:
-    """Returns whether a put keeps its value. Such a small write can add much to the history."""
-    return any(
-        isinstance(operation, Put) and operation.flags & Flag.IGNORE_VALUE
-        for operation in with_nested(operations)
-    )
+def _count_copies(operations: Sequence[Operation]) -> int:
+    puts = (one for one in with_nested(operations) if isinstance(one, Put))
+    return sum(1 for put in puts if put.flags & Flag.IGNORE_VALUE)
 
 
-def _split_into_entries(
-    requests: Sequence[tuple[DecodedRequest, float]],
-) -> Iterator[list[DecodedRequest]]:
-    """Yields the requests in groups of at most ENTRY_BYTES_MAX bytes and a weight of 1. A larger
-    request gets a group of its own."""
+def _reads(request: DecodedRequest) -> bool:
+    for operation in request.operations:  # noqa: SIM110 - a generator would slow down every put
+        if operation.has_read_cost:
+            return True
+    return False
+
+
+def _split_into_entries(requests: Sequence[DecodedRequest]) -> Iterator[list[DecodedRequest]]:
+    """Yields the requests in groups within the limits of an entry. A request above ENTRY_BYTES_MAX
+    gets a group of its own."""
     group: list[DecodedRequest] = []
-    size, total_weight = 0, 0.0
-    for request, weight in requests:
-        if group and (size + len(request.data) > ENTRY_BYTES_MAX or total_weight + weight > 1.0):
+    size = readers = 0
+    for request in requests:
+        is_reader = _reads(request)
+        if group and (
+            size + len(request.data) > ENTRY_BYTES_MAX
+            or readers + is_reader > ENTRY_READERS_MAX
+            or len(group) == ENTRY_REQUESTS_MAX
+        ):
             yield group
-            group, size, total_weight = [], 0, 0.0
+            group, size, readers = [], 0, 0
         group.append(request)
         size += len(request.data)
-        total_weight += weight
+        readers += is_reader
     yield group

@@ -15,7 +15,7 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from metastore.engines.contract import SnapshotMeta
-from metastore.engines.mvcc import DELETED_AT_ONCE
+from metastore.engines.meter import DELETED_AT_ONCE
 from metastore.engines.records import Sliced
 from metastore.engines.store import Store
 from metastore.metrics.histogram import DURATION_BOUNDS_S, Histogram

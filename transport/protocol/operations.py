@@ -170,8 +170,8 @@ class Operation(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
 
     @property
     def has_read_cost(self) -> bool:
-        """Whether the operation can read stored data of any size. In the log, such reads are
-        limited (engines/reading/write_costs.py)."""
+        """Whether the operation can return or copy stored data of any size. In the log, such reads
+        are limited (engines/meter.py), and so is the number of such requests in an entry."""
         return False
 
     @property

@@ -67,24 +67,17 @@ KEY_CHARACTERS = 40  # of the public key of a token, in Z85
 ROLE_BYTES_MAX = 1 << 20  # the maximum size of one encoded role or user
 AUTH_BYTES_MAX = 64 << 20  # the maximum size of all encoded roles, users and tokens
 
-# The budget of a request in the log; see engines/reading/write_costs.py
-READ_BYTES_MAX = 16 << 20
+# The budget of a request in the log; see engines/meter.py
+READ_BYTES_MAX = 16 << 20  # that a request returns or copies
 READ_KEYS_MAX = 100_000  # as many as in the reply of a read
 FRAMING_BYTES = 48  # of a record in a reply, at most: four numbers and their encoding
-# A cost of 1 is the limit of one request. A leader fills an entry up to an estimated cost of 1.
-ENTRY_COST_MAX = 2.0
-# Reads that are not returned count as work. One unit is about the time in which RocksDB looks up
-# one key or reads BYTES_PER_WORK_UNIT, so the limit is about a third of a second.
-WORK_MAX = 65_536
-BYTES_PER_WORK_UNIT = 4_096
-SEARCH_WORK = 12  # the start of a range
-# A counted key weighs as much as these bytes. An old revision costs more, because its count must
-# read the later changes.
-COUNT_WORK, OLD_RANGE_WORK = 3, 500
-COUNTED_KEY_BYTES, OLD_COUNTED_KEY_BYTES = 2 << 10, 64 << 10
-TAKEN_NAME_WORK = 4  # for each number of a sequence that a plain put has taken
-MESSAGE_WORK = 16  # one request claims about 4,000 messages at most
-SKIP_WORK = 2  # one request skips about 32,000 index keys at most
+# Work is measured in bytes read. RocksDB needs about half a second for WORK_MAX.
+WORK_MAX = 320 << 20
+KEY_WORK = 1 << 10  # for each key of a range and each change, in addition to its bytes
+SEARCH_WORK = 48 << 10  # the start of a range
+TAKEN_NAME_WORK = 16 << 10  # for each number of a sequence that a plain put has taken
+MESSAGE_WORK = 64 << 10  # one request claims about 5,000 messages at most
+SKIP_WORK = 8 << 10  # one request skips about 35,000 index keys at most
 # Work is counted page by page, so the sizes of pages are rules too.
 SLICE_KEYS = 100  # few, because a single value can be as large as a request
 FIRST_PAGE_KEYS = 10  # the next page has more keys only if this one is below PAGE_BYTES
