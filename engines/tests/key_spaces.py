@@ -1,10 +1,14 @@
 """A key space for tests, with the records of the memory engine."""
 
+from collections.abc import Generator
+
 from metastore.engines.leases import Leases
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.meta_rows import Scalars
 from metastore.engines.mvcc import KeySpace
-from metastore.engines.records import KeyValue
+from metastore.engines.records import KeyValue, at_once
+from metastore.transport.protocol.operations import Range
+from metastore.transport.protocol.results import Code, Failure, Result
 
 LEASE = 5
 
@@ -24,6 +28,19 @@ def empty_keys(leases: Leases | None = None) -> KeySpace:
     """Returns an empty key space at revision 1. By default, the leases LEASE and LEASE + 1
     exist."""
     return KeySpace(MemoryRecords(), leases or leases_with(LEASE, LEASE + 1), Scalars())
+
+
+def range_of(keys: KeySpace, operation: Range) -> Result:
+    result = keys.range(operation)
+    return at_once(result) if isinstance(result, Generator) else result
+
+
+def invalid(message: str) -> Result:
+    return Failure(Code.INVALID_ARGUMENT, message)
+
+
+def out_of_range(message: str) -> Result:
+    return Failure(Code.OUT_OF_RANGE, message)
 
 
 def content(keys: KeySpace) -> dict[bytes, bytes]:

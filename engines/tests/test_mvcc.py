@@ -12,6 +12,8 @@ from metastore.engines.tests.key_spaces import (
     content,
     empty_keys,
     leases_with,
+    out_of_range,
+    range_of,
 )
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Compact, Operation
@@ -69,8 +71,8 @@ def test_no_operation_takes_an_empty_key() -> None:
     assert keys.put(put(b"", b"v")) == refused
     assert keys.put(put(b"", b"v", ignore_value=True)) == refused
     assert at_once(keys.delete_range(delete_range(b"", b"\x00"))) == refused
-    assert keys.range(range_(b"")) == refused
-    assert keys.range(range_(b"", b"\x00")) == refused
+    assert range_of(keys, range_(b"")) == refused
+    assert range_of(keys, range_(b"", b"\x00")) == refused
     assert keys.revision == 1
 
 

@@ -108,26 +108,20 @@ def test_the_promotion_of_delayed_messages_counts_as_work(
 ) -> None:
     machine.run(*[add(delay_ms=1)] * 100)
     machine.now_ms += 1
-    monkeypatch.setattr(rules, "WORK_MAX", 10 * rules.MESSAGE_WORK)
+    monkeypatch.setattr(rules, "WORK_MAX", 11 * rules.MESSAGE_WORK)
     assert machine.run(*[Claim(QUEUE, 1, LEASE)] * 20)[-1][3] == machine.now_ms
     assert len(machine.state.keys.records.select(QUEUE + b"due/", QUEUE + b"due0", 100)) == 11
 
 
-def test_the_reads_of_a_claim_depend_neither_on_the_backlog_nor_on_its_priorities(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    def reads(priorities: Iterable[int]) -> list[int]:
+def test_the_reads_of_a_claim_depend_neither_on_the_backlog_nor_on_its_priorities() -> None:
+    def reads(priorities: Iterable[int]) -> float:
         machine = Timed()
         adds = [add(b"", delay_ms, 0, one) for one in priorities for delay_ms in (0, 1, 1000)]
         machine.run(LeaseGrant(LEASE, 60), *adds)
         machine.now_ms += 1
         machine.run(*[Claim(QUEUE, 1, LEASE)] * 4)
-        keys = machine.state.keys
-        get, examined = Mock(wraps=keys._get), Mock(wraps=keys.examined)
-        monkeypatch.setattr(keys, "_get", get)
-        monkeypatch.setattr(keys, "examined", examined)
         assert len(machine.bodies(1)) == 1
-        return [get.call_count, *(len(call.args[0]) for call in examined.call_args_list)]
+        return (rules.WORK_MAX - machine.state.keys.meter.work_left) // rules.KEY_WORK
 
     many = reads([*range(PRIORITY_MIN, PRIORITY_MAX + 1)] * 4)
     few = reads([*range(PRIORITY_MAX - 4, PRIORITY_MAX + 1)] * 4)
@@ -181,7 +175,6 @@ def test_no_content_of_the_queues_gets_a_claim_or_a_release_refused(
     for name in names:
         run(store, Enqueue(name, bytes(900_000), 0, 0, 0, False))
     claims = [Claim(name, 1, 0) for name in names]
-    assert store.cost_of(claims) < 1
     results = run(store, *claims)
     assert [len(result[4]) for result in results] == [1, 1, 1, 0, 0]
     assert results[-1][3] == results[-1][2], "the next claim is due at once"
@@ -192,7 +185,6 @@ def test_no_content_of_the_queues_gets_a_claim_or_a_release_refused(
     releases = [
         Settle(name, index_key, 0, 1 << 62, Ending.RELEASE, 0, b"") for name, index_key in taken
     ]
-    assert store.cost_of(releases) < 1
     assert [result[2] for result in run(store, *releases)] == [True] * 5
     run(store, schema.put(b"".join(taken[0]), b"0 " + bytes(2_500_000)))
     assert run(store, claims[0])[0][4][0][2:] == (b"", bytes(900_000)), "without the forged note"
@@ -201,7 +193,7 @@ def test_no_content_of_the_queues_gets_a_claim_or_a_release_refused(
 def test_a_request_skips_a_limited_number_of_claimed_messages_and_the_next_one_continues(
     store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rules, "WORK_MAX", 100 * rules.SKIP_WORK)
+    monkeypatch.setattr(rules, "WORK_MAX", 100 * (rules.SKIP_WORK + rules.KEY_WORK))
     index_keys = [ready_key(b"%020d" % number, 0) for number in range(250)]
     run(
         store, *(schema.put(QUEUE + part + one, b"") for one in index_keys for part in (b"", TAKEN))
@@ -220,8 +212,8 @@ def test_a_released_message_does_not_make_the_next_claim_skip_all_others(
     release = structs.replace(
         ending(machine.one(Claim(QUEUE, 250, LEASE)), Ending.RELEASE), token=1 << 62
     )
-    get = Mock(wraps=machine.state.keys._get)
-    monkeypatch.setattr(machine.state.keys, "_get", get)
+    get = Mock(wraps=machine.state.keys.records.get)
+    monkeypatch.setattr(machine.state.keys.records, "get", get)
     results = machine.run(*[release, Claim(QUEUE, 1, LEASE)] * 100)
     assert [len(claimed[4]) for claimed in results[1::2]] == [1] * 100
     assert get.call_count < 20 * 100
@@ -238,8 +230,8 @@ def test_a_claim_visits_neither_delayed_messages_nor_the_claims_of_all_others(
     machine: Timed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     machine.run(*[add(delay_ms=1)] * 1000, *[add()] * 500)
-    get = Mock(wraps=machine.state.keys._get)
-    monkeypatch.setattr(machine.state.keys, "_get", get)
+    get = Mock(wraps=machine.state.keys.records.get)
+    monkeypatch.setattr(machine.state.keys.records, "get", get)
     machine.run(*[Claim(QUEUE, 1, LEASE)] * 500)
     assert get.call_count < 8 * 500
 

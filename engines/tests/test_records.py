@@ -12,7 +12,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.records import ChangePosition, KeyValue, Records, record_bytes, tombstone
+from metastore.engines.records import (
+    ChangePosition,
+    KeyValue,
+    Records,
+    at_once,
+    record_bytes,
+    tombstone,
+)
 from metastore.engines.rocksdb.encoding import encode_record
 from metastore.engines.tests.record_changes import delete, put, versions
 from metastore.engines.tests.rocks_records import PlainRecords, SearchingRecords, rocks_records
@@ -71,7 +78,7 @@ class Model:
 def check_reads(records: Records, model: Model, newest: int, start: bytes, end: bytes) -> None:
     for until in (end, None):
         now = model.live_at(start, until, newest)
-        assert records.count(start, until) == len(now)
+        assert at_once(records.count(start, until, lambda _: True)) == len(now)
         assert records.select(start, until, 0) == now
         assert records.select(start, until, 2) == now[:2]
         encoded = records.select_encoded(start, until, 2)
@@ -96,11 +103,11 @@ def check_added_keys(
     records: Records, added: int, start: bytes, end: bytes | None, revision: int
 ) -> None:
     """The sum must be the same in one call and in slices of one change, even within a revision."""
-    assert records.added_keys(start, end, (revision + 1, 0), 0) == (added, None)
+    assert records.added_keys(start, end, (revision + 1, 0), 1 << 40, 1_000) == (added, None)
     total = 0
     rest: ChangePosition | None = (revision + 1, 0)
     while rest is not None:
-        part, rest = records.added_keys(start, end, rest, 1)
+        part, rest = records.added_keys(start, end, rest, 1 << 40, 1)
         assert abs(part) <= 1
         total += part
     assert total == added

@@ -245,29 +245,24 @@ def _returned_keys() -> Entries:
     yield _request(*[txn([], [op.Add(b"n", 1, 0), range_(*_KEYS)])] * 102)
 
 
-def _full_entry() -> Entries:
-    yield _fill(5, _MIB)
-    yield encode_batch([encode_request([op.Add(b"n", 1, 0), range_(*_KEYS)])] * 9)
-
-
 def _comparisons() -> Entries:
     yield _fill(30, bytes(100_000))
-    yield _request(*[txn([_exists(*_KEYS)], [op.Add(b"ranges", 1, 0)])] * 100)
-    yield _request(*[txn([_exists(_key(0))], [op.Add(b"keys", 1, 0)])] * 3000)
+    yield _request(*[txn([_exists(*_KEYS)], [op.Add(b"ranges", 1, 0)])] * 120)
+    yield _request(*[txn([_exists(_key(0))], [op.Add(b"keys", 1, 0)])] * 3500)
 
 
 def _counts() -> Entries:
     yield _fill(500)
     for revision in (0, 400):
         count = range_(*_KEYS, revision=revision, limit=1)
-        yield _request(*[txn([], [count, op.Add(b"%d" % revision, 1, 0)])] * 280)
+        yield _request(*[txn([], [count, op.Add(b"%d" % revision, 1, 0)])] * 600)
 
 
 def _claims() -> Entries:
     yield _request(op.LeaseGrant(1, 60))
     for _ in range(2):
-        yield _request(*[_enqueue()] * 2200)
-    yield _request(*[op.Claim(_QUEUE, 250, 1)] * 18)
+        yield _request(*[_enqueue()] * 2700)
+    yield _request(*[op.Claim(_QUEUE, 250, 1)] * 21)
     yield _request(op.Claim(_QUEUE, 10, 1))
 
 
@@ -285,7 +280,6 @@ ORDINARY: _Parts = {
 EXHAUSTING: _Parts = {
     "too many returned bytes": _returned_bytes,
     "too many returned keys": _returned_keys,
-    "too many reads in one entry": _full_entry,
     "too many comparisons": _comparisons,
     "too many counts": _counts,
     "too many claims": _claims,
@@ -304,8 +298,8 @@ def results_of(part: str, engine: str, folder: Path) -> dict[str, str]:
 
 
 def without_messages(reply: bytes) -> list[object]:
-    results = unpack(reply) if reply else ()  # a skipped request has an empty reply
-    return [result if result[0] == Code.OK else result[:2] for result in results]
+    results = unpack(reply)
+    return [result if result[0] == Code.OK else result[:-1] for result in results]
 
 
 def all_results(empty_folder: Callable[[], Path]) -> bytes:

@@ -1,8 +1,8 @@
 """Applies requests whose operations depend on each other, with a limit of memory.
 
 The requests are valid, and use few keys with large values. They reach both engines as committed
-entries, without the checks of a leader. The engines group the entries differently, and only one
-compacts physically. Their replies and their states must be equal.
+entries, in which they share as much as a leader allows. The engines group the entries differently,
+and only one compacts physically. Their replies and their states must be equal.
 """
 
 import random
@@ -18,6 +18,7 @@ from metastore.engines.memory.store import MemoryStore
 from metastore.engines.records import at_once
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.store import Store
+from metastore.node.requests.write_requests import ENTRY_READERS_MAX
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import (
     Claim,
@@ -84,7 +85,7 @@ def _requests(rng: random.Random, index: int) -> Iterator[list[Operation]]:
         nested = [schema.txn((), uses[start : start + 50]) for start in range(0, len(uses), 50)]
         yield [schema.txn((), [write, *nested])]
     elif shape == 2:
-        yield from ([operation] for operation in (write, *uses))
+        yield from ([operation] for operation in (write, *uses[:ENTRY_READERS_MAX]))
     elif shape == 3:
         yield [write]
         yield from [[SessionHeader(SESSION, index, 0), use(0)]] * len(uses)

@@ -158,7 +158,7 @@ def play_round(seed: str, folder: Path) -> None:
         with ExitStack() as stack:
             # With a low limit, the results also show whether all replicas count the same work.
             forger = Forger(seed)
-            work_max = forger.rng.choice((rules.WORK_MAX, 40, 600))
+            work_max = forger.rng.choice((rules.WORK_MAX, 160_000, 2_400_000))
             stack.enter_context(patch.object(rules, "WORK_MAX", work_max))
             _play(forger, folder, stack)
     except EntryFinding:

@@ -1,32 +1,30 @@
-"""The cost of a request, which every engine reports to a leader before the leader proposes the
-request.
-"""
+"""What a request is charged for, and how long reads pause while clients write."""
 
-import math
 import random
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from metastore.base.decoding import unpack
-from metastore.engines.reading import ranges, response_budget, write_costs
-from metastore.engines.reading.response_budget import Kept, ReadUnfinished, ResponseBudget
+from metastore.engines.meter import Meter
+from metastore.engines.reading import metered
+from metastore.engines.reading.preview import Preview
 from metastore.engines.records import OldPage
+from metastore.engines.state import READS_TOO_MUCH
 from metastore.engines.tests.engines_under_test import ALL, read, run, run_each
 from metastore.engines.tests.key_spaces import empty_keys
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.auth_ops import ListUsers, UserAdd
 from metastore.transport.protocol.operations import (
+    Compact,
     LeaseGrant,
-    LeaseRevoke,
     LeaseTimeToLive,
     ListLeases,
     Operation,
 )
-from metastore.transport.protocol.rules import FRAMING_BYTES
 from metastore.transport.protocol.schema import (
+    compare,
     delete_range,
     encode_request,
     put,
@@ -43,15 +41,18 @@ def filled(store: Any) -> Any:
     return store
 
 
+def is_refused(store: Any, *operations: Operation) -> bool:
+    return READS_TOO_MUCH.message in [result[1] for result in run(store, *operations)]
+
+
 def test_a_delete_costs_only_the_keys_that_it_returns(store: Any, monkeypatch: Any) -> None:
     monkeypatch.setattr(rules, "READ_KEYS_MAX", 2)
-    filled(store)
-    assert store.cost_of([delete_range(*ALL), LeaseRevoke(7)]) == 0
-    assert store.cost_of([delete_range(b"a", b"b", prev_kv=True)]) == 0.5
-    assert store.cost_of([delete_range(*ALL, prev_kv=True)]) == math.inf
+    assert is_refused(filled(store), delete_range(*ALL, prev_kv=True))
+    assert store.key_count == 3
+    assert not is_refused(store, delete_range(*ALL))
 
 
-def test_overlapping_deletes_of_a_transaction_are_charged_once_for_each_key() -> None:
+def test_a_preview_leaves_out_exactly_the_deleted_keys() -> None:
     keys, names, rng = empty_keys(), [bytes([letter]) for letter in b"abcdefghij"], random.Random(1)
     for name in names:
         keys.put(put(name, b""))
@@ -63,20 +64,13 @@ def test_overlapping_deletes_of_a_transaction_are_charged_once_for_each_key() ->
             for name in names
             if start <= name and (end == b"\0" or name < (end or start + b"\0"))
         }
-        budget = write_costs.WriteBudget()
-        deletes = [delete_range(*span, prev_kv=True) for span in spans]
-        read = write_costs.records_read(budget, keys.records, deletes)
-        assert sorted(one[0] for one in read if not isinstance(one, int)) == sorted(deleted), spans
-
-
-def test_a_transaction_costs_what_its_more_expensive_branch_does(
-    store: Any, monkeypatch: Any
-) -> None:
-    monkeypatch.setattr(rules, "READ_KEYS_MAX", 8)
-    filled(store)
-    one, all_ = range_(b"a", b"b"), range_(*ALL)
-    nested = txn((), [txn((), [one], [all_])], [one])
-    assert store.cost_of([txn((), [one], [all_]), nested]) == 6 / 8
+        preview = Preview(keys, Meter())
+        for span in spans:
+            preview.add_delete(*span)
+        start, end = rng.choice(names), rng.choice([*names, b"\0"])
+        left = [one for one in names if start <= one and (end == b"\0" or one < end)]
+        read = [one[0] for page in preview.pages(start, end) for one in page]
+        assert read == [one for one in left if one not in deleted], spans
 
 
 @pytest.mark.parametrize(
@@ -89,34 +83,95 @@ def test_lists_of_leases_or_users_in_a_write_request_have_a_read_cost(
 ) -> None:
     filled(store)
     run_each(store, UserAdd("u", b""))
-    one = store.cost_of([put(b"a", b""), listing]) * rules.READ_BYTES_MAX
-    assert one > FRAMING_BYTES
-    monkeypatch.setattr(rules, "READ_BYTES_MAX", 10 * one)
-    assert store.cost_of([put(b"a", b""), *[listing] * 10]) == 1
-    assert store.cost_of([put(b"a", b""), *[listing] * 11]) == math.inf
+    monkeypatch.setattr(rules, "READ_BYTES_MAX", 10 * rules.FRAMING_BYTES)
+    assert not is_refused(store, put(b"a", b""), listing)
+    assert is_refused(store, put(b"a", b""), *[listing] * 10)
 
 
 def read_in_slices(
     store: Any, operation: Operation, meanwhile: Callable[[int], None] = lambda _: None
 ) -> tuple[Any, int]:
-    """Repeats the read until its count is finished, and calls `meanwhile` after each slice. Returns
-    the result and the number of calls."""
-    request, kept = encode_request([operation]), Kept()
-    for calls in range(1, 1_000):
-        with suppress(ReadUnfinished):
-            (result,) = unpack(store.read(request, ResponseBudget(1 << 20, 1_000, kept)))
-            return result, calls
-        meanwhile(calls)
-    raise AssertionError("the count does not end")
+    """Reads with the shortest slices, and calls `meanwhile` in each pause. Returns the result, or
+    None if the read was abandoned, and the number of slices."""
+    slices, calls = store.begin_read([operation], Meter(slice_keys=0)), 1
+    try:
+        while True:
+            next(slices)
+            meanwhile(calls)
+            calls += 1
+    except StopIteration as end:
+        return end.value and unpack(end.value)[0], calls
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_paused_read_shows_the_state_at_its_start(store: Any, seed: int) -> None:
+    rng = random.Random(seed)
+
+    def key() -> bytes:
+        return b"%03d" % rng.randrange(300)
+
+    def write(_: int) -> None:
+        start = key()
+        run(store, put(key(), key()), put(key(), b""), delete_range(start, start[:2] + b"9"))
+
+    run(store, *[put(key(), b"") for _ in range(400)])
+    old = store.revision - 100
+    reads = [
+        range_(b"0", b"3", revision=revision, **options)
+        for revision in (0, old)
+        for options in ({}, {"limit": 15}, {"count_only": True}, {"keys_only": True})
+    ]
+    exists = compare(0, 1, b"0", 0, b"3")
+    operation = txn([exists], [*reads, *(range_(key()) for _ in range(20))])
+    expected = read(store, operation)
+    result, calls = read_in_slices(store, operation, write)
+    assert (result, calls > 20) == (expected, True)
+    # The log reads old revisions in another way.
+    past = range_(b"0", b"3", revision=expected[1], limit=150)
+    assert run(store, past)[0] == read(store, past)
+
+
+def test_a_paused_read_is_abandoned_only_if_its_revision_is_compacted(store: Any) -> None:
+    everything = range_(*ALL, keys_only=True)
+    filled(store)
+    assert read_in_slices(store, everything, lambda _: run(store, Compact(4, True)))[0]
+
+    def compact(_: int) -> None:
+        run(store, put(b"a", b""), Compact(store.revision + 1, True))
+
+    assert read_in_slices(store, everything, compact)[0] is None
+
+
+def test_writes_during_a_pause_do_not_count_against_the_budget_of_a_read(store: Any) -> None:
+    operations, works = [range_(*ALL, keys_only=True)] * 3, []
+    filled(store)
+    for count in (0, 50):
+        meter = Meter(work_max=1 << 30, slice_keys=0)
+        slices = store.begin_read(operations, meter)
+        next(slices)
+        run(store, range_(b"a"), *[put(b"a%d" % n, b"") for n in range(count)])
+        list(slices)
+        works.append(meter.work_left)
+    assert works[0] == works[1]
+
+
+def test_an_old_range_in_the_log_costs_the_same_before_and_after_a_compaction(store: Any) -> None:
+    run(store, *[put(b"%03d" % n, b"") for n in range(200)], delete_range(b"0", b"19"))
+    run(store, put(b"x", b""), Compact(store.revision + 1, False), delete_range(b"195"))
+    old, works = range_(*ALL, revision=store.revision - 1, limit=2), []
+    for _ in range(2):
+        assert run(store, old)[0][4] == 11
+        works.append(store._state.keys.meter.work_left)
+        store.compact_step(1_000)
+    assert works[0] == works[1]
 
 
 def test_a_large_range_is_counted_in_slices_while_clients_write(
     store: Any, monkeypatch: Any
 ) -> None:
     """One call of the node's loop must not count a million keys."""
-    monkeypatch.setattr(ranges, "FEW_CHANGES", 3)
-    monkeypatch.setattr(ranges, "FEW_KEYS", 5)
-    monkeypatch.setattr(response_budget, "COUNTED_AT_ONCE", 20)
+    monkeypatch.setattr(metered, "FEW_CHANGES", 20)
+    monkeypatch.setattr(metered, "FEW_KEYS", 5)
     run(store, *[put(b"%03d" % number, b"") for number in range(200)])
     old = store.revision
     records = store._state.keys.records
@@ -139,16 +194,15 @@ def test_a_large_range_is_counted_in_slices_while_clients_write(
     assert result[4] == 200
     assert calls >= 100 // 20
     assert max(most) <= 20
-    now, _ = read_in_slices(store, range_(b"0", b"2", limit=1), write)
-    assert now[4] == len(read(store, range_(b"0", b"2"))[2])
+    count = len(read(store, range_(b"0", b"3"))[2])
+    assert read_in_slices(store, range_(b"0", b"3", limit=1), write)[0][4] == count
 
 
 def test_a_page_of_an_old_revision_is_read_in_slices_if_most_keys_are_newer(
     store: Any, monkeypatch: Any
 ) -> None:
-    for limit, value in {"FEW_CHANGES": 3, "FEW_KEYS": 5, "SLICE_VISITS": 10}.items():
-        monkeypatch.setattr(ranges, limit, value)
-    monkeypatch.setattr(response_budget, "VISITED_AT_ONCE", 20)
+    for limit, value in {"FEW_CHANGES": 3, "FEW_KEYS": 5, "VISITED_AT_ONCE": 10}.items():
+        monkeypatch.setattr(metered, limit, value)
     run(store, put(b"100", b"old"), put(b"200", b"old"), put(b"300", b"old"))
     old = store.revision
     run(store, *[put(b"%03d+" % number, b"") for number in range(250)])
@@ -161,33 +215,16 @@ def test_a_page_of_an_old_revision_is_read_in_slices_if_most_keys_are_newer(
         assert (has_more, count) == (expected == 2, 3)
 
 
-def test_a_request_that_counts_many_ranges_is_answered(store: Any, monkeypatch: Any) -> None:
-    monkeypatch.setattr(response_budget, "COUNTED_AT_ONCE", 10)
-    monkeypatch.setattr(ranges, "FEW_CHANGES", 1)
-    monkeypatch.setattr(ranges, "FEW_KEYS", 1)
-    run(store, *[put(b"%03d" % number, b"") for number in range(600)])
-    old = store.revision
-    run(store, put(b"x", b""), put(b"y", b""), put(b"z", b""))
-    for revision in (0, old):
-        counts = [
-            range_(b"%02d" % n, b"%02d" % (n + 2), limit=1, revision=revision) for n in range(50)
-        ]
-        result, calls = read_in_slices(store, txn((), counts, ()))
-        assert [one[4] for one in result[3]] == [20] * 50
-        assert calls < 50
-
-
-@pytest.mark.parametrize("few", [(0, 0, 1), (0, 1_000, 3), (1_000, 0, 0)])
+@pytest.mark.parametrize("few", [(0, 0), (0, 1_000), (1_000, 0)])
 def test_a_page_of_an_old_revision_has_the_count_of_that_revision(
-    store: Any, monkeypatch: Any, few: tuple[int, int, int]
+    store: Any, monkeypatch: Any, few: tuple[int, int]
 ) -> None:
     """The result must be the same whether the engine counts the keys, the later changes, or both in
     slices.
     """
-    changes, keys, at_once = few
-    monkeypatch.setattr(ranges, "FEW_CHANGES", changes or 1)
-    monkeypatch.setattr(ranges, "FEW_KEYS", keys)
-    monkeypatch.setattr(response_budget, "COUNTED_AT_ONCE", at_once)
+    changes, keys = few
+    monkeypatch.setattr(metered, "FEW_CHANGES", changes or 1)
+    monkeypatch.setattr(metered, "FEW_KEYS", keys)
     for number in range(6):
         run_each(store, put(b"%d" % number, b""), put(b"%d" % (number // 2), b"again"))
         run_each(store, delete_range(b"%d" % (number - 2)))
@@ -200,7 +237,7 @@ def test_a_page_of_an_old_revision_has_the_count_of_that_revision(
 def test_a_range_that_is_read_in_pages_at_an_old_revision_is_read_once(
     store: Any, monkeypatch: Any
 ) -> None:
-    monkeypatch.setattr(ranges, "FEW_CHANGES", 10)
+    monkeypatch.setattr(metered, "FEW_CHANGES", 10)
     run(store, *[put(b"%03d" % number, b"") for number in range(200)])
     records, selected = store._state.keys.records, []
     select_at = records.select_at
@@ -214,7 +251,7 @@ def test_a_range_that_is_read_in_pages_at_an_old_revision_is_read_once(
     revision = 0
     for first in range(0, 200, 10):
         page = range_(b"%03d" % first, b"z", limit=10, revision=revision)
-        budget = ResponseBudget(1 << 20, 1_000, {})
+        budget = Meter(1 << 20, 1_000)
         (result,) = unpack(store.read(encode_request([page]), budget))
         assert (len(result[2]), result[4]) == (10, 200 - first)
         revision = revision or store.revision

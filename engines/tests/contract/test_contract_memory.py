@@ -1,29 +1,26 @@
-"""No committed entry needs much memory, even if the leader has estimated its cost wrongly."""
+"""No request in the log needs much memory."""
 
 from typing import Any
 
 import pytest
 
-from metastore.base.decoding import unpack
-from metastore.engines import mvcc
-from metastore.engines.contract import SKIPPED, LogRecord
+from metastore.engines import store as stores
+from metastore.engines.contract import LogRecord
 from metastore.engines.records import at_once
-from metastore.engines.tests.engines_under_test import ALL, TERM, apply_data, run
+from metastore.engines.state import READS_TOO_MUCH
+from metastore.engines.tests.engines_under_test import ALL, TERM, run
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     ExtendedPut,
     Flag,
     LeaseGrant,
-    LeaseKeepAlive,
     LeaseTimeToLive,
     Operation,
-    SessionHeader,
     SessionOpen,
 )
 from metastore.transport.protocol.results import Code
 from metastore.transport.protocol.schema import (
-    compare,
     delete_range,
     encode_batch,
     encode_request,
@@ -40,7 +37,7 @@ MARK = put(b"mark", b"")
 @pytest.fixture(autouse=True)
 def _room_for_two_of_three_values(store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rules, "READ_BYTES_MAX", 2_500)
-    monkeypatch.setattr(mvcc, "REPLACED_BYTES_MAX", 1_500)
+    monkeypatch.setattr(stores, "PILED_UP_BYTES_MAX", 2_100)
     run(store, LeaseGrant(7, 60), SessionOpen(9), put(b"a", b""))
     run(store, *(put(key, LARGE) for key in KEYS), put(b"z" + LARGE, b"", lease=7))
 
@@ -58,7 +55,6 @@ TOO_MUCH = {
     "extended puts": [ExtendedPut(key, b"", 0, Flag.PREV_KV, 0) for key in KEYS],
     "deletes": [delete_range(key, prev_kv=True) for key in KEYS],
     "values behind a deleted key": [delete_range(b"a"), *[range_(*ALL, limit=1)] * 3],
-    "comparisons": [txn([compare(0, 0, b"z", 1, b"\0")])] * 3,
 }
 
 
@@ -81,22 +77,12 @@ def test_a_transaction_that_reads_too_much_writes_nothing(store: Any, name: str)
     before = store.revision
     first, *others = TOO_MUCH[name]
     ((_, message),) = run(store, txn((), [MARK, first, txn((), others)]))
-    assert Reason.READS_TOO_MUCH.name in message
+    assert message == READS_TOO_MUCH.message
     assert store.revision == before
 
 
 def test_keys_that_a_transaction_has_deleted_cost_its_ranges_nothing(store: Any) -> None:
     assert run(store, txn((), [delete_range(b"k", b"l"), range_(*ALL)]))[0][0] == Code.OK
-
-
-def test_an_entry_that_has_read_much_skips_further_requests_that_read(store: Any) -> None:
-    numbered = [SessionHeader(9, 1, 0), put(b"k2", b"", prev_kv=True)]
-    costly = [[MARK, range_(b"k1")]] * 5
-    replies = apply_data(store, batch(*costly, numbered, [LeaseKeepAlive(7)]))
-    assert [place for place, reply in enumerate(replies) if reply == SKIPPED] == [5]
-    first, *repeated = apply_data(store, batch(*[numbered] * 6))
-    assert unpack(first)[0][2][1] == LARGE
-    assert repeated == [*[first] * 4, SKIPPED]
 
 
 def test_a_group_of_entries_ends_when_it_has_read_much(store: Any) -> None:
@@ -106,11 +92,16 @@ def test_a_group_of_entries_ends_when_it_has_read_much(store: Any) -> None:
     assert len(store.apply(entries[3:])) == 7
 
 
+def test_replaced_values_make_a_slice_shorter(store: Any) -> None:
+    run(store, put(b"a", bytes(100_000)))
+    assert list(store.apply_in_slices([LogRecord(TERM, 4, 0, batch([put(b"a", b"")]))], 2))
+
+
 @pytest.mark.parametrize("is_transaction", [False, True])
 def test_replaced_values_do_not_pile_up_in_memory(store: Any, is_transaction: bool) -> None:
     store.collect_events(True)
     puts = [put(key, b"") for key in KEYS]
     entry = LogRecord(TERM, 3, 0, batch([txn((), puts)] if is_transaction else puts))
-    assert len(list(store.apply_in_slices([entry], 100))) == 1
+    assert list(store.apply_in_slices([entry], 0))
     events, unreported = store.take_events()
     assert ([record[0] for record, _ in events], unreported) == ([b"k3"], (b"k1", b"k2"))

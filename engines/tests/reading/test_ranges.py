@@ -3,8 +3,7 @@
 import pytest
 
 from metastore.engines.mvcc import KeySpace
-from metastore.engines.tests.key_spaces import empty_keys
-from metastore.transport.protocol.failures import Reason
+from metastore.engines.tests.key_spaces import empty_keys, out_of_range, range_of
 from metastore.transport.protocol.operations import Compact, Operation, SortOrder, SortTarget
 from metastore.transport.protocol.results import RangeOk
 from metastore.transport.protocol.schema import filtered_range, put, range_
@@ -26,7 +25,7 @@ def keys() -> KeySpace:
 
 def read(keys: KeySpace, operation: Operation) -> tuple[list[bytes], bool, int]:
     """Returns the found keys, whether there are more, and the count."""
-    result = keys.range(operation)
+    result = range_of(keys, operation)
     assert isinstance(result, RangeOk)
     assert result.revision == keys.revision
     return [record[0] for record in result.rows], result.more, result.count
@@ -61,7 +60,7 @@ def test_count_only_returns_the_count_without_keys(keys: KeySpace) -> None:
 
 
 def test_keys_only_returns_records_without_their_values(keys: KeySpace) -> None:
-    assert keys.range(range_(b"a", keys_only=True)).rows == [(b"a", b"", 2, 6, 3, 0)]
+    assert range_of(keys, range_(b"a", keys_only=True)).rows == [(b"a", b"", 2, 6, 3, 0)]
     assert keys.records.get(b"a") == (b"a", b"3", 2, 6, 3, 0)
 
 
@@ -69,15 +68,15 @@ def test_keys_only_returns_records_without_their_values(keys: KeySpace) -> None:
 
 
 def test_a_future_revision_is_refused_even_for_an_empty_range(keys: KeySpace) -> None:
-    refused = Reason.FUTURE_REVISION.failure
-    assert keys.range(range_(b"a", revision=8)) == refused
-    assert keys.range(range_(b"z", b"a", revision=8)) == refused
+    refused = out_of_range(FUTURE_REVISION)
+    assert range_of(keys, range_(b"a", revision=8)) == refused
+    assert range_of(keys, range_(b"z", b"a", revision=8)) == refused
     assert read(keys, range_(b"a", revision=7)) == ([b"a"], False, 1)
 
 
 def test_the_compacted_revision_is_the_oldest_that_can_be_read(keys: KeySpace) -> None:
     keys.compact(Compact(4, False))
-    assert keys.range(range_(b"a", revision=3)) == Reason.COMPACTED.failure
+    assert range_of(keys, range_(b"a", revision=3)) == out_of_range(COMPACTED)
     assert read(keys, range_(*EVERYTHING, revision=4)) == ([b"a", b"b", b"c"], False, 3)
 
 

@@ -8,8 +8,8 @@ import pytest
 from metastore.base.decoding import unpack
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.memory.store import MemoryStore
+from metastore.engines.meter import BudgetExceeded, Meter
 from metastore.engines.reading.ranges import EncodedRecords
-from metastore.engines.reading.response_budget import BudgetExceeded, ResponseBudget
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.tests.engines_under_test import ALL, run, run_each
 from metastore.transport.protocol import rules
@@ -48,7 +48,7 @@ def full(store: Any) -> Any:
     return store
 
 
-def read(store: Any, budget: ResponseBudget | None, *operations: Operation) -> Any:
+def read(store: Any, budget: Meter | None, *operations: Operation) -> Any:
     return unpack(store.read(encode_request(operations), budget))
 
 
@@ -59,16 +59,16 @@ def test_a_range_within_the_budget_returns_the_same_as_without_a_budget(
 ) -> None:
     run_each(full, put(b"0100", b"newer"))
     operation = range_(*ALL, limit=limit, revision=revision)
-    budget = ResponseBudget(2 * BYTES, 2 * KEYS)
+    budget = Meter(2 * BYTES, 2 * KEYS)
     assert read(full, budget, operation) == read(full, None, operation)
 
 
 def test_a_reply_over_the_budget_of_bytes_or_keys_is_refused(full: Any) -> None:
     everything = range_(*ALL)
-    size = len(full.read(encode_request([everything]), ResponseBudget(BYTES, KEYS)))
+    size = len(full.read(encode_request([everything]), Meter(BYTES, KEYS)))
     assert size < BYTES
     headers = 100  # larger than everything in the reply except the records
-    for budget in (ResponseBudget(size - headers, KEYS), ResponseBudget(BYTES, KEYS - 1)):
+    for budget in (Meter(size - headers, KEYS), Meter(BYTES, KEYS - 1)):
         with pytest.raises(BudgetExceeded):
             read(full, budget, everything)
 
@@ -77,31 +77,29 @@ def test_all_operations_of_a_request_share_one_response_budget(full: Any) -> Non
     everything, one = range_(*ALL), range_(b"0001")
     for operations in ([everything, one], [one, everything], [txn([], [everything, one])]):
         with pytest.raises(BudgetExceeded):
-            read(full, ResponseBudget(BYTES, KEYS), *operations)
+            read(full, Meter(BYTES, KEYS), *operations)
 
 
 @pytest.mark.parametrize("target", [CompareTarget.VERSION, CompareTarget.VALUE])
 def test_keys_compared_by_a_transaction_count_towards_the_budget(full: Any, target: int) -> None:
     operand = VALUE if target == CompareTarget.VALUE else 1
     operation = txn([compare(target, CompareResult.EQUAL, b"\0", operand, b"\0")])
-    (answer,) = read(full, ResponseBudget(BYTES, KEYS), operation)
+    (answer,) = read(full, Meter(BYTES, KEYS), operation)
     assert answer[2] is True
     with pytest.raises(BudgetExceeded):
-        read(full, ResponseBudget(BYTES, KEYS - 1), operation)
-    with pytest.raises(BudgetExceeded):
-        read(full, ResponseBudget(BYTES, KEYS), operation, operation)
+        read(full, Meter(work_max=KEYS * rules.KEY_WORK), operation, operation)
 
 
 def test_lists_of_leases_and_of_lease_keys_count_towards_the_budget(full: Any) -> None:
     run(full, LeaseGrant(7, 60), put(b"leased", b"", lease=7))
     for listing in (ListLeases(), LeaseTimeToLive(7, True)):
-        assert read(full, ResponseBudget(10 * FRAMING_BYTES, 0), listing)
+        assert read(full, Meter(10 * FRAMING_BYTES, 0), listing)
         with pytest.raises(BudgetExceeded):
-            read(full, ResponseBudget(10 * FRAMING_BYTES, 0), *[listing] * 10)
+            read(full, Meter(10 * FRAMING_BYTES, 0), *[listing] * 10)
 
 
 def test_values_do_not_count_towards_the_budget_of_a_keys_only_range(full: Any) -> None:
-    budget = ResponseBudget(BYTES - KEYS * len(VALUE), KEYS)
+    budget = Meter(BYTES - KEYS * len(VALUE), KEYS)
     (answer,) = read(full, budget, range_(*ALL, keys_only=True))
     assert [kv[:2] for kv in answer[2][:2]] == [(b"0000", b""), (b"0001", b"")]
     assert len(answer[2]) == KEYS
@@ -111,15 +109,15 @@ def test_all_keys_examined_by_a_sorted_range_count_towards_the_budget(full: Any)
     newest = filtered_range(
         range_(*ALL, limit=1), sort_order=SortOrder.DESCEND, sort_target=SortTarget.MOD
     )
-    (answer,) = read(full, ResponseBudget(BYTES, KEYS), newest)
+    (answer,) = read(full, Meter(BYTES, KEYS), newest)
     assert [kv[0] for kv in answer[2]] == [b"%04d" % (KEYS - 1)]
     with pytest.raises(BudgetExceeded):
-        read(full, ResponseBudget(BYTES, KEYS - 1), newest)
+        read(full, Meter(BYTES, KEYS - 1), newest)
 
 
 def test_a_log_entry_is_applied_without_a_budget_after_a_refused_read(full: Any) -> None:
     with pytest.raises(BudgetExceeded):
-        read(full, ResponseBudget(BYTES, 1), range_(*ALL))
+        read(full, Meter(BYTES, 1), range_(*ALL))
     _, answer = run(full, put(b"0000", b""), range_(*ALL))
     assert len(answer[2]) == KEYS
 
@@ -135,7 +133,7 @@ def filled(store: Any) -> Any:
 
 def test_bytes_that_are_not_a_record_never_reach_a_reply() -> None:
     with pytest.raises(StorageDamaged):
-        EncodedRecords().add([encode_results(RECORDS[0]), b"something else"])
+        EncodedRecords([encode_results(RECORDS[0]), b"something else"])
 
 
 @pytest.mark.rocksdb
@@ -154,12 +152,11 @@ def test_both_engines_send_the_same_bytes(tmp_path: Path, monkeypatch: pytest.Mo
             [txn([], [range_(b"k1", b"k2")])],
         ):
             replies = {
-                store.read(encode_request(request), ResponseBudget(1 << 20, 1_000))
-                for store in stores
+                store.read(encode_request(request), Meter(1 << 20, 1_000)) for store in stores
             }
             assert len(replies) == 1
         for store in stores:
-            for budget in (ResponseBudget(1 << 20, 298), ResponseBudget(30_000, 1_000)):
+            for budget in (Meter(1 << 20, 298), Meter(30_000, 1_000)):
                 with pytest.raises(BudgetExceeded):
                     store.read(encode_request([range_(*EVERYTHING)]), budget)
     finally:

@@ -46,17 +46,10 @@ def test_ranges_include_their_start_and_exclude_their_end(
     if end is not None:
         assert binding.last(LOG, start, end) == (wanted[-1] if wanted else None)
     assert binding.read(LOG, start, end) == (wanted, None)
-    assert binding.count(LOG, start, end) == (len(wanted), None)
     for limit in range(1, len(ROWS) + 1):
         rows, place = binding.read(LOG, start, end, limit=limit)
         assert rows == wanted[:limit]
         assert place is None or binding.read(LOG, place, end) == (wanted[limit:], None)
-        counted, place = binding.count(LOG, start, end, limit=limit)
-        assert counted == len(rows)
-        if place is None:
-            assert limit > len(wanted)
-        else:
-            assert binding.count(LOG, place, end) == (len(wanted) - limit, None)
 
 
 def test_a_scan_does_not_return_changes_made_after_its_creation(binding: Binding) -> None:
@@ -266,8 +259,6 @@ def test_a_bad_block_ends_a_scan_with_an_error_and_keeps_no_lock(tmp_path: Path,
             list(binding.iterate(LOG, b"", None))
         with pytest.raises(StorageDamaged, match="Corruption"):
             list(binding.iterate(LOG, b"", None, lambda start, end: None))
-        with pytest.raises(StorageDamaged, match="Corruption"):
-            binding.count(LOG, b"", None)
         with pytest.raises(StorageDamaged, match="Corruption"):
             binding.read(LOG, b"", None)
     with opened(tmp_path / "checkpoint", name):

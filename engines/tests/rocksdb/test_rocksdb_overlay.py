@@ -82,11 +82,6 @@ def test_a_family_reads_like_a_sorted_dictionary(
                     assert list(family.rows_now(start, end)) == rows
                     assert family.read(start, end, 0) == rows
                     assert family.read(start, end, 3) == rows[:3]
-                case 8:
-                    assert family.count(start, end) == (len(rows), None)
-                    counted, place = family.count(start, end, 2)
-                    rest = 0 if place is None else family.count(place, end)[0]
-                    assert (counted, counted + rest) == (min(2, len(rows)), len(rows))
                 case _:
                     assert family.last(start, end) == (rows[-1] if rows else None)
         assert dict(family.rows_now(b"", None)) == expected

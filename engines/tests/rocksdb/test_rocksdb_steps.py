@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from metastore.engines.records import at_once
 from metastore.engines.rocksdb import records as records_module
 from metastore.engines.rocksdb import rocksdict_binding
 from metastore.engines.rocksdb.binding import Row
@@ -117,8 +118,8 @@ def test_reading_the_first_key_of_a_queue_does_not_visit_all_deleted_keys(
     assert skipped() < DELETED * rocksdict_binding.SKIPPED_MAX
     skipped()
     for _ in range(100):
-        assert records.count(b"queue/", b"queue0") == 1
-        assert records.count(b"queue/", None) == 1
+        assert at_once(records.count(b"queue/", b"queue0", lambda _: False)) == 1
+        assert at_once(records.count(b"queue/", None, lambda _: False)) == 1
     assert skipped() < 100 * FEW
 
 
@@ -199,20 +200,20 @@ def test_a_range_that_is_read_in_pages_is_counted_once(monkeypatch: pytest.Monke
         for number in range(1_000):
             put(records, b"k%03d" % number, number + 2)
         counted: list[int] = []
-        count = records.binding.count
+        count = records.binding.read
 
-        def counting(*arguments: Any) -> tuple[int, bytes | None]:
+        def counting(*arguments: Any) -> tuple[list[Row], bytes | None]:
             found, place = count(*arguments)
-            counted.append(found)
+            counted.append(len(found))
             return found, place
 
-        monkeypatch.setattr(records.binding, "count", counting)
+        monkeypatch.setattr(records.binding, "read", counting)
         for first in range(0, 1_000, 10):
-            assert records.count(b"k%03d" % first, b"l") == 1_000 - first
+            assert at_once(records.count(b"k%03d" % first, b"l", lambda _: False)) == 1_000 - first
         put(records, b"k9999", 2_000)
         delete(records, b"k995", 2_001)
         delete(records, b"k000", 2_002)
-        assert records.count(b"k990", b"l") == 10
+        assert at_once(records.count(b"k990", b"l", lambda _: False)) == 10
         assert sum(counted) <= 1_000 + 100 * 10
 
 

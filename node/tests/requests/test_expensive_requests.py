@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from metastore.engines.reading import ranges, response_budget
-from metastore.node.requests.read_requests import READ_CPU_S_MAX, TOO_SLOW
+from metastore.node.requests import read_requests
+from metastore.node.requests.read_requests import LONG_READS_MAX
 from metastore.node.runtime.loop import CLIENTS_S_PER_TURN
 from metastore.node.tests.sole_node import CLIENT, Bench
 from metastore.transport.client_socket import ClientMessage
@@ -44,53 +44,51 @@ def reply_to(bench: Bench, *operations: Operation) -> Any:
     return replies[0]
 
 
-def slow_down(bench: Bench, monkeypatch: pytest.MonkeyPatch, *, uses_cpu: bool) -> None:
-    """Lets a tenth of the limit pass whenever a clock is read."""
-    clock = itertools.count(0, READ_CPU_S_MAX / 10).__next__
+def slow_down(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets a second pass whenever a clock is read, and makes reads pause as often as possible."""
+    clock = itertools.count().__next__
     monkeypatch.setattr(bench.node.serving.times, "clock", clock)
-    monkeypatch.setattr(time, "thread_time", clock if uses_cpu else lambda: 0.0)
+    monkeypatch.setattr(time, "thread_time", clock)
+    monkeypatch.setattr(read_requests, "SLICE_KEYS", 1)
 
 
-@pytest.mark.parametrize("operation", [range_(b"k", b"l", count_only=True), txn([EXISTS])])
-@pytest.mark.parametrize("uses_cpu", [True, False])
-def test_slow_reads_are_refused_unless_the_machine_is_only_busy(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch, operation: Operation, uses_cpu: bool
+COUNT = range_(b"k", b"l", count_only=True)
+
+
+@pytest.mark.parametrize("is_slow", [False, True])
+def test_the_speed_of_a_node_does_not_decide_whether_a_request_is_accepted(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch, is_slow: bool
 ) -> None:
-    slow_down(bench, monkeypatch, uses_cpu=uses_cpu)
-    reply = reply_to(bench, *[operation] * 100)
-    if uses_cpu:
-        assert (reply.code, reply.message) == (ErrorCode.TOO_LARGE, TOO_SLOW)
-    else:
-        assert isinstance(reply, envelope.Results)
-    assert isinstance(reply_to(bench, operation), envelope.Results)
+    monkeypatch.setattr(read_requests, "READ_WORK_MAX", 10 * rules.SEARCH_WORK)
+    old = range_(b"k", b"l", revision=3)
+    if is_slow:
+        slow_down(bench, monkeypatch)
+    assert isinstance(reply_to(bench, *[COUNT] * 11), envelope.Results)
+    assert reply_to(bench, *[COUNT] * 12).code == ErrorCode.TOO_LARGE
+    assert isinstance(reply_to(bench, put(b"x", b""), *[old] * 10), envelope.Results)
 
 
-def test_the_time_limit_also_ends_a_long_count(
+def test_a_branch_that_is_not_taken_costs_nothing(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    bench.do(*(put(b"k-%d" % number, b"") for number in range(100)))
-    monkeypatch.setattr(response_budget, "SLICED_RANGES_MAX", 0)
-    monkeypatch.setattr(response_budget, "COUNTED_AT_ONCE", 1)
-    monkeypatch.setattr(ranges, "FEW_CHANGES", 1)
-    monkeypatch.setattr(ranges, "FEW_KEYS", 1)
-    slow_down(bench, monkeypatch, uses_cpu=True)
-    assert reply_to(bench, range_(b"k", b"l", revision=3, count_only=True)).message == TOO_SLOW
+    monkeypatch.setattr(rules, "READ_KEYS_MAX", 2)
+    before = bench.node.store.revision
+    reply_to(bench, txn([EXISTS], [put(b"x", b"")], [range_(b"k", b"l")]))
+    assert bench.node.store.revision == before + 1
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-@pytest.mark.parametrize("value_bytes", [0, 1000])
-def test_one_range_is_refused_only_if_it_loads_large_values_in_vain(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch, is_old: bool, value_bytes: int
+def test_long_reads_take_turns_and_delay_no_other_read(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    bench.do(*(put(b"v%d" % number, bytes(value_bytes)) for number in range(100)))
-    revision = bench.node.store.revision if is_old else 0
-    bench.do(put(b"other", b""))
-    monkeypatch.setattr(rules, "SLICE_KEYS", 2)
-    monkeypatch.setattr(rules, "FIRST_PAGE_KEYS", 2)
-    monkeypatch.setattr(rules, "PAGE_BYTES", 1000)
-    slow_down(bench, monkeypatch, uses_cpu=True)
-    reply = reply_to(bench, range_(b"v", b"w", revision=revision, keys_only=True))
-    assert isinstance(reply, envelope.Error if value_bytes else envelope.Results)
+    slow_down(bench, monkeypatch)
+    replies = bench.environment.replies
+    replies.clear()
+    for number, count in enumerate([12] * (LONG_READS_MAX - 1) + [4, 3]):
+        bench.send(request(*[COUNT] * count, request_id=number))
+    bench.send(request(range_(b"k0"), request_id=99))
+    bench.run_until(lambda: len(replies) == LONG_READS_MAX + 2)
+    assert [one.request_id for one in replies[:3]] == [99, LONG_READS_MAX - 1, LONG_READS_MAX]
+    assert all(isinstance(one, envelope.Results) for one in replies)
 
 
 def test_the_transactions_of_a_request_are_limited_together(bench: Bench) -> None:

@@ -86,12 +86,11 @@ def test_a_long_read_delays_no_other_read_and_keeps_its_deadline(reads: PendingR
     tick, request = next(iter(reads.take_ready()))
     reads.add_long(request, tick)
     assert served(reads) == ["short"]
-    assert reads.long_or_none == (3, read("long"), {})
     assert reads.take_expired(READ_TIMEOUT_TICKS + 2) == []
     assert names(reads.take_expired(READ_TIMEOUT_TICKS + 3)) == ["long"]
-    assert reads.long_or_none is None
+    assert not reads.has_long
     reads.add_long(request, tick)
-    reads.end_long()
+    assert reads.take_long_or_none() == (3, read("long"))
     assert len(reads) == 0
 
 

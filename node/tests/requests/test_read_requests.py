@@ -8,7 +8,6 @@ from msgspec import structs
 
 from metastore.base.decoding import unpack
 from metastore.engines.auth.authorizer import DENIED, NO_NAME
-from metastore.engines.reading.response_budget import ReadUnfinished
 from metastore.node.raft.messages import (
     Heartbeat,
     HeartbeatReply,
@@ -258,13 +257,13 @@ def full(alone: Runtime) -> Runtime:
 @pytest.fixture
 def slowly(full: Runtime, monkeypatch: pytest.MonkeyPatch) -> Runtime:
     """A leader on which each read uses the whole time that a turn has for reads."""
-    read = full.store.read
+    read = full.store.begin_read
 
     def slow(*arguments: object) -> bytes:
         full.environment.now_s += READING_S_PER_TURN
         return read(*arguments)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(full.store, "read", slow)
+    monkeypatch.setattr(full.store, "begin_read", slow)
     return full
 
 
@@ -319,28 +318,6 @@ def test_reads_that_take_long_wait_for_later_turns(slowly: Runtime, level: int) 
     assert [request_id for turn in served for request_id in turn] == [1, 2, 3]
     assert max(map(len, served)) <= 2  # a local read starts before the reads of the turn
     assert len(slowly.reads.pending) == 0
-
-
-def test_a_count_that_takes_several_turns_delays_no_other_read(
-    slowly: Runtime, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    read, interruptions = slowly.store.read, [ReadUnfinished()] * 3
-
-    def count(request: object, *arguments: object) -> bytes:
-        reply = read(request, *arguments)  # type: ignore[arg-type]
-        if request == schema.decode_request(EVERYTHING) and interruptions:
-            raise interruptions.pop()
-        return reply
-
-    monkeypatch.setattr(slowly.store, "read", count)
-    ask(slowly, 1, EVERYTHING, ReadLevel.LOCAL)
-    assert slowly.reads.serve()
-    ask(slowly, 2, get(), ReadLevel.LOCAL)
-    turns = 2
-    while slowly.reads.serve():
-        turns += 1
-    assert turns == 3  # one slice in each turn, after the slice at the arrival
-    assert results(slowly) == [2, 1]
 
 
 def test_a_read_that_is_not_served_in_time_is_refused(slowly: Runtime) -> None:

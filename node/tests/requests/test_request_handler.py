@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -14,7 +13,10 @@ from metastore.node.raft.messages import (
 from metastore.node.raft.model import RaftRole
 from metastore.node.requests.write_requests import (
     APPENDS_IN_FLIGHT_MAX,
+    COPIES_PER_TURN_MAX,
     ENTRY_BYTES_MAX,
+    ENTRY_READERS_MAX,
+    ENTRY_REQUESTS_MAX,
     WAITING_BYTES_MAX,
 )
 from metastore.node.settings.schema import Settings
@@ -283,60 +285,27 @@ def node(alone: Runtime, monkeypatch: pytest.MonkeyPatch) -> Runtime:
     return alone
 
 
-def test_writes_that_read_much_are_checked_one_per_turn_and_keep_their_order(node: Runtime) -> None:
-    """A refused request would be sent again, after later writes of the same client."""
-    before = node.core.last_index
-    for number, request in enumerate([READ_ALL, READ_ALL, READ_ALL, put(1)]):
-        ask(node, number, request)
-    node.turn()
-    assert node.core.last_index == before + 2
-    node.settle()
-    assert results(node) == [0, 1, 2, 3]
-
-
-def test_a_limited_read_of_an_old_revision_counts_as_a_read_of_every_key(node: Runtime) -> None:
-    ask(node, 1, put(8))
-    ask(node, 2, put(9))
-    node.settle()
-    node.answers()
-    page = schema.range_(b"\0", b"\0", limit=1, revision=node.store.revision - 1)
-    ask(node, 2, schema.encode_request([schema.put(b"a", b""), page]))
-    assert [error.code for error in errors(node)] == [ErrorCode.INVALID]
-
-
 @pytest.mark.parametrize(
-    "request_",
-    [
-        [schema.put(b"a", b""), schema.range_(b"\0", b"\0")],
-        [schema.txn((), [schema.put(b"a", b""), schema.range_(b"\0", b"\0")])],
-        [schema.txn([schema.compare(0, 0, b"\0", 1, b"\0")], [schema.put(b"a", b"")])],
-        [schema.delete_range(b"\0", b"\0", prev_kv=True)],
-    ],
-    ids=["range", "transaction", "comparison", "delete"],
+    ("request_", "limit"), [(READ_ALL, ENTRY_READERS_MAX), (put(1), ENTRY_REQUESTS_MAX)]
 )
-def test_a_write_that_also_reads_too_much_is_refused(node: Runtime, request_: Any) -> None:
-    """Every replica would create the reply, and run out of memory again after each restart."""
-    ask(node, 1, put(9))
-    node.settle()
-    node.answers()
-    ask(node, 2, schema.encode_request(request_))
-    [refused] = errors(node)
-    assert (refused.code, "also read or return more" in refused.message) == (
-        ErrorCode.INVALID,
-        True,
-    )
-
-
-def test_a_write_that_its_entry_has_no_room_for_can_be_sent_again(
-    alone: Runtime, monkeypatch: pytest.MonkeyPatch
+def test_an_entry_has_a_limited_number_of_replies(
+    node: Runtime, request_: bytes, limit: int
 ) -> None:
-    monkeypatch.setattr(rules, "READ_BYTES_MAX", 1_200)
-    for number in range(5):
-        ask(alone, number, schema.encode_request([schema.put(b"a", bytes(1_000), prev_kv=True)]))
-    alone.settle()
-    refused = [one for one in alone.answers() if isinstance(one, envelope.Error)]
-    assert [(one.request_id, one.code) for one in refused] == [(4, ErrorCode.UNAVAILABLE)]
-    assert alone.store.revision == 5
+    before = node.core.last_index
+    for number in range(limit + 1):
+        ask(node, number, request_)
+    node.settle()
+    assert (node.core.last_index, results(node)) == (before + 2, [*range(limit + 1)])
+
+
+def test_puts_that_keep_their_values_are_spread_over_turns_in_order(node: Runtime) -> None:
+    keep = schema.encode_request([schema.put(b"k0", b"", ignore_value=True)] * COPIES_PER_TURN_MAX)
+    before = node.core.last_index
+    for number, request in enumerate([keep, put(1)]):
+        ask(node, number, request)
+    node.settle()
+    node.settle()
+    assert (node.core.last_index, results(node)) == (before + 2, [0, 1])
 
 
 def test_a_put_that_keeps_its_value_waits_while_the_history_is_too_large(node: Runtime) -> None:
@@ -349,24 +318,10 @@ def test_a_put_that_keeps_its_value_waits_while_the_history_is_too_large(node: R
     assert [error.code for error in errors(node)] == [ErrorCode.UNAVAILABLE]
 
 
-def test_a_write_that_returns_too_many_bytes_is_refused(
-    alone: Runtime, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(rules, "READ_BYTES_MAX", 1_000)
-    ask(alone, 1, schema.encode_request([schema.put(b"a", bytes(1_000))]))
-    alone.settle()
-    alone.answers()
-    ask(alone, 2, schema.encode_request([schema.put(b"a", b"", prev_kv=True)]))
-    assert [error.code for error in errors(alone)] == [ErrorCode.INVALID]
-    ask(alone, 3, schema.encode_request([schema.put(b"a", b"")]))
-    alone.settle()
-    assert results(alone) == [3]
-
-
 def test_a_new_leader_checks_writes_only_after_it_has_applied_all_older_entries(
     make_runtime: Callable[..., Runtime], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Before that, a read of a million keys looks cheap."""
+    """Before that, it knows neither the size of the store nor the cluster version."""
     node = make_runtime((1, 2, 3))
     monkeypatch.setattr(rules, "READ_KEYS_MAX", MAX)
     node.step(append([normal(index, put(index)) for index in range(2, MAX + 3)]))
@@ -382,7 +337,5 @@ def test_a_new_leader_checks_writes_only_after_it_has_applied_all_older_entries(
     assert node.writes.has_more
     node.settle()
     node.settle()
-    [refused] = errors(node)
-    assert (refused.request_id, refused.code) == (1, ErrorCode.INVALID)
     assert node.core.last_index == last + 1
     assert not node.writes.has_more
