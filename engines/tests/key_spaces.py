@@ -8,7 +8,7 @@ from metastore.engines.meta_rows import Scalars
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import KeyValue, at_once
 from metastore.transport.protocol.operations import Range
-from metastore.transport.protocol.results import Code, Failure, Result
+from metastore.transport.protocol.results import Result
 
 LEASE = 5
 
@@ -33,14 +33,6 @@ def empty_keys(leases: Leases | None = None) -> KeySpace:
 def range_of(keys: KeySpace, operation: Range) -> Result:
     result = keys.range(operation)
     return at_once(result) if isinstance(result, Generator) else result
-
-
-def invalid(message: str) -> Result:
-    return Failure(Code.INVALID_ARGUMENT, message)
-
-
-def out_of_range(message: str) -> Result:
-    return Failure(Code.OUT_OF_RANGE, message)
 
 
 def content(keys: KeySpace) -> dict[bytes, bytes]:

@@ -12,7 +12,6 @@ from metastore.engines.tests.key_spaces import (
     content,
     empty_keys,
     leases_with,
-    out_of_range,
     range_of,
 )
 from metastore.transport.protocol.failures import Reason

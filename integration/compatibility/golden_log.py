@@ -299,7 +299,7 @@ def results_of(part: str, engine: str, folder: Path) -> dict[str, str]:
 
 def without_messages(reply: bytes) -> list[object]:
     results = unpack(reply)
-    return [result if result[0] == Code.OK else result[:-1] for result in results]
+    return [result if result[0] == Code.OK else result[:2] for result in results]
 
 
 def all_results(empty_folder: Callable[[], Path]) -> bytes:

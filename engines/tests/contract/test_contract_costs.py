@@ -11,11 +11,11 @@ from metastore.engines.meter import Meter
 from metastore.engines.reading import metered
 from metastore.engines.reading.preview import Preview
 from metastore.engines.records import OldPage
-from metastore.engines.state import READS_TOO_MUCH
 from metastore.engines.tests.engines_under_test import ALL, read, run, run_each
 from metastore.engines.tests.key_spaces import empty_keys
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.auth_ops import ListUsers, UserAdd
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     Compact,
     LeaseGrant,
@@ -42,7 +42,7 @@ def filled(store: Any) -> Any:
 
 
 def is_refused(store: Any, *operations: Operation) -> bool:
-    return READS_TOO_MUCH.message in [result[1] for result in run(store, *operations)]
+    return Reason.READS_TOO_MUCH.name in str(run(store, *operations))
 
 
 def test_a_delete_costs_only_the_keys_that_it_returns(store: Any, monkeypatch: Any) -> None:

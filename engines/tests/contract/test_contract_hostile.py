@@ -10,7 +10,6 @@ from metastore.engines.contract import LogRecord
 from metastore.engines.files import Files
 from metastore.engines.memory.store import load_state
 from metastore.engines.records import Sliced
-from metastore.engines.state import READS_TOO_MUCH
 from metastore.engines.tests.engines_under_test import ALL, TERM, export, read, run, save
 from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.failures import Reason
@@ -85,10 +84,10 @@ def test_a_request_cannot_read_a_large_value_again_and_again(
     monkeypatch.setattr(rules, "WORK_MAX", 2_500_000)
     run(store, put(b"q/a", b""), put(LARGE_KEY, bytes(1_000_000)))
     *results, last = run(store, *[operation] * 5, put(b"plain", b""))
-    is_refused = [READS_TOO_MUCH.message in str(result[1]) for result in results]
+    is_refused = [Reason.READS_TOO_MUCH.name in str(result[1]) for result in results]
     assert is_refused[:2] + is_refused[3:] == [False] * 2 + [True] * 2
     assert last[0] == Code.OK
-    assert READS_TOO_MUCH.message not in str(run(store, operation))
+    assert Reason.READS_TOO_MUCH.name not in str(run(store, operation))
 
 
 def test_a_sequence_skips_a_limited_number_of_taken_names(
@@ -142,7 +141,7 @@ def test_the_reads_of_a_transaction_are_charged_with_its_own_writes(
     monkeypatch.setattr(rules, "WORK_MAX", 33 * rules.SEARCH_WORK)
     run(store, *(put(key, b"") for key in [b"other", *existing]))
     revision = store.revision
-    assert READS_TOO_MUCH.message in run(store, txn([], steps))[0][1]
+    assert Reason.READS_TOO_MUCH.name in run(store, txn([], steps))[0][1]
     assert store.revision == revision
     assert run(store, txn([], SPANS))[0][0] == Code.OK
 
@@ -155,7 +154,7 @@ def test_an_old_range_in_a_write_is_charged_for_the_later_changes(
     entry = LogRecord(TERM, 2, 0, schema.encode_batch([schema.encode_request([old])]))
     assert list(store.apply_in_slices([entry], 1))
     monkeypatch.setattr(rules, "WORK_MAX", rules.SEARCH_WORK + 20 * rules.KEY_WORK)
-    assert run(store, old)[0][1] == READS_TOO_MUCH.message
+    assert Reason.READS_TOO_MUCH.name in run(store, old)[0]
 
 
 def test_a_slice_can_end_after_each_long_key_of_a_delete(store: Any) -> None:

@@ -7,7 +7,6 @@ import pytest
 from metastore.engines import store as stores
 from metastore.engines.contract import LogRecord
 from metastore.engines.records import at_once
-from metastore.engines.state import READS_TOO_MUCH
 from metastore.engines.tests.engines_under_test import ALL, TERM, run
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.failures import Reason
@@ -77,7 +76,7 @@ def test_a_transaction_that_reads_too_much_writes_nothing(store: Any, name: str)
     before = store.revision
     first, *others = TOO_MUCH[name]
     ((_, message),) = run(store, txn((), [MARK, first, txn((), others)]))
-    assert message == READS_TOO_MUCH.message
+    assert Reason.READS_TOO_MUCH.name in message
     assert store.revision == before
 
 

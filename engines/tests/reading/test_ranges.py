@@ -3,7 +3,8 @@
 import pytest
 
 from metastore.engines.mvcc import KeySpace
-from metastore.engines.tests.key_spaces import empty_keys, out_of_range, range_of
+from metastore.engines.tests.key_spaces import empty_keys, range_of
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Compact, Operation, SortOrder, SortTarget
 from metastore.transport.protocol.results import RangeOk
 from metastore.transport.protocol.schema import filtered_range, put, range_
@@ -68,7 +69,7 @@ def test_keys_only_returns_records_without_their_values(keys: KeySpace) -> None:
 
 
 def test_a_future_revision_is_refused_even_for_an_empty_range(keys: KeySpace) -> None:
-    refused = out_of_range(FUTURE_REVISION)
+    refused = Reason.FUTURE_REVISION.failure
     assert range_of(keys, range_(b"a", revision=8)) == refused
     assert range_of(keys, range_(b"z", b"a", revision=8)) == refused
     assert read(keys, range_(b"a", revision=7)) == ([b"a"], False, 1)
@@ -76,7 +77,7 @@ def test_a_future_revision_is_refused_even_for_an_empty_range(keys: KeySpace) ->
 
 def test_the_compacted_revision_is_the_oldest_that_can_be_read(keys: KeySpace) -> None:
     keys.compact(Compact(4, False))
-    assert range_of(keys, range_(b"a", revision=3)) == out_of_range(COMPACTED)
+    assert range_of(keys, range_(b"a", revision=3)) == Reason.COMPACTED.failure
     assert read(keys, range_(*EVERYTHING, revision=4)) == ([b"a", b"b", b"c"], False, 3)
 
 

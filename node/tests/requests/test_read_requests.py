@@ -285,7 +285,7 @@ def test_a_read_whose_reply_would_be_too_large_is_refused(
     ask(full, 1, EVERYTHING, ReadLevel.LOCAL)
     [refused] = errors(full)
     assert (refused.request_id, refused.code) == (1, ErrorCode.TOO_LARGE)
-    assert "read with a limit, or scan" in refused.message
+    assert "read with a limit" in refused.message
     two = schema.encode_request([schema.range_(b"\0", b"\0", limit=1)])
     ask(full, 2, two, ReadLevel.LOCAL)
     assert results(full) == [2]

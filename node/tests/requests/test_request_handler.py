@@ -301,11 +301,11 @@ def test_an_entry_has_a_limited_number_of_replies(
 def test_puts_that_keep_their_values_are_spread_over_turns_in_order(node: Runtime) -> None:
     keep = schema.encode_request([schema.put(b"k0", b"", ignore_value=True)] * COPIES_PER_TURN_MAX)
     before = node.core.last_index
-    for number, request in enumerate([keep, put(1)]):
+    for number, request in enumerate([keep, keep, put(1)]):
         ask(node, number, request)
     node.settle()
     node.settle()
-    assert (node.core.last_index, results(node)) == (before + 2, [0, 1])
+    assert (node.core.last_index, results(node)) == (before + 2, [0, 1, 2])
 
 
 def test_a_put_that_keeps_its_value_waits_while_the_history_is_too_large(node: Runtime) -> None:
