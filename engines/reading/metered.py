@@ -37,6 +37,7 @@ from metastore.transport.protocol import rules
 # there are more than a few changes, visiting a few keys is faster.
 FEW_CHANGES = 1_000
 FEW_KEYS = 2_000  # a page of the client has no more
+FREE_COUNTS = 8  # so many counts of a read-only request may have any size
 VISITED_AT_ONCE = 1_000  # keys at an old revision, most of which may have been deleted before
 DELETED_BYTE_PACE = 8
 KEY_COPIES = 6  # how often RocksDB writes a key to delete it, which matters for very long keys
@@ -196,12 +197,12 @@ class LocalRecords(MeteredRecords):
     Only an operation's own old revision adds to the budget. The changes during a pause do not,
     because the speed of the node decides when a read pauses."""
 
-    __slots__ = ("_counts",)
+    __slots__ = ("_counts", "_free_counts")
 
     def __init__(self, keys: Revisions, meter: Meter, counts: OldCounts) -> None:
         self.meter, self._keys, self._records = meter, keys, keys.records
         self._pinned = keys.revision
-        self._counts = counts
+        self._counts, self._free_counts = counts, FREE_COUNTS
         self._deletions = None
 
     def _charge_history(self, work: int) -> None:
@@ -250,10 +251,13 @@ class LocalRecords(MeteredRecords):
         if end is not None and end <= key:
             return 0
         self.meter.pace(SEARCH_PACE)
+        work_left = self.meter.work_left
         if revision == self._pinned:
             total = yield from self._count_before(key, end, (revision + 1, 0))
         else:
             total = yield from self._count_old(key, end, revision)
+        if self._free_counts:
+            self.meter.work_left, self._free_counts = work_left, self._free_counts - 1
         if is_paging or revision != self._pinned:
             self._counts.add(revision, key, end, total)
         return total
@@ -295,7 +299,7 @@ class LocalRecords(MeteredRecords):
             added, rest = self._records.added_keys(start, end, rest, last, FEW_CHANGES)
             total -= added
             is_old = rest is not None and rest[0] <= self._pinned
-            (self.meter.spend if is_old else self.meter.pace)(FEW_CHANGES * rules.KEY_WORK)
+            (self.meter.spend if is_old else self.meter.pace)(FEW_CHANGES * LOOKUP_PACE)
             if self.meter.should_pause():
                 yield
         return total
