@@ -107,7 +107,7 @@ def test_a_transaction_returns_the_results_of_the_chosen_branch_in_order(keys: K
         False,
         [
             PutOk(5, None),
-            RangeOk(5, ((b"c", b"3", 5, 5, 1, 0),), False, 1),
+            RangeOk(5, [(b"c", b"3", 5, 5, 1, 0)], False, 1),
             DeleteOk(5, 1, []),
         ],
     )

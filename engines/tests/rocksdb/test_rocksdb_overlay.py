@@ -26,7 +26,7 @@ def test_a_gap_found_by_a_scan_does_not_hide_a_row_of_the_unwritten_batch(tmp_pa
         assert list(family.rows_now(b"", None)) == expected
         binding.write(family.take())
         assert list(family.rows_now(b"", None)) == expected
-        assert family.count(b"0", b"9") == (1, None)
+        assert len(family.read(b"0", b"9", 0)) == 1
 
 
 def test_many_rows_that_are_written_into_a_gap_are_found_and_cut_the_gap_once(
@@ -96,10 +96,9 @@ def test_rows_after_the_largest_possible_gap_end_are_found(tmp_path: Path) -> No
         for _ in range(3):
             assert [key for key, _ in family.rows_now(b"", None)] == [b"a", far[-1]]
             assert [key for key, _ in family.read(b"", None, 0)] == [b"a", far[-1]]
-            assert family.count(b"", None) == (2, None)
+    
 
-
-def test_a_flush_between_the_two_iterators_of_a_count_loses_no_rows(
+def test_a_flush_between_the_two_iterators_of_a_read_loses_no_rows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A flush removes deleted rows, so the second iterator can pass the position at which the first
@@ -109,11 +108,15 @@ def test_a_flush_between_the_two_iterators_of_a_count_loses_no_rows(
         binding.write([(LOG, key, b"v") for key in keys])
         binding.write([(LOG, key, None) for key in keys])
         binding.write([(LOG, b"a%d" % number, b"v") for number in range(5)])
-        make_iterator = rocksdict_binding._Scan.iterator
+        first = [(LOG, b"-%d" % number, b"v") for number in range(rocksdict_binding.FEW_ROWS + 1)]
+        binding.write(first)
+        make_iterator, scans = rocksdict_binding._Scan.iterator, []
 
         def flushed_before(scan: Any) -> Any:
-            binding.flush([LOG])
+            if scans:
+                binding.flush([LOG])
+            scans.append(None)
             return make_iterator(scan)
 
         monkeypatch.setattr(rocksdict_binding._Scan, "iterator", flushed_before)
-        assert OverlaidFamily(binding, LOG).count(b"0", b"b") == (5, None)
+        assert len(OverlaidFamily(binding, LOG).read(b"-", b"b", 0)) == len(first) + 5
