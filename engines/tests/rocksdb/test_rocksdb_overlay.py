@@ -96,7 +96,7 @@ def test_rows_after_the_largest_possible_gap_end_are_found(tmp_path: Path) -> No
         for _ in range(3):
             assert [key for key, _ in family.rows_now(b"", None)] == [b"a", far[-1]]
             assert [key for key, _ in family.read(b"", None, 0)] == [b"a", far[-1]]
-    
+
 
 def test_a_flush_between_the_two_iterators_of_a_read_loses_no_rows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
