@@ -54,7 +54,7 @@ FIRST_TURN_S: Final = 0.05  # most reads end within this time, and then never pa
 SLICE_KEYS: Final = 64  # the work between two looks at the clock; see engines/meter.py
 # Long reads take turns, so that none starves the others. Each one can hold a large reply.
 LONG_READS_MAX: Final = 4
-READ_WORK_MAX: Final = 1 << 30  # takes up to 2 s with RocksDB; the last range may exceed it
+READ_WORK_MAX: Final = 1 << 30  # takes some seconds with RocksDB; the last range may exceed it
 ENVELOPE_BYTES: Final = 256  # the maximum size of a reply without its records
 TOO_LARGE: Final = (
     f"the reply would exceed {REPLY_FRAME_BYTES_MAX} bytes or {REPLY_KEYS_MAX} keys, or the "

@@ -71,7 +71,7 @@ AUTH_BYTES_MAX = 64 << 20  # the maximum size of all encoded roles, users and to
 READ_BYTES_MAX = 16 << 20  # that a request returns or copies
 READ_KEYS_MAX = 100_000  # as many as in the reply of a read
 FRAMING_BYTES = 48  # of a record in a reply, at most: four numbers and their encoding
-# Work is measured in bytes read. RocksDB needs about half a second for WORK_MAX.
+# Work is measured in bytes read. RocksDB needs from half a second to a few seconds for WORK_MAX.
 WORK_MAX = 320 << 20
 KEY_WORK = 1 << 10  # for each key of a range and each change, in addition to its bytes
 SEARCH_WORK = 48 << 10  # the start of a range
