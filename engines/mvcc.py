@@ -105,8 +105,6 @@ class KeySpace:
             refusal = put_refusal(operation) or self._put_problem(operation)
             if refusal is not None:
                 return refusal
-            if operation.has_read_cost:
-                self.metered.take(operation.key)
         return self.put_at(operation, self.revision + 1)
 
     def put_at(self, operation: Put, revision: int) -> PutOk:
@@ -160,13 +158,16 @@ class KeySpace:
 
     def _put_problem(self, operation: Put) -> Failure | None:
         """Returns an error if the current state does not allow a well-formed put, else None.
+        Charges what the put returns or copies, and so may raise BudgetExceeded.
 
         In a transaction, etcd makes these two checks in the opposite order."""
         if operation.lease and not self._leases.exists(operation.lease):
             return NO_SUCH_LEASE
-        if operation.flags & IGNORES and self._get(operation.key) is None:
-            return NO_SUCH_KEY
-        return None
+        if operation.has_read_cost:
+            is_missing = self.metered.take(operation.key) is None
+        else:  # `put_at` paces the value, which it replaces
+            is_missing = bool(operation.flags & IGNORES) and self._get(operation.key) is None
+        return NO_SUCH_KEY if is_missing and operation.flags & IGNORES else None
 
     def _move(self, key: bytes, old: int, new: int) -> None:
         if old:

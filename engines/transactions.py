@@ -229,7 +229,7 @@ def _execute(
     # The keys of resolved operations were not known when the transaction was validated.
     if resolver.is_used and len(operations) > 1 and writes_twice(operations):
         return KEY_TWICE
-    refusal = _put_problem(records, operations, leases.exists)
+    refusal = yield from _put_problem(records, operations, leases.exists)
     refusal = refusal or _range_problem(operations, keys.compacted_revision, records.revision)
     if refusal is not None:
         return refusal
@@ -290,11 +290,14 @@ def _flat(plan: _Branch, leases: Leases) -> Iterator[PlainOperation]:
 
 def _put_problem(
     records: MeteredRecords, operations: Sequence[Operation], lease_exists: Callable[[int], bool]
-) -> Failure | None:
+) -> Sliced[Failure | None]:
     for operation in operations:
         if isinstance(operation, Put):
-            if operation.flags & IGNORES and records.examine(operation.key) is None:
-                return NO_SUCH_KEY
+            if operation.flags & IGNORES:
+                if records.examine(operation.key) is None:
+                    return NO_SUCH_KEY
+                if records.meter.should_pause():
+                    yield
             if operation.lease and not lease_exists(operation.lease):
                 return NO_SUCH_LEASE
     return None

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from metastore.base.decoding import unpack
-from metastore.engines.meter import Meter
+from metastore.engines.meter import DELETE_PACE, Meter
 from metastore.engines.reading import metered
 from metastore.engines.reading.preview import Preview
 from metastore.engines.records import OldPage
@@ -257,3 +257,30 @@ def test_a_range_that_is_read_in_pages_at_an_old_revision_is_read_once(
         revision = revision or store.revision
         run_each(store, *[put(b"new", b"")] * 6, *[delete_range(b"%03d" % first)] * 6)
     assert len(selected) <= 2 * 200 + 20
+
+
+def test_a_refused_put_does_not_load_the_value_that_it_would_copy(
+    store: Any, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr(rules, "READ_BYTES_MAX", 100)
+    run(store, put(b"a", bytes(1_000)))
+    keys, loaded = store._state.keys, []
+    get = keys.records.get
+
+    def counting(key: bytes) -> Any:
+        loaded.append(key)
+        return get(key)
+
+    monkeypatch.setattr(keys.records, "get", counting)
+    monkeypatch.setattr(keys, "_get", counting)
+    assert is_refused(store, *[put(b"a", b"", ignore_value=True)] * 50)
+    assert loaded == [b"a"]
+
+
+def test_a_transaction_pauses_between_the_values_that_it_checks(store: Any) -> None:
+    names = [b"%d" % number for number in range(5)]
+    run(store, *[put(name, bytes(DELETE_PACE)) for name in names])
+    keys = store._state.keys
+    keys.meter.begin_slice(1)
+    failing = txn((), [put(name, b"", ignore_lease=True) for name in (*names, b"missing")])
+    assert len(list(keys.txn(failing))) == len(names)
