@@ -237,9 +237,9 @@ class LocalRecords(MeteredRecords):
             if (rows := self._records.select_encoded(key, end_of(range_end), limit)) is None:
                 return None
             page = [data for _, data in rows]
-            size_bytes = sum(map(len, page))
-            self.meter.spend(size_bytes + len(page) * rules.KEY_WORK)
-            self.meter.hold_bytes(size_bytes + rules.FRAMING_BYTES, len(page))
+            self.meter.spend(sum(map(len, page)) + len(page) * rules.KEY_WORK)
+            held = page[: wanted - 1 - len(found)]  # the last record only shows that there are more
+            self.meter.hold_bytes(sum(map(len, held)) + rules.FRAMING_BYTES, len(held))
             found += page
             if len(page) < limit or len(found) == wanted:
                 self.meter.pace(SEARCH_PACE)

@@ -162,3 +162,11 @@ def test_both_engines_send_the_same_bytes(tmp_path: Path, monkeypatch: pytest.Mo
     finally:
         for store in stores:
             store.close()
+
+
+@pytest.mark.parametrize("limit", [1, SLICE_KEYS, SLICE_KEYS + 1])
+def test_the_key_after_the_limit_does_not_count_towards_the_budget(full: Any, limit: int) -> None:
+    operation = range_(*ALL, limit=limit)
+    assert read(full, Meter(BYTES, limit), operation) == read(full, None, operation)
+    with pytest.raises(BudgetExceeded):
+        read(full, Meter(BYTES, limit - 1), operation)
