@@ -63,11 +63,13 @@ def is_tombstone(record: KeyValue) -> bool:
 
 class OldPage(NamedTuple):
     """Records at an old revision. `rest` is the key from which the next call must continue, or None
-    if the end of the range was reached. `visited` is the number of keys that were examined."""
+    if the end of the range was reached. `visited` is the number of keys that were examined, and
+    `loaded_bytes` the size of their versions that the engine had to load, returned or not."""
 
     records: list[KeyValue]
     rest: bytes | None
     visited: int
+    loaded_bytes: int
 
 
 def record_bytes(record: KeyValue) -> int:
@@ -143,8 +145,8 @@ class Records(Protocol):
         """Returns how many live keys the changes from `first` to the end of the revision `last`
         have added to the range. The number is negative if more keys were deleted than created.
 
-        Examines at most `changes_max` changes. Also returns the position from which the next
-        call must continue, or None if no change is left."""
+        Examines at most `changes_max` changes, and fewer if it must load large values. Also returns
+        the position from which the next call must continue, or None if no change is left."""
         ...
 
     def select(self, start: bytes, end: bytes | None, limit: int) -> list[KeyValue]:
@@ -167,7 +169,8 @@ class Records(Protocol):
         """Returns the records that `select` would have returned at `revision`.
 
         Keys that were deleted before or created later are skipped one by one. So the call ends
-        early after `visited_max` keys, unless this is 0."""
+        early after `visited_max` keys, unless this is 0. It may also end early if it has loaded
+        many bytes."""
         ...
 
     def changes(self, first: int, last: int, skipped: int = 0) -> Iterator[KeyValue]:

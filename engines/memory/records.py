@@ -27,6 +27,7 @@ from metastore.engines.records import (
     Sliced,
     record_bytes,
     tombstone,
+    total_bytes,
 )
 from metastore.engines.snapshots.snapshot_format import Order
 
@@ -246,8 +247,8 @@ class MemoryRecords:
             if record is not None and record[VERSION]:
                 found.append(record)
             if len(found) == limit > 0 or visited == visited_max:
-                return OldPage(found, key + b"\0", visited)
-        return OldPage(found, None, visited)
+                return OldPage(found, key + b"\0", visited, total_bytes(found))
+        return OldPage(found, None, visited, total_bytes(found))
 
     def changes(self, first: int, last: int, skipped: int = 0) -> Iterator[KeyValue]:
         changes = self._changes

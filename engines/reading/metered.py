@@ -184,7 +184,10 @@ class MeteredRecords(ABC):
     def _version_at(self, key: bytes, newest: KeyValue | None, revision: int) -> KeyValue | None:
         if newest is not None and newest[MOD] <= revision:
             return newest
-        self._charge_history(rules.KEY_WORK + (record_bytes(newest) if newest else 0))
+        # A version that is older than the request is skipped because of the operation's revision.
+        is_old = newest is not None and newest[MOD] <= self._pinned
+        charge = self.meter.spend if is_old else self._charge_history
+        charge(rules.KEY_WORK + (record_bytes(newest) if newest else 0))
         self.meter.pace(LOOKUP_PACE)
         record = self._records.get_at(key, revision)
         return record if record is not None and record[VERSION] else None
@@ -217,13 +220,13 @@ class LocalRecords(MeteredRecords):
         rest: bytes | None = start
         limit = rules.FIRST_PAGE_KEYS
         while rest is not None and wanted:
-            page, rest, _ = self._select_at(rest, end, revision, min(limit, wanted))
+            page, rest, *_ = self._select_at(rest, end, revision, min(limit, wanted))
             limit, wanted = next_page_keys(total_bytes(page)), wanted - len(page)
             yield page
 
     def _select_at(self, start: bytes, end: bytes | None, revision: int, limit: int) -> OldPage:
         page = self._records.select_at(start, end, revision, limit, VISITED_AT_ONCE)
-        self.meter.spend(total_bytes(page.records) + page.visited * rules.KEY_WORK)
+        self.meter.spend(page.loaded_bytes + page.visited * rules.KEY_WORK)
         self.meter.pace(page.visited * LOOKUP_PACE)
         return page
 
@@ -267,7 +270,8 @@ class LocalRecords(MeteredRecords):
         if nearest is not None and nearest[0] == start:
             return nearest[1]
         added, rest = self._records.added_keys(start, end, (revision + 1, 0), newest, FEW_CHANGES)
-        self.meter.pace(FEW_CHANGES * rules.KEY_WORK)
+        is_old = rest is not None and rest[0] <= self._pinned
+        (self.meter.spend if is_old else self.meter.pace)(FEW_CHANGES * rules.KEY_WORK)
         if rest is not None:
             # If the client reads page after page, only the previous page is read again.
             unknown = (start, end) if nearest is None else (nearest[0], start)

@@ -42,9 +42,11 @@ from metastore.engines.rocksdb.encoding import (
     split_past_key,
 )
 from metastore.engines.rocksdb.overlay import MANY, OverlaidFamily
+from metastore.transport.protocol import rules
 
 CHANGES_PER_ROW = 128  # a reader of one change decodes its whole row
 COMPACTED_KEY_BYTES_MAX = 1 << 20  # in one slice, because RocksDB is slow with very long keys
+OLD_PAGE_BYTES = 8 << 20  # several large values, because each page also loads the next ones
 _NEWEST = 1 << 64
 _LAST_REVISION = (0xFF << 56) - 1  # the largest that past_key allows; never reached
 # A put needs the previous record of its key. Keys that are written once are often written again
@@ -232,16 +234,20 @@ class RocksRecords:
     def added_keys(
         self, start: bytes, end: bytes | None, first: ChangePosition, last: int, changes_max: int
     ) -> tuple[int, ChangePosition | None]:
-        added = 0
+        added = loaded = 0
         for number, change in enumerate(self._changes.between(first, last)):
-            if number == changes_max:
+            if number == changes_max or loaded >= rules.PAGE_BYTES:
                 return added, position_of(change)
-            _, _, key, _, _, _ = change
+            changed, _, key, older_revision, _, is_deletion = change
             if start <= key and (end is None or key < end):
-                *_, older_revision, _, is_deletion = self._detailed(change)
+                is_creation = not older_revision
+                if older_revision == UNKNOWN:  # the change came with a snapshot
+                    own = self._version(key, changed)
+                    loaded += record_bytes(own)
+                    is_creation, is_deletion = own[CREATE] == changed, is_tombstone(own)
                 if is_deletion:
                     added -= 1
-                elif not older_revision:
+                elif is_creation:
                     added += 1
         return added, None
 
@@ -255,16 +261,18 @@ class RocksRecords:
         self, start: bytes, end: bytes | None, revision: int, limit: int, visited_max: int = 0
     ) -> OldPage:
         found: list[KeyValue] = []
-        visited = 0
+        visited = loaded = 0
         past = self._past_at(start, end, revision)
         merged = _merged(self._current.rows_now(start, end), past)
-        for visited, (key, versions) in enumerate(groupby(merged, itemgetter(0)), 1):
+        for visited, (key, group) in enumerate(groupby(merged, itemgetter(0)), 1):
+            versions = list(group)
+            loaded += sum(map(len, map(itemgetter(2), versions)))
             record = _newest_or_none(versions, revision)
             if record is not None and not is_tombstone(record):
                 found.append(record)
-            if len(found) == limit > 0 or visited == visited_max:
-                return OldPage(found, key + b"\0", visited)
-        return OldPage(found, None, visited)
+            if len(found) == limit > 0 or visited == visited_max or loaded >= OLD_PAGE_BYTES:
+                return OldPage(found, key + b"\0", visited, loaded)
+        return OldPage(found, None, visited, loaded)
 
     def changes(self, first: int, last: int, skipped: int = 0) -> Iterator[KeyValue]:
         """Raises StorageDamaged if a version is missing. The exception is raised during the
@@ -347,9 +355,12 @@ class RocksRecords:
         while position is not None:
             rows, position = self._past.rows_now(position, last), None
             for key, versions in groupby(rows, lambda row: split_past_key(row[0])[0]):
-                passed = list(islice(versions, self.versions_passed + 1))
-                yield from passed
-                if len(passed) > self.versions_passed:
+                # One by one, because the caller's page can end before this key.
+                passed = 0
+                for row in islice(versions, self.versions_passed + 1):
+                    passed += 1
+                    yield row
+                if passed > self.versions_passed:
                     newest = self._past.last(past_start(key), past_key(key, revision + 1))
                     if newest is not None:
                         yield newest
@@ -406,7 +417,7 @@ def _merged(current: Iterator[Row], past: Iterator[Row]) -> Iterator[_Version]:
     return merge(older, newest, key=itemgetter(0, 1))
 
 
-def _newest_or_none(versions: Iterator[_Version], revision: int) -> KeyValue | None:
+def _newest_or_none(versions: Iterable[_Version], revision: int) -> KeyValue | None:
     """Returns the newest of a key's versions with mod_revision <= revision, or None if there is
     none. Decodes at most two records, however many versions the key has."""
     older: bytes | None = None

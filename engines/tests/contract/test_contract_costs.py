@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,7 +12,8 @@ from metastore.engines.meter import DELETE_PACE, Meter
 from metastore.engines.reading import metered
 from metastore.engines.reading.preview import Preview
 from metastore.engines.records import OldPage
-from metastore.engines.tests.engines_under_test import ALL, read, run, run_each
+from metastore.engines.rocksdb.records import OLD_PAGE_BYTES
+from metastore.engines.tests.engines_under_test import ALL, OPEN, install, read, run, run_each
 from metastore.engines.tests.key_spaces import empty_keys
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.auth_ops import ListUsers, UserAdd
@@ -284,3 +286,49 @@ def test_a_transaction_pauses_between_the_values_that_it_checks(store: Any) -> N
     keys.meter.begin_slice(1)
     failing = txn((), [put(name, b"", ignore_lease=True) for name in (*names, b"missing")])
     assert len(list(keys.txn(failing))) == len(names)
+
+
+LARGE = 1 << 20
+
+
+def work_of(store: Any, operation: Operation) -> tuple[float, int]:
+    """Returns the work of a read-only request, and the number of its pauses."""
+    meter = Meter(work_max=1 << 40, slice_keys=0)
+    pauses = len(list(store.begin_read([operation], meter)))
+    return (1 << 40) - meter.work_left, pauses
+
+
+@pytest.mark.parametrize("later", [[], [b""]], ids=["newest version", "past version"])
+def test_an_old_range_is_charged_for_the_values_that_it_skips(
+    open_store: OPEN, later: list[bytes]
+) -> None:
+    store = open_store(engine="rocksdb")
+    run(store, put(b"a", b""))
+    old = range_(*ALL, revision=store.revision)
+    for value in (bytes(LARGE), *later):
+        run_each(store, *[put(b"k%02d" % number, value) for number in range(20)])
+    work, pauses = work_of(store, old)
+    assert 20 * LARGE < work < 21 * LARGE
+    assert pauses > 20 * LARGE // OLD_PAGE_BYTES
+
+
+def test_an_old_version_of_a_key_is_charged_for_the_newest_one(store: Any) -> None:
+    run(store, put(b"a", b""), put(b"a", bytes(LARGE)))
+    assert work_of(store, range_(b"a", revision=store.revision - 1))[0] > LARGE
+
+
+def test_an_old_count_is_charged_for_the_values_that_it_loads_after_a_snapshot(
+    open_store: OPEN, tmp_path: Path, monkeypatch: Any
+) -> None:
+    """The changes in a snapshot do not say whether they have created their key."""
+    monkeypatch.setattr(metered, "FREE_COUNTS", 0)
+    source, store = open_store("source"), open_store(engine="rocksdb")
+    run_each(source, put(b"a", b""), *[put(b"k", bytes(LARGE))] * 4, put(b"k", b""))
+    run(source, put(b"b", b""), delete_range(b"k"))
+    install(source, store, tmp_path / "snapshot")
+    records = store._state.keys.records
+    assert records.added_keys(b"a", None, (3, 0), store.revision, 1_000) == (1, (4, 0))
+    monkeypatch.setattr(metered, "FEW_KEYS", 0)
+    count = range_(b"a", b"z", revision=2, count_only=True)
+    assert work_of(store, count)[0] > 8 * LARGE
+    assert read(store, count)[4] == 1
