@@ -143,7 +143,7 @@ class KeySpace:
     def _has_changed(self, key: bytes, live: KeyValue | None) -> bool:
         """Returns whether the newest revision has changed the key, whose live record is given."""
         if live is None and self._last_delete_revision == self.revision:
-            live = self.records.get_at(key, self.revision)
+            return self.records.has_tombstone(key, self.revision)
         return live is not None and live[MOD] == self.revision
 
     def _revision_after(self, is_repeated: bool) -> int:

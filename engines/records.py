@@ -131,6 +131,11 @@ class Records(Protocol):
         The returned version can be a tombstone."""
         ...
 
+    def has_tombstone(self, key: bytes, revision: int) -> bool:
+        """Returns whether `revision` has deleted the key. Unlike `get_at`, this needs no search,
+        which can load a large version of another key."""
+        ...
+
     def count(
         self, start: bytes, end: bytes | None, should_pause: Callable[[int], bool]
     ) -> Sliced[int]:

@@ -203,6 +203,9 @@ class MemoryRecords:
         older = bisect_right(past, revision, key=_mod)
         return past[older - 1] if older else None
 
+    def has_tombstone(self, key: bytes, revision: int) -> bool:
+        return self.get_at(key, revision) == tombstone(key, revision)
+
     def count(
         self, start: bytes, end: bytes | None, should_pause: Callable[[int], bool]
     ) -> Sliced[int]:

@@ -222,6 +222,9 @@ class RocksRecords:
             return newest
         return self._newest_past(key, revision + 1)
 
+    def has_tombstone(self, key: bytes, revision: int) -> bool:
+        return self._past.get(past_key(key, revision)) == encode_record(tombstone(key, revision))
+
     def count(
         self, start: bytes, end: bytes | None, should_pause: Callable[[int], bool]
     ) -> Sliced[int]:

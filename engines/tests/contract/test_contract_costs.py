@@ -12,6 +12,7 @@ from metastore.engines.meter import DELETE_PACE, Meter
 from metastore.engines.reading import metered
 from metastore.engines.reading.preview import Preview
 from metastore.engines.records import OldPage
+from metastore.engines.rocksdb.overlay import OverlaidFamily
 from metastore.engines.rocksdb.records import OLD_PAGE_BYTES
 from metastore.engines.tests.engines_under_test import ALL, OPEN, install, read, run, run_each
 from metastore.engines.tests.key_spaces import empty_keys
@@ -286,6 +287,16 @@ def test_a_transaction_pauses_between_the_values_that_it_checks(store: Any) -> N
     keys.meter.begin_slice(1)
     failing = txn((), [put(name, b"", ignore_lease=True) for name in (*names, b"missing")])
     assert len(list(keys.txn(failing))) == len(names)
+
+
+def test_a_new_key_after_a_delete_needs_no_search_in_the_past(store: Any, monkeypatch: Any) -> None:
+    """RocksDB would load the last past version of the preceding key, whatever its size is."""
+    records, searches = filled(store)._state.keys.records, []
+    monkeypatch.setattr(OverlaidFamily, "last", lambda *arguments: searches.append(arguments))
+    run(store, txn((), [delete_range(b"a"), put(b"new", b"")]))
+    assert records.has_tombstone(b"a", store.revision)
+    assert not records.has_tombstone(b"b", store.revision)
+    assert not searches
 
 
 LARGE = 1 << 20
