@@ -23,7 +23,7 @@ from metastore.engines.contract import (
 )
 from metastore.engines.meta_rows import MetaRow
 from metastore.engines.meter import DELETED_AT_ONCE, Meter
-from metastore.engines.records import KeyValue, Sliced, at_once
+from metastore.engines.records import VALUE, KeyValue, Sliced, at_once
 from metastore.engines.snapshots.background import Work
 from metastore.engines.snapshots.digests import Digest, FrozenState, digest_of, hash_reply
 from metastore.engines.snapshots.directory import SnapshotDirectory
@@ -109,6 +109,11 @@ class Store(ABC):
     def live_bytes(self) -> int:
         """The part of `size_bytes` that the current versions of the existing keys take."""
         return self._before.live_bytes if self.is_busy else self._state.keys.live_bytes
+
+    def value_bytes(self, key: bytes) -> int:
+        """Returns the size of a key's newest value, or 0. Also works while the store is busy."""
+        record = self._state.keys.records.get(key)
+        return 0 if record is None else len(record[VALUE])
 
     @property
     def operation_counts(self) -> dict[str, int]:

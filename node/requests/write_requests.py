@@ -14,7 +14,7 @@ from metastore.node.replies import ANSWERED, STOPPING, DecodedRequest, Replies, 
 from metastore.node.services.lease_clock import Downtime
 from metastore.node.services.quota import Quota
 from metastore.node.storage.disk import Disk
-from metastore.transport.protocol import schema, versions
+from metastore.transport.protocol import rules, schema, versions
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.operations import (
     AtomicOperation,
@@ -37,9 +37,9 @@ ENTRY_REQUESTS_MAX = 1024
 ENTRY_READERS_MAX = 8
 # Smaller writes continue while the history is too large, so that locks and leases are not affected.
 LARGE_WRITE_BYTES = 1 << 10
-# A put that keeps its value is small, but can add much to the history. After so many, the next
-# writes wait for a turn, so that the size of the history is checked again.
-COPIES_PER_TURN_MAX = 16
+# A put that keeps its value is small, but can add much to the history. After so many bytes, the
+# next writes wait for a turn, so that the size of the history is checked again.
+COPIED_BYTES_PER_TURN_MAX = 16 << 20
 OVERFLOWING = (
     "the history is growing faster than it can be compacted; slow down, or raise quota_bytes"
 )
@@ -55,6 +55,7 @@ class Proposal(NamedTuple):
     term: int
     waiters: list[Waiter]
     arrivals: Sequence[tuple[str, float]]  # for RequestTimes
+    largest_bytes: int = 0  # the size of its largest request
 
 
 class WriteRequests:
@@ -86,26 +87,26 @@ class WriteRequests:
         self.pending: dict[int, Proposal] = {}  # by log index
         self._waiting: list[DecodedRequest] = []
         # Writes whose quota and cluster version cannot be checked yet: this leader has not applied
-        # all entries of earlier leaders, or has accepted COPIES_PER_TURN_MAX in this turn.
+        # all entries of earlier leaders, or has accepted COPIED_BYTES_PER_TURN_MAX in this turn.
         self._unchecked: list[DecodedRequest] = []
-        self._copies = 0
+        self._copied_bytes = 0  # an upper bound for this turn
+        self._largest_bytes = 0  # no accepted write that is still to be applied is larger
         self._waiting_bytes = 0  # of both lists
         self.failed_count = 0  # writes that were proposed without a known success
 
     def add(self, request: DecodedRequest) -> None:
         """Queues a write, or refuses it."""
         operations = request.operations
-        copies = _count_copies(operations) if _reads(request) else 0
         is_upgrading = self._members.cluster_version < versions.CLUSTER_VERSION_MAX
         if self._core.role is not RaftRole.LEADER:
             self._replies.refuse_not_leader([request.waiter])
         elif self._waiting_bytes + len(request.data) > WAITING_BYTES_MAX:
             text = "too many requests are waiting; slow down"
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, text)
-        elif self._unchecked or self._copies >= COPIES_PER_TURN_MAX or self._is_new_leader:
+        elif self._unchecked or self._has_copied_enough or self._is_new_leader:
             self._unchecked.append(request)
             self._waiting_bytes += len(request.data)
-        elif (copies or len(request.data) > LARGE_WRITE_BYTES) and self._is_overflowing():
+        elif self._count_with_copies(request) > LARGE_WRITE_BYTES and self._is_overflowing():
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, OVERFLOWING)
         elif not self._quota.has_headroom and _may_use_headroom(operations):
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, NO_HEADROOM)
@@ -114,9 +115,26 @@ class WriteRequests:
             self._replies.refuse([request.waiter], ErrorCode.UNAVAILABLE, text)
         else:
             self._waiting.append(request)
-            self._copies += copies
+            self._largest_bytes = max(self._largest_bytes, len(request.data))
             self._downtime.on_write(operations)
             self._waiting_bytes += len(request.data)
+
+    def _count_with_copies(self, request: DecodedRequest) -> int:
+        """Returns the size that the request would have if its puts contained the values that they
+        keep, and counts these values against the turn."""
+        copied_bytes = 0
+        for one in with_nested(request.operations) if _reads(request) else ():
+            if isinstance(one, Put) and one.flags & Flag.IGNORE_VALUE:
+                copied_bytes += (size_bytes := self._store.value_bytes(one.key))
+                # An earlier write, or this one, may still replace the value.
+                self._copied_bytes += max(size_bytes, self._largest_bytes, len(request.data))
+                if copied_bytes >= rules.READ_BYTES_MAX:  # no request can copy more
+                    break
+        return len(request.data) + copied_bytes
+
+    @property
+    def _has_copied_enough(self) -> bool:
+        return self._copied_bytes >= COPIED_BYTES_PER_TURN_MAX
 
     @property
     def _is_new_leader(self) -> bool:
@@ -146,7 +164,7 @@ class WriteRequests:
 
     def propose_waiting(self) -> None:
         """Proposes the waiting writes, even if the disk is behind."""
-        self._copies = 0
+        self._copied_bytes = 0
         if self._unchecked and not self._is_new_leader:
             unchecked, self._unchecked = self._unchecked, []
             self._waiting_bytes -= sum(len(request.data) for request in unchecked)
@@ -158,6 +176,7 @@ class WriteRequests:
             for group in _split_into_entries(waiting):
                 self._propose(group)
             self._downtime.on_proposed()
+        self._largest_bytes = max([one.largest_bytes for one in self.pending.values()], default=0)
 
     def _propose(self, group: Sequence[DecodedRequest]) -> None:
         waiters = [request.waiter for request in group]
@@ -173,7 +192,9 @@ class WriteRequests:
             self._replies.refuse(waiters, ErrorCode.UNAVAILABLE, NO_PROPOSALS)
         else:
             arrivals = [(request.label, request.arrival_s) for request in group]
-            self.pending[self._core.last_index] = Proposal(self._core.term, waiters, arrivals)
+            largest_bytes = max([len(request.data) for request in group])
+            proposal = Proposal(self._core.term, waiters, arrivals, largest_bytes)
+            self.pending[self._core.last_index] = proposal
 
     def on_applied(self, index: int, term: int, results: Sequence[bytes]) -> None:
         """Replies to the clients whose writes became the entry at `index`, which is now applied.
@@ -224,11 +245,6 @@ def _may_use_headroom(operations: Sequence[Operation]) -> bool:
         or (isinstance(one, Settle) and len(one.note) > SHORT_NOTE_BYTES)
         for one in with_nested(operations)
     )
-
-
-def _count_copies(operations: Sequence[Operation]) -> int:
-    puts = (one for one in with_nested(operations) if isinstance(one, Put))
-    return sum(1 for put in puts if put.flags & Flag.IGNORE_VALUE)
 
 
 def _reads(request: DecodedRequest) -> bool:

@@ -13,7 +13,7 @@ from metastore.node.raft.messages import (
 from metastore.node.raft.model import RaftRole
 from metastore.node.requests.write_requests import (
     APPENDS_IN_FLIGHT_MAX,
-    COPIES_PER_TURN_MAX,
+    COPIED_BYTES_PER_TURN_MAX,
     ENTRY_BYTES_MAX,
     ENTRY_READERS_MAX,
     ENTRY_REQUESTS_MAX,
@@ -298,24 +298,42 @@ def test_an_entry_has_a_limited_number_of_replies(
     assert (node.core.last_index, results(node)) == (before + 2, [*range(limit + 1)])
 
 
-def test_puts_that_keep_their_values_are_spread_over_turns_in_order(node: Runtime) -> None:
-    keep = schema.encode_request([schema.put(b"k0", b"", ignore_value=True)] * COPIES_PER_TURN_MAX)
-    before = node.core.last_index
-    for number, request in enumerate([keep, keep, put(1)]):
-        ask(node, number, request)
-    node.settle()
-    node.settle()
-    assert (node.core.last_index, results(node)) == (before + 2, [0, 1, 2])
+KEEP = schema.put(b"k0", b"", ignore_value=True)
+LARGE_BYTES = COPIED_BYTES_PER_TURN_MAX // 32
 
 
-def test_a_put_that_keeps_its_value_waits_while_the_history_is_too_large(node: Runtime) -> None:
+@pytest.mark.parametrize("stage", ["waiting", "proposed", "applied"])
+@pytest.mark.parametrize("size_bytes", [1, LARGE_BYTES])
+def test_only_copies_of_large_values_are_spread_over_turns(
+    node: Runtime, stage: str, size_bytes: int
+) -> None:
+    """`stage` is how far the write of the value has come when the copies arrive."""
+    ask(node, 0, schema.encode_request([schema.put(b"k0", bytes(size_bytes))]))
+    if stage == "proposed":
+        node.turn()
+    elif stage == "applied":
+        node.settle()
+    for number in (1, 2, 3):
+        ask(node, number, schema.encode_request([KEEP] * 20))
+    ask(node, 4, put(1))
+    accepted = len(node.writes._waiting) - (stage == "waiting")
+    assert accepted == (4 if size_bytes == 1 else 2)
+    node.settle()
+    assert results(node) == [0, 1, 2, 3, 4]
+
+
+@pytest.mark.parametrize("size_bytes", [1, LARGE_BYTES])
+def test_only_copies_of_large_values_are_refused_while_the_history_is_too_large(
+    node: Runtime, size_bytes: int
+) -> None:
+    ask(node, 1, schema.encode_request([schema.put(b"k0", bytes(size_bytes))]))
+    node.settle()
+    assert results(node) == [1]
     node.services.quota.is_overflowing = lambda is_deleting: True
-    ask(
-        node,
-        1,
-        schema.encode_request([schema.txn((), [schema.put(b"k0", b"", ignore_value=True)])]),
-    )
-    assert [error.code for error in errors(node)] == [ErrorCode.UNAVAILABLE]
+    ask(node, 2, schema.encode_request([schema.txn((), [KEEP])]))
+    node.settle()
+    [reply] = node.answers()
+    assert isinstance(reply, Results) if size_bytes == 1 else reply.code == ErrorCode.UNAVAILABLE
 
 
 def test_a_new_leader_checks_writes_only_after_it_has_applied_all_older_entries(
