@@ -51,6 +51,7 @@ class Revisions(Protocol):
 
     records: Records
     revision: int
+    put_count: int
 
 
 class _Deletions:
@@ -65,14 +66,13 @@ class MeteredRecords(ABC):
     """The reads that both kinds of requests share. Ranges are given as in an operation, and the
     revision 0 stands for `revision`."""
 
-    __slots__ = ("_deletions", "_keys", "_pinned", "_records", "meter")
+    __slots__ = ("_keys", "_pinned", "_records", "meter")
 
     def __init__(self, keys: Revisions, meter: Meter) -> None:
         self.meter = meter
         self._keys = keys
         self._records = keys.records
         self._pinned = 0
-        self._deletions: _Deletions | None = None  # since the pinned revision
 
     @property
     def revision(self) -> int:
@@ -142,17 +142,16 @@ class MeteredRecords(ABC):
         return size_bytes
 
     def _recent_pages(self, start: bytes, end: bytes | None, revision: int, wanted: int) -> Pages:
-        """Reads the newest records, and undoes the changes since `revision`. The state may change
-        between pages. Unlike Records.select_at, this never visits keys that were deleted earlier,
-        of which each replica has compacted a different number."""
-        limit, deletions = rules.FIRST_PAGE_KEYS, self._deletions
+        """Reads the newest records, and undoes the changes since `revision`. Unlike
+        Records.select_at, this never visits keys that were deleted earlier, of which each replica
+        has compacted a different number."""
+        limit, deletions = rules.FIRST_PAGE_KEYS, None
         while limit := min(limit, wanted):
             if revision == self._keys.revision:
                 page = self._records.select(start, end, limit)
                 last = page[-1][KEY] if len(page) == limit else None
             else:
                 deletions = deletions or _Deletions(revision)
-                self._deletions = deletions if self._pinned else None
                 while not self._catch_up(deletions):
                     yield []
                 newest = {one[KEY]: one for one in self._records.select(start, end, limit)}
@@ -206,15 +205,31 @@ class LocalRecords(MeteredRecords):
         self.meter, self._keys, self._records = meter, keys, keys.records
         self._pinned = keys.revision
         self._counts, self._free_counts = counts, FREE_COUNTS
-        self._deletions = None
 
     def _charge_history(self, work: int) -> None:
         self.meter.pace(work)
 
     def _pages(self, start: bytes, end: bytes | None, revision: int, wanted: int) -> Pages:
         if revision == self._pinned:
-            return self._recent_pages(start, end, revision, wanted)
+            return self._pinned_pages(start, end, wanted)
         return self._old_pages(start, end, revision, wanted)
+
+    def _pinned_pages(self, start: bytes, end: bytes | None, wanted: int) -> Pages:
+        """Charges only the records that it yields, so that a pause does not change the cost."""
+        rest: bytes | None = start
+        limit, put_count = rules.FIRST_PAGE_KEYS, self._keys.put_count
+        while rest is not None and (limit := min(limit, wanted)):
+            if self._pinned == self._keys.revision:
+                page = self._records.select(rest, end, limit)
+                rest = page[-1][KEY] + b"\0" if len(page) == limit else None
+            else:
+                # Skip more keys than the pause has added, or a writer could stay ahead forever.
+                visited_max = VISITED_AT_ONCE + self._keys.put_count - put_count
+                old = self._records.select_at(rest, end, self._pinned, limit, visited_max)
+                self.meter.pace(SEARCH_PACE + old.visited * LOOKUP_PACE)
+                page, rest, put_count = old.records, old.rest, self._keys.put_count
+            limit, wanted = next_page_keys(self._charge(page)), wanted - len(page)
+            yield page
 
     def _old_pages(self, start: bytes, end: bytes | None, revision: int, wanted: int) -> Pages:
         rest: bytes | None = start

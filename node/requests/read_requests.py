@@ -51,6 +51,8 @@ Question = tuple[int, int]
 # interval, and small reads rarely reach it.
 READING_S_PER_TURN: Final = 0.01
 FIRST_TURN_S: Final = 0.05  # most reads end within this time, and then never pause
+# If writes make the turns long, a paused read runs half as long as it has waited, up to this time.
+LONG_READ_S_MAX: Final = 0.1
 SLICE_KEYS: Final = 64  # the work between two looks at the clock; see engines/meter.py
 # Long reads take turns, so that none starves the others. Each one can hold a large reply.
 LONG_READS_MAX: Final = 4
@@ -70,6 +72,9 @@ TOO_MANY: Final = (
 # all of them costs less than a confirmation for each. Their clients then stop asking the followers.
 READERS_PER_TURN_MAX: Final = 5
 READ_TIMEOUT_TICKS = 50  # then refuse the read, because no quorum replied
+# The node does not learn that a client has given up. So a running read of this age, twice the
+# default timeout of a client, gives way to a read that waits for its place.
+RUNNING_TICKS_MAX = 100
 READS_BYTES_MAX = 64 << 20  # of all waiting reads, which can wait long without a quorum
 
 
@@ -104,7 +109,7 @@ class PendingReads:
         self._batches: deque[ReadBatch] = deque()
         self._ready: deque[tuple[int, DecodedRequest]] = deque()  # with the tick of arrival
         self._long: deque[tuple[int, DecodedRequest]] = deque()  # wait for a place in `running`
-        self.running: deque[LongRead] = deque()  # these do not expire
+        self.running: deque[LongRead] = deque()
         self._size_bytes = 0  # of all waiting reads
 
     def __len__(self) -> int:
@@ -167,7 +172,7 @@ class PendingReads:
 
         Either no quorum confirmed the read, or this node never applied the read index, or the loop
         had no time for the read. The second case occurs if this node loses its connections after
-        the confirmation."""
+        the confirmation. Also removes running reads after RUNNING_TICKS_MAX, if others wait."""
         expired: list[DecodedRequest] = []
         while self._ready and tick - self._ready[0][0] >= READ_TIMEOUT_TICKS:
             expired.append(self._ready.popleft()[1])
@@ -177,6 +182,12 @@ class PendingReads:
             expired += self._batches.popleft().requests
         for request in expired:
             self._size_bytes -= len(request.data)
+        while self.running and len(self._long) + len(self.running) > LONG_READS_MAX:
+            oldest = min(self.running, key=lambda read: read.born_tick)
+            if tick - oldest.born_tick < RUNNING_TICKS_MAX:
+                break
+            self.running.remove(oldest)
+            expired.append(oldest.request)
         return expired
 
 
@@ -219,6 +230,7 @@ class ReadRequests:
         self._hashing: dict[Question, list[Waiter]] = {}
         self._served: list[tuple[str, float]] = []  # in this turn; for RequestTimes
         self._reading_s = 0.0  # in this turn
+        self._paused_s = 0.0  # when a read last paused
 
     def add(self, request: DecodedRequest, level: int) -> None:
         """Serves the read now if this is possible. Otherwise, the read waits."""
@@ -317,7 +329,8 @@ class ReadRequests:
         if (waiting := pending.take_long_or_none()) is not None:
             pending.running.append(LongRead(*waiting, self._read(waiting[1])))
         read = pending.running.popleft()
-        has_replied = self._run(read.slices, READING_S_PER_TURN)
+        share_s = min((self._times.clock() - self._paused_s) / 2, LONG_READ_S_MAX)
+        has_replied = self._run(read.slices, max(share_s, READING_S_PER_TURN))
         if has_replied is None:
             pending.running.append(read)
         elif not has_replied:
@@ -335,6 +348,7 @@ class ReadRequests:
             return bool(end.value)
         finally:
             self._reading_s += clock() - began_s
+        self._paused_s = clock()
         return None
 
     def _read(self, request: DecodedRequest, quorums: tuple[Quorum, ...] = ()) -> Sliced[bool]:

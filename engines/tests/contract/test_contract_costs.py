@@ -134,6 +134,22 @@ def test_a_paused_read_shows_the_state_at_its_start(store: Any, seed: int) -> No
     assert run(store, past)[0] == read(store, past)
 
 
+@pytest.mark.parametrize("prefix", [b"k", b"other"], ids=["ahead of the read", "elsewhere"])
+def test_writers_cannot_keep_a_paused_read_from_ending(
+    store: Any, monkeypatch: Any, prefix: bytes
+) -> None:
+    monkeypatch.setattr(metered, "VISITED_AT_ONCE", 20)
+    run(store, *[put(b"k%03d" % number, b"") for number in range(150)], put(b"kz", b""))
+    operation = range_(b"k", b"l", keys_only=True)
+    expected = read(store, operation)
+
+    def write(pause: int) -> None:
+        assert pause < 30
+        run(store, *[put(prefix + b"new%02d-%03d" % (pause, n), b"") for n in range(150)])
+
+    assert read_in_slices(store, operation, write)[0] == expected
+
+
 def test_a_paused_read_is_abandoned_only_if_its_revision_is_compacted(store: Any) -> None:
     everything = range_(*ALL, keys_only=True)
     filled(store)

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from metastore.node.requests import read_requests
-from metastore.node.requests.read_requests import LONG_READS_MAX
+from metastore.node.requests.read_requests import LONG_READS_MAX, RUNNING_TICKS_MAX
 from metastore.node.runtime.loop import CLIENTS_S_PER_TURN
 from metastore.node.tests.sole_node import CLIENT, Bench
 from metastore.transport.client_socket import ClientMessage
@@ -89,6 +89,26 @@ def test_long_reads_take_turns_and_delay_no_other_read(
     bench.run_until(lambda: len(replies) == LONG_READS_MAX + 2)
     assert [one.request_id for one in replies[:3]] == [99, LONG_READS_MAX - 1, LONG_READS_MAX]
     assert all(isinstance(one, envelope.Results) for one in replies)
+
+
+def test_an_old_read_gives_way_only_if_another_read_waits_for_its_place(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    slow_down(bench, monkeypatch)
+    reads, replies = bench.node.serving.reads, bench.environment.replies
+    replies.clear()
+    for number in range(LONG_READS_MAX):
+        bench.send(request(*[COUNT] * 50, request_id=number))
+    bench.run_until(lambda: len(reads.pending.running) == LONG_READS_MAX)
+    bench.node.ticks.count += RUNNING_TICKS_MAX
+    reads.expire()
+    bench.send(request(*[COUNT] * 3, request_id=99))
+    bench.loop.turn()
+    assert replies == []
+    reads.expire()
+    bench.run_until(lambda: len(replies) == LONG_READS_MAX + 1)
+    assert [type(one) for one in replies] == [envelope.Error, *[envelope.Results] * LONG_READS_MAX]
+    assert replies[1].request_id == 99
 
 
 def test_the_transactions_of_a_request_are_limited_together(bench: Bench) -> None:
