@@ -182,6 +182,7 @@ class TxnKeys(Protocol):
     metered: ReplicatedRecords
     range_count: int
     revision: int
+    put_count: int
     compacted_revision: int
     now_ms: int
 
