@@ -101,7 +101,7 @@ class KeySpace:
         self._put = records.put
 
     def put(self, operation: Put) -> PutOk | Failure:
-        if operation.flags or operation.lease or not operation.key:
+        if operation.flags or operation.lease or not 0 < len(operation.key) <= rules.KEY_BYTES_MAX:
             refusal = put_refusal(operation) or self._put_problem(operation)
             if refusal is not None:
                 return refusal

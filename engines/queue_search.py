@@ -109,7 +109,7 @@ class Search:
         self._cursors = cursors
         self._queue = queue
         self._kind = kind
-        # A hash, because a queue's prefix can be as large as a request.
+        # A hash, because a queue's prefix can have thousands of bytes.
         self._name = CURSOR_ROW + blake2b(queue + kind, digest_size=16).digest()
         self._position, self._skipped = kind, 0  # as in Cursor
         self._freed: list[bytes] = []

@@ -12,7 +12,7 @@ from metastore.engines.leases import Leases
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.queue_search import Cursors, FreeIndexKey, Search
 from metastore.engines.records import CREATE, KEY, LEASE, VALUE, KeyValue, Sliced
-from metastore.engines.validation import NO_KEY, NO_SUCH_LEASE
+from metastore.engines.validation import NO_SUCH_LEASE, queue_refusal
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Alarm, Claim, Ending, Put, Settle
@@ -44,8 +44,8 @@ class QueueOperations:
 
     def claim(self, operation: Claim) -> Sliced[Result]:
         keys, queue = self._keys, operation.queue
-        if not queue:
-            return NO_KEY
+        if refusal := queue_refusal(queue):
+            return refusal
         if operation.lease and not self._leases.exists(operation.lease):
             return NO_SUCH_LEASE
         timed, due, ready = (Search(keys, self._cursors, queue, one) for one in (TIMED, DUE, READY))
@@ -126,7 +126,9 @@ class QueueOperations:
     def settle(self, operation: Settle) -> Sliced[Result]:
         """Raises BudgetExceeded, and writes nothing in this case."""
         keys, queue = self._keys, operation.queue
-        if not queue or (parsed := parse_index_key(operation.index_key)) is None:
+        if refusal := queue_refusal(queue):
+            return refusal
+        if (parsed := parse_index_key(operation.index_key)) is None:
             return Reason.NOT_AN_INDEX_KEY.failure
         claim = keys.metered.examine(queue + TAKEN + operation.index_key)
         if claim is None or claim[LEASE] != operation.lease or claim[CREATE] > operation.token:

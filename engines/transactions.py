@@ -142,7 +142,7 @@ class Resolver:
 
     def _next_key(self, prefix: bytes) -> bytes:
         while True:
-            key = b"%s%020d" % (prefix, self._number)
+            key = b"%s%0*d" % (prefix, rules.SEQUENCE_DIGITS, self._number)
             self._number += 1
             if self._records.get(key) is None:  # a plain put can have taken the name
                 return key

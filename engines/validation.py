@@ -2,6 +2,9 @@
 
 These are the checks of fields, and of keys that are written twice. The size of a transaction is
 limited by a setting, so the node checks it before the log (requests/request_handler.py).
+
+Every operation that creates keys passes `_key_refusal` before its first change, except for a Hit,
+whose fields are too short to exceed the limit.
 """
 
 from bisect import bisect_left
@@ -23,6 +26,7 @@ from metastore.transport.protocol.operations import (
     Txn,
     TxnStep,
 )
+from metastore.transport.protocol.queue_keys import TAKEN
 from metastore.transport.protocol.results import Failure
 
 NO_SUCH_LEASE = Reason.LEASE_NOT_FOUND.failure
@@ -41,10 +45,22 @@ NUMBER_TOO_LARGE = Reason.NUMBER_TOO_LARGE.failure
 IGNORES = Flag.IGNORE_VALUE | Flag.IGNORE_LEASE
 
 
+def _key_refusal(key: bytes, suffix_bytes: int = 0) -> Failure | None:
+    """Returns an error if the key cannot be stored with a suffix of this length, else None."""
+    if len(key) + suffix_bytes > rules.KEY_BYTES_MAX:
+        return Reason.KEY_TOO_LONG.failure
+    return None if key else NO_KEY
+
+
+def queue_refusal(queue: bytes) -> Failure | None:
+    """Leaves room for the longest key of a queue, so that every message can also be claimed."""
+    return _key_refusal(queue, len(TAKEN) + rules.INDEX_KEY_BYTES)
+
+
 def put_refusal(operation: Put) -> Failure | None:
     """Returns an error if the put is not well-formed, else None."""
-    if not operation.key:
-        return NO_KEY
+    if refusal := _key_refusal(operation.key):
+        return refusal
     if operation.flags & Flag.IGNORE_VALUE and operation.value:
         return NEEDLESS_VALUE
     if operation.flags & Flag.IGNORE_LEASE and operation.lease:
@@ -85,9 +101,10 @@ def _field_refusal(operation: TxnStep) -> Failure | None:
 def atomic_refusal(operation: AtomicOperation) -> Failure | None:
     """Returns an error if the operation is not well-formed, else None."""
     if isinstance(operation, Enqueue):
-        return None if operation.queue else NO_KEY
-    if not operation.key:
-        return NO_KEY
+        return queue_refusal(operation.queue)
+    is_sequential = isinstance(operation, ExtendedPut) and operation.flags & Flag.SEQUENTIAL
+    if refusal := _key_refusal(operation.key, rules.SEQUENCE_DIGITS if is_sequential else 0):
+        return refusal
     if isinstance(operation, ExtendedPut):
         if operation.lease and operation.ttl_s:
             return NEEDLESS_LEASE

@@ -9,7 +9,6 @@ progress of its compaction.
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from itertools import islice
-from operator import itemgetter
 from typing import Protocol, TypeAlias
 
 from sortedcontainers import SortedSet
@@ -40,7 +39,6 @@ FEW_KEYS = 2_000  # a page of the client has no more
 FREE_COUNTS = 8  # so many counts of a read-only request may have any size
 VISITED_AT_ONCE = 1_000  # keys at an old revision, most of which may have been deleted before
 DELETED_BYTE_PACE = 8
-KEY_COPIES = 6  # how often RocksDB writes a key to delete it, which matters for very long keys
 
 Pages: TypeAlias = Iterator[list[KeyValue]]
 """Records in key order. The caller should pause between pages, which can be empty."""
@@ -380,8 +378,5 @@ class ReplicatedRecords(MeteredRecords):
             limit = min(next_page_keys(size_bytes), self.meter.slice_keys)
 
     def delete(self, deleted: Sequence[KeyValue], revision: int) -> Sequence[KeyValue]:
-        key_bytes = sum(map(len, map(itemgetter(KEY), deleted)))
-        value_bytes = sum(map(len, map(itemgetter(VALUE), deleted)))
-        size_bytes = KEY_COPIES * key_bytes + value_bytes
-        self.meter.pace(len(deleted) * DELETE_PACE + size_bytes * DELETED_BYTE_PACE)
+        self.meter.pace(len(deleted) * DELETE_PACE + total_bytes(deleted) * DELETED_BYTE_PACE)
         return self._records.delete(deleted, revision)

@@ -45,7 +45,6 @@ from metastore.engines.rocksdb.overlay import MANY, OverlaidFamily
 from metastore.transport.protocol import rules
 
 CHANGES_PER_ROW = 128  # a reader of one change decodes its whole row
-COMPACTED_KEY_BYTES_MAX = 1 << 20  # in one slice, because RocksDB is slow with very long keys
 OLD_PAGE_BYTES = 8 << 20  # several large values, because each page also loads the next ones
 _NEWEST = 1 << 64
 _LAST_REVISION = (0xFF << 56) - 1  # the largest that past_key allows; never reached
@@ -307,14 +306,7 @@ class RocksRecords:
         """Processes the oldest changes first. When a change is processed, its key has at most one
         older version left, because earlier changes have already removed all others."""
         self._aim_compaction(revision)
-        oldest: list[Change] = []
-        key_bytes = 0
-        for change in self._changes.between(self._compact_from, revision):
-            oldest.append(change)
-            if len(oldest) > changes_max:
-                break
-            if (key_bytes := key_bytes + len(change[2])) > COMPACTED_KEY_BYTES_MAX:
-                changes_max = len(oldest)
+        oldest = list(islice(self._changes.between(self._compact_from, revision), changes_max + 1))
         if len(oldest) > MANY:
             (first, _, key, *_), (last, *_) = oldest[0], oldest[-1]
             if first == last:  # the changes of a large delete

@@ -138,6 +138,17 @@ def _refusals() -> Entries:
         )
 
 
+def _long_keys() -> Entries:
+    for size in (16_384, 16_385):
+        key = b"k" * size
+        yield _request(
+            *(put(key, b"1"), txn([], [put(b"a", b"")], [put(key, b"")]), op.Add(key, 1, 0)),
+            op.ExtendedPut(key[:-20], b"", 0, Flag.SEQUENTIAL, 0),
+            *(op.Enqueue(key[:-52], b"", 0, 0, 0, False), op.Claim(key[:-52], 1, 0)),
+            *(range_(key), delete_range(key)),
+        )
+
+
 def _sessions() -> Entries:
     def numbered(session: int, sequence: int, answered_below: int = 0) -> bytes:
         return encode_request(
@@ -271,6 +282,7 @@ ORDINARY: _Parts = {
     "every operation": lambda: (entry.data for entry in history.first_version_entries()),
     "keys": _keys,
     "refusals": _refusals,
+    "long keys": _long_keys,
     "sessions": _sessions,
     "leases": _leases,
     "queues": _queues,

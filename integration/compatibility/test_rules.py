@@ -21,7 +21,7 @@ ADVICE = 'see "Changing a rule" in CONTRIBUTING.md'
 # The other numbers in the code of the state machine, by the reason why they are not in rules.py.
 NOT_RULES = {
     "when a node pauses": """
-        COMPACT_AT_ONCE_CHANGES DELETED_AT_ONCE DELETED_BYTE_PACE DELETE_PACE KEY_COPIES
+        COMPACT_AT_ONCE_CHANGES DELETED_AT_ONCE DELETED_BYTE_PACE DELETE_PACE
         LOOKUP_PACE OPERATION_PACE SEARCH_PACE SORTED_AT_ONCE VISITED_AT_ONCE""",
     "how a node finds or caches a result": """
         BOUNDS_BYTES_MAX CALLERS_MAX EVENTS_MAX FEW_CHANGES FEW_KEYS LISTED_KEYS_MAX RANGES_MAX

@@ -36,12 +36,13 @@ from metastore.transport.protocol.operations import (
     SortOrder,
 )
 from metastore.transport.protocol.queue_keys import BODIES, ready_key
+from metastore.transport.protocol.rules import KEY_BYTES_MAX
 
 MEMORY_BYTES_MAX = 256 << 20  # that Python allocates for one group of entries
 REPLY_BYTES_MAX = 17 << 20
 ENTRIES = 10  # of one round
 PLACE = ready_key(b"0" * 20, 0)
-KEYS = (b"k/a", b"k/" + BODIES + b"0" * 20, b"k/" + PLACE, b"k/d" + bytes(100_000))
+KEYS = (b"k/a", b"k/" + BODIES + b"0" * 20, b"k/" + PLACE, b"k/d".ljust(KEY_BYTES_MAX, b"\0"))
 LEASE = SESSION = 7
 
 

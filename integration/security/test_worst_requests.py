@@ -31,6 +31,7 @@ from metastore.transport.protocol.operations import (
     SortTarget,
 )
 from metastore.transport.protocol.queue_keys import TAKEN, ready_key
+from metastore.transport.protocol.rules import KEY_BYTES_MAX
 from metastore.transport.protocol.schema import (
     compare,
     delete_range,
@@ -142,9 +143,10 @@ def expensive_writes(revision: int) -> Iterator[Request]:
         yield "claims behind claimed messages", [release, Claim(QUEUE, 1, 0)] * (MANY // 2)
     yield "full claims", [Claim(b"g/full/", 250, 0)] * MANY
     yield "ends of a large claim", [Settle(b"g/big/", place(0), 1, 1, Ending.DONE, 0, b"")] * MANY
-    yield "a long queue name", [Claim(b"g/" + b"\xff" * 700_000, 250, 0)] * 2
+    longest_queue = b"g/".ljust(KEY_BYTES_MAX - len(TAKEN + place(0)), b"\xff")
+    yield "a long queue name", [Claim(longest_queue, 250, 0)] * 90
     for pattern in (b"_queues/", b"_jobs/", b"/#ready/", b"\xff"):  # for the survey of the node
-        yield "a long key", [put(b"g/" + pattern * (len(LARGE) // len(pattern)), b"")]
+        yield "a long key", [put((b"g/" + pattern * KEY_BYTES_MAX)[:KEY_BYTES_MAX], b"")]
     failures = b",".join([b'{"attempt":1,"reason":""}'] * 55_000)
     yield (
         "a long history",
@@ -189,7 +191,8 @@ def test_no_request_of_a_token_causes_an_election_or_stops_other_writes(engine: 
             assert watching.result() == {term}
             # A large delete may delay the writes of others, but must not cause an election either.
             for number in range(30):
-                guest.put(b"g/long/%d" % number + LARGE, b"")
+                names = (b"g/long/%d/%d" % (number, n) for n in range(90))
+                guest.batch([put(name.ljust(KEY_BYTES_MAX, b"\0"), b"") for name in names])
             guest.delete("g/long/", prefix=True)
             cluster.settle(60)
             assert {status["term"] for status in cluster.statuses(timeout_s=60).values()} == {term}

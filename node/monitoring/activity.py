@@ -39,7 +39,6 @@ STEP_KEYS = 10  # a read, or the work between two pauses, counts as this many ke
 SLICE_S = 0.01  # ends a slice earlier if its values are large
 READ_KEYS = 16  # in one read of the store; RocksDB loads the values even if only keys are requested
 READ_BYTES_MAX = 4 << 20  # a read that exceeds it is repeated key by key
-KEY_BYTES_MAX = 2048  # longer keys are skipped
 VALUE_BYTES_MAX = 256 << 10  # longer values are truncated, and then look like foreign data
 SURVEY_BYTES_MAX = 128 << 20  # the memory of all items of one survey
 ITEM_BYTES = 200  # the memory of an item without its key and value
@@ -116,7 +115,7 @@ class ActivityMonitor:
 
 class _SlicedReader:
     """Implements Reader of activity/reader.py for one survey, and suspends its caller after each
-    slice. `is_partial` is set when a key was skipped or a value was truncated."""
+    slice. `is_partial` is set when a value was truncated."""
 
     def __init__(self, store: Store, clock: Callable[[], float]) -> None:
         self._store, self._clock = store, clock
@@ -144,7 +143,7 @@ class _SlicedReader:
                 step = 1
                 continue
             self._keys_count += len(part.rows)
-            items += filter(None, map(self._limited_or_none, map(Item._make, part.rows)))
+            items += map(self._limited, map(Item._make, part.rows))
             if not part.more or len(items) == wanted:
                 return Page(items, part.more, len(items))
             start = part.rows[-1][0] + b"\0"
@@ -155,10 +154,7 @@ class _SlicedReader:
             raise ValueError(f"a read was refused: {result}")
         return result
 
-    def _limited_or_none(self, item: Item) -> Item | None:
-        if len(item.key) > KEY_BYTES_MAX:
-            self.is_partial = True
-            return None
+    def _limited(self, item: Item) -> Item:
         if len(item.value) > VALUE_BYTES_MAX:
             self.is_partial = True
             item = item._replace(value=item.value[:VALUE_BYTES_MAX])

@@ -9,7 +9,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from metastore.transport.protocol.rules import READ_BYTES_MAX, READ_KEYS_MAX
+from metastore.transport.protocol.rules import KEY_BYTES_MAX, READ_BYTES_MAX, READ_KEYS_MAX
 
 
 class Code(IntEnum):
@@ -86,6 +86,11 @@ class Reason(Enum):
 
     # Keys
     KEY_NOT_PROVIDED = _INVALID, "etcdserver: key is not provided"
+    KEY_TOO_LONG = (
+        _INVALID,
+        f"metastore: a key would be longer than {KEY_BYTES_MAX} bytes, including its namespace and "
+        "any generated suffix; use a shorter name, such as a hash, and put the rest into the value",
+    )
     KEY_NOT_FOUND = _INVALID, "etcdserver: key not found"
     VALUE_PROVIDED = _INVALID, "etcdserver: value is provided"
     LEASE_PROVIDED = _INVALID, "etcdserver: lease is provided"

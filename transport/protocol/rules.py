@@ -13,8 +13,10 @@ NESTING_MAX = 16  # levels of transactions inside transactions
 TIME_MS_MAX = 10**15 - 1
 
 # Keys
+KEY_BYTES_MAX = 16 << 10  # of a stored key; RocksDB is slow with longer keys, and next to them
 FIRST_REVISION = 1  # the revision of an empty store; the first write has revision 2
 KEYS_PER_REVISION = 10_000  # of a sequence, so that its numbers grow with the revision
+SEQUENCE_DIGITS = 20  # of the number at the end of such a key
 # The bytes that a version takes in addition to its key and value, on average over the engines. This
 # overhead is part of the size that the quota limits.
 RECORD_OVERHEAD_BYTES = 64

@@ -1,5 +1,6 @@
 """No request leaves an invalid state, or causes unlimited work, on any engine."""
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     Add,
+    Claim,
     CompareResult,
     CompareTarget,
     Ending,
@@ -28,7 +30,7 @@ from metastore.transport.protocol.operations import (
     Operation,
     Settle,
 )
-from metastore.transport.protocol.queue_keys import TAKEN, ready_key
+from metastore.transport.protocol.queue_keys import BODIES, TAKEN, ready_key
 from metastore.transport.protocol.results import Code, StoreOk
 from metastore.transport.protocol.schema import compare, delete_range, put, range_, txn
 
@@ -157,9 +159,54 @@ def test_an_old_range_in_a_write_is_charged_for_the_later_changes(
     assert Reason.READS_TOO_MUCH.name in run(store, old)[0]
 
 
-def test_a_slice_can_end_after_each_long_key_of_a_delete(store: Any) -> None:
-    run(store, *(put(b"%d" % number + bytes(300_000), b"") for number in range(5)))
+def test_a_delete_of_long_keys_has_shorter_slices(store: Any) -> None:
+    run(store, *(put((b"%d" % number).ljust(rules.KEY_BYTES_MAX), b"") for number in range(40)))
     entry = LogRecord(
         TERM, 2, 0, schema.encode_batch([schema.encode_request([delete_range(*ALL)])])
     )
-    assert len(list(store.apply_in_slices([entry], 50))) == 5
+    assert len(list(store.apply_in_slices([entry], 50))) >= 2
+
+
+CREATORS: dict[str, Callable[[bytes], Operation]] = {
+    "put": lambda key: put(key, b""),
+    "put with a flag": lambda key: put(key, b"", prev_kv=True),
+    "transaction": lambda key: txn([], [put(b"a", b""), txn([], [put(key, b"")])]),
+    "add": lambda key: Add(key, 1, 0),
+    "lock": lambda key: ExtendedPut(key, b"", 0, Flag.HEADROOM, 0),
+    "put with a TTL": lambda key: ExtendedPut(key, b"", 0, 0, 60),
+    "sequence": lambda key: ExtendedPut(key[:-20], b"", 0, Flag.SEQUENTIAL, 0),
+}
+
+
+@pytest.mark.parametrize("name", CREATORS)
+def test_no_operation_creates_a_key_above_the_limit(store: Any, name: str) -> None:
+    longest, revision = b"k" * rules.KEY_BYTES_MAX, store.revision
+    assert Reason.KEY_TOO_LONG.name in run(store, CREATORS[name](longest + b"k"))[0]
+    assert store.revision == revision
+    assert run(store, CREATORS[name](longest))[0][0] == Code.OK
+    assert max(len(key) for key, _ in store.scan()) == rules.KEY_BYTES_MAX
+
+
+def test_the_name_of_a_queue_leaves_room_for_its_claims(store: Any) -> None:
+    longest = b"q" * (rules.KEY_BYTES_MAX - len(TAKEN + PLACE))
+    queue = longest + b"q"
+    run(store, put(queue + PLACE, b"0"), put(queue + BODIES + b"0" * 20, b""))
+    revision, settle = store.revision, Settle(queue, PLACE, 0, 1, Ending.DONE, 0, b"")
+    for operation in (Enqueue(queue, b"", 0, 0, 0, False), Claim(queue, 1, 0), settle):
+        assert Reason.KEY_TOO_LONG.name in run(store, operation)[0]
+    assert store.revision == revision
+    run(store, Enqueue(longest, b"", 0, 0, 0, False), Claim(longest, 1, 0))
+    assert max(len(key) for key, _ in store.scan()) == rules.KEY_BYTES_MAX
+
+
+def test_the_longest_keys_of_a_rate_limit_are_within_the_limit(store: Any) -> None:
+    prefix, name = b"p" * rules.HIT_PREFIX_BYTES_MAX, b"n" * rules.HIT_NAME_BYTES_MAX
+    run(store, Hit(prefix, name, 1, 1000, None, 9))
+    assert max(len(key) for key, _ in store.scan()) <= rules.KEY_BYTES_MAX
+
+
+def test_reads_and_deletes_accept_keys_above_the_limit(store: Any) -> None:
+    key = b"k" * (rules.KEY_BYTES_MAX + 1)
+    absent = compare(CompareTarget.VERSION, CompareResult.EQUAL, key, 0)
+    steps = [range_(key), range_(b"a", key), delete_range(key), delete_range(b"a", key)]
+    assert {result[0] for result in run(store, *steps, txn([absent], steps))} == {Code.OK}

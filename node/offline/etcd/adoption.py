@@ -41,6 +41,7 @@ from metastore.node.offline.etcd.auth import read_auth
 from metastore.node.offline.etcd.bolt import BoltReader
 from metastore.transport.protocol.rules import (
     FIRST_REVISION,
+    KEY_BYTES_MAX,
     LEASE_TTL_MAX_S,
     LEASE_TTL_MIN_S,
     LEASES_MAX,
@@ -212,10 +213,17 @@ class _EtcdContent:
 
 
 def _decode_record(data: bytes) -> KeyValue:
-    """Raises DecodeError, or ValueError if the record has values that etcd never writes."""
+    """Raises DecodeError, or ValueError if the record has values that etcd never writes, or a key
+    that is too long."""
     kv = mvcc.KeyValue.FromString(data)
     if not kv.key:
         raise ValueError("empty key")
+    if len(kv.key) > KEY_BYTES_MAX:
+        raise ValueError(
+            f"the key that begins with {kv.key[:64]!r} has {len(kv.key)} bytes, but MetaStore "
+            f"allows {KEY_BYTES_MAX}; delete it in etcd, compact at a later revision, and save a "
+            "new snapshot"
+        )
     if min(kv.create_revision, kv.mod_revision, kv.version) < 0:
         raise ValueError("negative revision")
     return (kv.key, kv.value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)

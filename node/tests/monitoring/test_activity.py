@@ -13,7 +13,7 @@ from metastore.metrics.node_metrics import of_status, to_text
 from metastore.node.monitoring import activity
 from metastore.node.runtime.status import details_of
 from metastore.node.tests.sole_node import Bench
-from metastore.transport.protocol import schema
+from metastore.transport.protocol import rules, schema
 
 STOPPED = Record(writer=1, schedule="every 60 s").encode()
 
@@ -64,14 +64,15 @@ def test_keys_that_cannot_be_read_do_not_stop_the_node(
     assert "metastore_activity_findings{" not in text
 
 
-def test_huge_keys_and_values_do_not_hide_other_jobs(bench: Bench) -> None:
+def test_long_keys_and_huge_values_do_not_hide_other_jobs(bench: Bench) -> None:
     for number in range(4):
-        bench.do(schema.put(b"_jobs/every/a%d" % number + b"_queues/" * 150_000, STOPPED))
+        key = b"_jobs/every/a%d" % number + b"_queues/" * rules.KEY_BYTES_MAX
+        bench.do(schema.put(key[: rules.KEY_BYTES_MAX], STOPPED))
         bench.do(schema.put(b"_jobs/every/b%d" % number, STOPPED + b" " * 1_200_000 + b"]"))
     bench.do(schema.put(b"_jobs/every/c", STOPPED))
     text, _ = scrape(bench)
     # The truncated values are still valid records.
-    assert 'metastore_activity_findings{rule="job_without_process"} 5.0' in text
+    assert 'metastore_activity_findings{rule="job_without_process"} 9.0' in text
     assert "metastore_activity_partial 1.0" in text
 
 

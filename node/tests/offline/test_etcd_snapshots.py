@@ -40,7 +40,7 @@ from metastore.node.tests.data_directories import (
     quiet,
 )
 from metastore.node.tests.etcd_snapshots import KEYS, LEASES, make
-from metastore.transport.protocol import schema
+from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.operations import LeaseTimeToLive, Operation
 from metastore.transport.protocol.results import Code
 
@@ -315,6 +315,7 @@ def test_a_database_without_a_hash_is_accepted_only_with_skip_hash_check(tmp_pat
         ([etcd.put(b"k", b"", 2, version=0)], {}, "version 0"),
         ([etcd.put(b"k", b"", 2, version=-1)], {}, "negative revision"),
         ([etcd.put(b"", b"", 2)], {}, "empty key"),
+        ([etcd.put(bytes(rules.KEY_BYTES_MAX + 1), b"", 2)], {}, "delete it in etcd"),
         ([], {"authUsers": [(b"u", b"\xff")]}, "parsing message"),
         ([], {"lease": [(b"12345678", etcd.lease(5, 9)[1])]}, "a different"),
         ([], {"lease": [(b"12345678", b"\xff")]}, "parsing message"),

@@ -15,6 +15,7 @@ from metastore.activity.queues import REASONS_KEPT, AttemptRecord, ConsumerRecor
 from metastore.client.activity.reading import read_activity
 from metastore.client.coroutine_runner import run
 from metastore.transport.protocol.queue_keys import ready_key, timed_key
+from metastore.transport.protocol.rules import KEY_BYTES_MAX
 
 NOW_MS, MINUTE_MS = 1_800_000_000_000, 60_000
 ID = b"%020d" % 7
@@ -209,12 +210,11 @@ def test_a_job_whose_processes_were_not_read_is_left_out(
     assert found.omissions
 
 
-def test_a_key_that_repeats_the_folder_of_queues_is_searched_in_linear_time(
+def test_a_key_that_repeats_the_folder_of_queues_hides_no_other_namespace(
     simulated: SimulatedCluster,
 ) -> None:
-    """A quadratic search takes minutes, and exceeds the time limit of the test."""
     client = simulated.client()
-    client.put("a/" + "_queues/" * 180_000, "")
+    client.put(("a/" + "_queues/" * KEY_BYTES_MAX)[:KEY_BYTES_MAX], "")
     put_job(client, "b/_jobs/every/job", has_process=False)
     assert [job.namespace for job in Counting(client).activity().jobs] == [b"b/"]
 
@@ -222,7 +222,13 @@ def test_a_key_that_repeats_the_folder_of_queues_is_searched_in_linear_time(
 def test_forged_records_give_short_findings(simulated: SimulatedCluster) -> None:
     client, long = simulated.client(), "x" * 100_000
     last = replace(a_run(1, outcome="failed", error=long), host=long)
-    put_job(client, f"_jobs/every/{long}", has_process=False, consecutive_failures=1, last=last)
+    put_job(
+        client,
+        f"_jobs/every/{long[: KEY_BYTES_MAX - 100]}",
+        has_process=False,
+        consecutive_failures=1,
+        last=last,
+    )
     notes = (b'{"attempts":%s}' % (b"9" * 4300), b'{"attempts":NaN}', b"[" * 100_000, b"1", b"[]")
     for number, note in enumerate(notes):
         client.put(b"_queues/%d/#%s" % (number, ready_key(ID, NOW_MS)), b"1 " + note)

@@ -16,6 +16,7 @@ from metastore.transport.limits import DEFAULT_LIMITS, RequestLimits
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.failures import Reason
+from metastore.transport.protocol.rules import KEY_BYTES_MAX
 
 
 @pytest.fixture
@@ -51,6 +52,15 @@ async def test_the_size_limit_of_transactions_applies_to_writes_but_not_to_reads
     assert caught.value.message == TOO_LARGE
     reads = [rpc.RequestOp(request_range=rpc.RangeRequest(key=key + half)) for key in (b"a", b"b")]
     assert (await service.txn(rpc.TxnRequest(success=reads), CALLER)).succeeded
+
+
+async def test_a_key_above_the_limit_is_refused_with_advice(service: KvService) -> None:
+    await service.put(put(bytes(KEY_BYTES_MAX)), CALLER)
+    request = put(bytes(KEY_BYTES_MAX + 1))
+    with pytest.raises(ApiError, match="use a shorter name"):
+        await service.put(request, CALLER)
+    with pytest.raises(ApiError, match="use a shorter name"):
+        await service.txn(rpc.TxnRequest(success=[rpc.RequestOp(request_put=request)]), CALLER)
 
 
 class Call:
