@@ -16,6 +16,7 @@ from sortedcontainers import SortedSet
 from metastore.engines.meter import DELETE_PACE, LOOKUP_PACE, SEARCH_PACE, BudgetExceeded, Meter
 from metastore.engines.reading.range_counts import OldCounts
 from metastore.engines.records import (
+    CREATE,
     KEY,
     MOD,
     VALUE,
@@ -156,7 +157,11 @@ class MeteredRecords(ABC):
                 self._charge_history(total_bytes([*newest.values()]))
                 deleted = islice(deletions.keys.irange(start, end, (True, False)), limit)
                 keys = sorted({*newest, *deleted})[:limit]
-                page = [*filter(None, (self._version_at(k, newest.get(k), revision) for k in keys))]
+                # A key that was created since, and never deleted, has no older version. RocksDB's
+                # search for one would load the preceding key's last value, which can be large.
+                old = [k for k in keys if k in deletions.keys or newest[k][CREATE] <= revision]
+                self._charge([newest[k] for k in set(keys).difference(old)])
+                page = [*filter(None, (self._version_at(k, newest.get(k), revision) for k in old))]
                 last = keys[-1] if len(keys) == limit else None
             limit, wanted = next_page_keys(self._charge(page)), wanted - len(page)
             yield page
@@ -224,7 +229,7 @@ class LocalRecords(MeteredRecords):
                 # Skip more keys than the pause has added, or a writer could stay ahead forever.
                 visited_max = VISITED_AT_ONCE + self._keys.put_count - put_count
                 old = self._records.select_at(rest, end, self._pinned, limit, visited_max)
-                self.meter.pace(SEARCH_PACE + old.visited * LOOKUP_PACE)
+                self.meter.pace(SEARCH_PACE + old.visited * LOOKUP_PACE + old.loaded_bytes)
                 page, rest, put_count = old.records, old.rest, self._keys.put_count
             limit, wanted = next_page_keys(self._charge(page)), wanted - len(page)
             yield page

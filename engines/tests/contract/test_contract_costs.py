@@ -296,6 +296,27 @@ def test_a_refused_put_does_not_load_the_value_that_it_would_copy(
     assert loaded == [b"a"]
 
 
+def test_an_old_range_in_a_write_does_not_search_the_history_of_new_keys(
+    store: Any, monkeypatch: Any
+) -> None:
+    run(store, put(b"changed", b"old"), put(b"recreated", b"old"))
+    revision, records, searched = store.revision, store._state.keys.records, []
+    run(
+        store,
+        delete_range(b"recreated"),
+        *[put(k, b"") for k in (b"changed", b"new", b"recreated")],
+    )
+    get_at = records.get_at
+
+    def counting(_: Any, key: bytes, revision: int) -> Any:
+        searched.append(key)
+        return get_at(key, revision)
+
+    monkeypatch.setattr(type(records), "get_at", counting)
+    assert not is_refused(store, put(b"z", b""), range_(b"a", b"s", revision=revision))
+    assert searched == [b"changed", b"recreated"]
+
+
 def test_a_transaction_pauses_between_the_values_that_it_checks(store: Any) -> None:
     names = [b"%d" % number for number in range(5)]
     run(store, *[put(name, bytes(DELETE_PACE)) for name in names])
