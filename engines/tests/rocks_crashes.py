@@ -48,7 +48,6 @@ class CutBinding:
         self.before_checkpoint: Callable[[], object] = lambda: None
         self.get = inner.get
         self.last = inner.last
-        self.count = inner.count
         self.families = inner.families
         self.open_checkpoint = inner.open_checkpoint
         self.close = inner.close

@@ -138,6 +138,7 @@ _ANSWERED = (
     schema.range_(b"a"),
     schema.txn([], [_PUT]),
     _PUT,
+    _PUT,
     LeaseGrant(7, 60),
     ListMembers(),
 )

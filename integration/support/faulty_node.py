@@ -181,7 +181,6 @@ class FaultyBinding:
         self.get = inner.get
         self.iterate = inner.iterate
         self.last = inner.last
-        self.count = inner.count
         self.read = inner.read
         self.families = inner.families
         self.open_checkpoint = inner.open_checkpoint

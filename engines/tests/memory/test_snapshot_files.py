@@ -399,7 +399,7 @@ def test_a_closed_store_answers_a_hash_with_an_error(disk: Any) -> None:
     store.close()
     replies: Answers = queue.Queue()
     store.hash_at(0, replies.put)
-    ((_, message),) = unpack(replies.get(timeout=30))
+    ((_, _, message, _),) = unpack(replies.get(timeout=30))
     assert "closed" in message
 
 

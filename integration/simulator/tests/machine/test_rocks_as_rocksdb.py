@@ -83,9 +83,7 @@ class Pair:
 
     def read(self) -> None:
         family = self.family()
-        end = self.rng.choice((None, self.key()))
         self.same("get", family, self.key())
-        self.same("count", family, self.key(), end)
         self.same("last", family, self.key(), self.key())
         self.same("families")
 
