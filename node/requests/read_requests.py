@@ -182,12 +182,13 @@ class PendingReads:
             expired += self._batches.popleft().requests
         for request in expired:
             self._size_bytes -= len(request.data)
-        while self.running and len(self._long) + len(self.running) > LONG_READS_MAX:
-            oldest = min(self.running, key=lambda read: read.born_tick)
-            if tick - oldest.born_tick < RUNNING_TICKS_MAX:
-                break
-            self.running.remove(oldest)
-            expired.append(oldest.request)
+        # The oldest read always continues. Otherwise, clients that retry could displace each other
+        # forever, and none of their reads would end.
+        for read in sorted(self.running, key=lambda read: read.born_tick)[1:]:
+            is_crowded = len(self._long) + len(self.running) > LONG_READS_MAX
+            if is_crowded and tick - read.born_tick >= RUNNING_TICKS_MAX:
+                self.running.remove(read)
+                expired.append(read.request)
         return expired
 
 

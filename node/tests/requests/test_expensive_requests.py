@@ -108,6 +108,7 @@ def test_an_old_read_gives_way_only_if_another_read_waits_for_its_place(
     reads.expire()
     bench.run_until(lambda: len(replies) == LONG_READS_MAX + 1)
     assert [type(one) for one in replies] == [envelope.Error, *[envelope.Results] * LONG_READS_MAX]
+    assert replies[0].request_id != 0, "the oldest read must always make progress"
     assert replies[1].request_id == 99
 
 
