@@ -71,7 +71,8 @@ def enter_data_directory(ctx: click.Context, data_dir: Path) -> Path:
     data_dir = data_dir.absolute()
     _change_directory(ctx, data_dir)
     _become_owner(ctx)
-    if not all(os.access(name, os.W_OK, effective_ids=True) for name in os.listdir()):
+    names = set(os.listdir()) - {"lost+found"}  # root's, if the directory is a whole volume
+    if not all(os.access(name, os.W_OK, effective_ids=True) for name in names):
         user, shown = os.geteuid(), shlex.quote(str(data_dir))
         ctx.fail(
             f"root acts as the owner of {data_dir}, but user {user} cannot write the files in it; "

@@ -110,6 +110,12 @@ def test_root_restores_and_recovers_as_the_owner_of_the_data_directory() -> None
     assert "home/before-recovery" in done.stdout
 
 
+def test_root_recovers_a_data_directory_that_is_a_whole_volume() -> None:
+    command("restore private/backup --data-dir home --node-id 1 --members 1,2")
+    os.mkdir("home/lost+found", 0o700)
+    assert command("recover home --node-id 1 --force --yes").exit_code == 0
+
+
 def test_recover_explains_the_files_of_root_in_the_directory_of_another_user() -> None:
     """A container that runs as root leaves such files in a bind mount."""
     assert (
