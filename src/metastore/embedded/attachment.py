@@ -155,7 +155,7 @@ class Attachment(ForkAware):
             thread.start()
 
     def _run(self, process_id: int) -> None:
-        if not self._driver.acquire(blocking=False):
+        if os.getpid() != process_id or not self._driver.acquire(blocking=False):
             return
         while self._continues(process_id):
             if failure := self._step(process_id):
