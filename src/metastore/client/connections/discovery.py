@@ -7,6 +7,7 @@ are in seconds of the driver's `now()`.
 import math
 from collections.abc import Callable, Sequence
 
+from metastore.client.connections.client_keys import NO_HANDSHAKE, OTHER_KEY
 from metastore.client.errors import MetastoreError, WrongCluster
 from metastore.client.log import LOG
 from metastore.transport.addresses import address_for_client, folder_or_none, folder_status
@@ -82,6 +83,7 @@ class Discovery:
         ] = {}  # endpoint -> time until which the client avoids it
         # Endpoints that refused the last attempt -> when to warn, or infinity after the warning.
         self._refusing: dict[str, float] = {}
+        self.last_refusal = ""
         self._silent_leaders: set[str] = set()  # endpoints of leaders that stopped answering
 
     @property
@@ -91,8 +93,10 @@ class Discovery:
 
     @property
     def is_refused(self) -> bool:
-        """Whether a node keeps refusing this client, and no other node has accepted it."""
-        return math.inf in list(self._refusing.values()) and not self._node_of
+        """Whether a node keeps refusing the client's secret, and no other node has accepted it.
+        Other refusals are temporary, such as that of a token which a node cannot confirm yet."""
+        is_lasting = math.inf in list(self._refusing.values()) and not self._node_of
+        return is_lasting and self.last_refusal in (OTHER_KEY, NO_HANDSHAKE)
 
     def endpoints(self) -> tuple[str, ...]:
         """Returns all endpoints that the client can try: first the given ones, then those that

@@ -335,6 +335,7 @@ class ConnectionPool:
         self.changes_count += 1
         if connection is self._forwarder:
             self._forwarder = None
+        self.discovery.last_refusal = connection.refusal or self.discovery.last_refusal
         has_another_key = self._has_another_key(connection)
         if has_another_key:
             self._with_old_key.add(connection.endpoint)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from metastore.client.connections.client_keys import OTHER_KEY
 from metastore.client.connections.discovery import BACKOFF_S_MAX, REDIRECTS_MAX, Backoff, Discovery
 from metastore.transport.protocol.envelope import MemberAddresses
 
@@ -211,3 +212,13 @@ def test_a_node_that_is_down_does_not_hide_that_the_others_have_no_leader() -> N
     assert "majority" in discovery.reason
     discovery.on_lost("tcp://alias:7002", "connection refused", now=2.0)
     assert "refused" in discovery.reason
+
+
+@pytest.mark.parametrize("refusal", [OTHER_KEY, "cannot confirm the token"])
+def test_only_a_lasting_refusal_of_the_secret_is_final(refusal: str) -> None:
+    discovery = Discovery(["tcp://alias:7002"], False)
+    discovery.last_refusal = refusal
+    for now in (0.0, 60.0):
+        assert not discovery.is_refused
+        discovery.on_lost("tcp://alias:7002", refusal, now, is_refusal=True)
+    assert discovery.is_refused == (refusal == OTHER_KEY)
