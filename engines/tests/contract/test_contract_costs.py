@@ -1,4 +1,4 @@
-"""What a request is charged for, and how long reads pause while clients write."""
+"""The work budget of a request, and long reads that pause while clients write."""
 
 import random
 from collections.abc import Callable
