@@ -449,9 +449,13 @@ class Store(ABC):
         return self._snapshots.export(meta)
 
     @abstractmethod
-    def prepare_snapshot(self, meta: SnapshotMeta, received: Path) -> None:
+    def prepare_snapshot(self, meta: SnapshotMeta, received: Path, has_room: bool = True) -> None:
         """Verifies a received snapshot file and loads it without changing the current state. An
         earlier prepared snapshot is dropped.
+
+        `has_room` states whether two states fit into memory. If not, the memory engine only
+        verifies the file. `install_snapshot` then frees the current state and loads the file, which
+        takes long. If that fails, the store must be closed.
 
         One thread at a time may call this method, but not the loop thread. Raises StorageDamaged if
         the file is damaged or contains another snapshot. Raises StorageFailed if a file operation

@@ -54,6 +54,14 @@ class Loaded(NamedTuple):
     state: State
 
 
+class _Prepared(NamedTuple):
+    """A received snapshot that is synced and verified."""
+
+    meta: SnapshotMeta
+    received: Path
+    loaded: Loaded | None  # None if the memory has no room for a second state
+
+
 def empty_state() -> Loaded:
     """Returns the state of a store without data."""
     records = MemoryRecords()
@@ -103,7 +111,7 @@ class MemoryStore(Store):
         _, self._records, state = empty_state()
         super().__init__(node_id, raft, state)
         self._snapshots = SnapshotDirectory(Path(directory), self._files)
-        self._prepared: tuple[Path, Loaded] | None = None
+        self._prepared: _Prepared | None = None
         self._work: Work = work if work is not None else BackgroundWork()
         self._pauses_lock = Lock()  # because `compaction_pauses += 1` is not atomic
         # Records of replaced states that a background thread still reads, by id(KeySpace).
@@ -157,9 +165,9 @@ class MemoryStore(Store):
             check,
         )
 
-    def prepare_snapshot(self, meta: SnapshotMeta, received: Path) -> None:
+    def prepare_snapshot(self, meta: SnapshotMeta, received: Path, has_room: bool = True) -> None:
         self._take_prepared()()
-        self._prepared = (received, self._load_received(meta, received))
+        self._prepared = self._prepare(meta, received, has_room)
 
     def discard_prepared(self) -> None:
         if self._prepared is not None:
@@ -168,23 +176,31 @@ class MemoryStore(Store):
     def _take_prepared(self) -> Callable[[], None]:
         """Forgets the prepared snapshot. Returns the function that frees its records."""
         prepared, self._prepared = self._prepared, None
-        if prepared is None:
+        if prepared is None or prepared.loaded is None:
             return lambda: None
         # The tables of a state refer to the state, and the garbage collector may ignore both.
-        prepared[1].state.let_go()
-        return prepared[1].records.dissolve
+        prepared.loaded.state.let_go()
+        return prepared.loaded.records.dissolve
 
     def _install(self, meta: SnapshotMeta, received: Path) -> None:
-        path, loaded = self._prepared or (None, None)
-        if loaded is None or (path, loaded.meta) != (received, meta):
-            loaded = self._load_received(meta, received)
+        prepared = self._prepared
+        if prepared is None or (prepared.meta, prepared.received) != (meta, received):
+            prepared = self._prepare(meta, received, has_room=True)
         try:
             self._snapshots.adopt(meta, received)
             self._snapshots.on_durable(meta)
+            loaded = prepared.loaded or self._load_in_place(meta)
         except OSError as error:
             raise StorageFailed(f"cannot install the snapshot {received}: {error}") from error
         self._prepared = None
         self._replace(loaded)
+
+    def _load_in_place(self, meta: SnapshotMeta) -> Loaded:
+        """Frees the current records, unless a thread still reads them, and loads the newest file.
+        If the memory runs out nevertheless, the next start loads only this file."""
+        if not self._state.keys.compaction_pauses:
+            self._records.dissolve()
+        return load_state(self._snapshots.file_of(meta), self._files)
 
     def scan(self) -> Iterator[tuple[bytes, bytes]]:
         self._refuse_if_busy()
@@ -201,15 +217,16 @@ class MemoryStore(Store):
             self._snapshots.latest = loaded.meta
             self._replace(loaded)
 
-    def _load_received(self, meta: SnapshotMeta, received: Path) -> Loaded:
+    def _prepare(self, meta: SnapshotMeta, received: Path, has_room: bool) -> _Prepared:
         try:
             self._files.sync_file(received)
-            loaded = load_state(received, self._files)
+            loaded = load_state(received, self._files) if has_room else None
+            found = (loaded or verify(received, self._files)).meta
         except OSError as error:
             raise StorageFailed(f"cannot prepare the snapshot {received}: {error}") from error
-        if loaded.meta != meta:
-            raise StorageDamaged(f"{received}: contains {loaded.meta}, expected {meta}")
-        return loaded
+        if found != meta:
+            raise StorageDamaged(f"{received}: contains {found}, expected {meta}")
+        return _Prepared(meta, received, loaded)
 
     def _replace(self, loaded: Loaded) -> None:
         before, keys = self._records, self._state.keys

@@ -199,7 +199,7 @@ class RocksStore(Store):
         rows = self._iterators.start(rows_of_tables(self._opened.meta_rows))
         return partial(self._snapshots.save, header, rows, lambda: self._installs != installs)
 
-    def prepare_snapshot(self, meta: SnapshotMeta, received: Path) -> None:
+    def prepare_snapshot(self, meta: SnapshotMeta, received: Path, has_room: bool = True) -> None:
         self.discard_prepared()
         with self._loading:
             generation = self._generations.new()

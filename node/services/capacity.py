@@ -22,7 +22,7 @@ FIXED_BYTES = 64 << 20
 RESERVED_BYTES = {"RLIMIT_DATA": 64 << 20, "RLIMIT_AS": 768 << 20}
 # With its headroom, history and log, a full store takes up to twice its quota. The other half is
 # for the application, or for the second copy of the state while a follower installs a snapshot.
-# Follow-up tasks can use much of that half; see `follow_ups_end_bytes`.
+# Follow-up tasks can use much of that half; see `follow_ups_end_bytes` and `has_room_for`.
 MEMORY_PER_QUOTA_BYTE = 4
 # The Python objects of a key and of a lease, in addition to the bytes that the store counts.
 KEY_BYTES = 300
@@ -57,6 +57,15 @@ class Capacity(NamedTuple):
     def log_bytes(self) -> int:
         """The default for `snapshot_bytes`. The log is in memory, too."""
         return self._fitted(LOG_BYTES_MAX, 4)
+
+    def has_room_for(self, store: Store, file_bytes: int) -> bool:
+        """Returns whether a snapshot can be loaded beside the store. There is room for two full
+        stores. A file understates the memory of small keys, so the store's size is its minimum."""
+        if not self.supported_bytes:
+            return True
+        own_bytes = store.size_bytes + overhead_bytes(store)
+        full_bytes = self.supported_bytes + self.headroom_bytes
+        return own_bytes + max(own_bytes, file_bytes) <= 2 * full_bytes
 
     def _fitted(self, bytes_max: int, divisor: int) -> int:
         """Follows the memory and not the quota, so that setting a quota never raises the result."""

@@ -7,6 +7,7 @@ InstallSnapshot are sent together with the file (docs/internals/wire-format.md).
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from os import SEEK_END
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
@@ -101,8 +102,11 @@ class SnapshotManager:
         mirror: LogMirror,
         report: Callable[[Saved | Sent | SnapshotReceived | Unusable], None],
         files: Files,
+        has_room_for: Callable[[Store, int], bool],
     ) -> None:
-        """`report` adds an item to the loop's inbox, from any thread."""
+        """`report` adds an item to the loop's inbox, from any thread. For `has_room_for`, see
+        `Capacity`."""
+        self._has_room_for = has_room_for
         self._store = store
         self._mirror = mirror
         self._report = report
@@ -311,13 +315,20 @@ class SnapshotManager:
             raise NotNow("the previous snapshot has not been installed yet")
         snapshot = unpack_snapshot_facts(facts, sender, self._node_id).snapshot
         try:
-            self._store.prepare_snapshot(to_meta(snapshot), path)
+            self._store.prepare_snapshot(to_meta(snapshot), path, self._has_room_to_load(path))
         except StorageFailed as error:
             # The node must stop. For a damaged file, the store raises StorageDamaged instead, and
             # the next file may be intact.
             self._report(Unusable(error))
             raise
         self._is_prepared = True
+
+    def _has_room_to_load(self, path: Path) -> bool:
+        try:
+            with self._files.open_read(path) as file:
+                return self._has_room_for(self._store, file.seek(0, SEEK_END))
+        except OSError as error:
+            raise StorageFailed(f"cannot prepare the snapshot {path}: {error}") from error
 
     def to_message(self, received: SnapshotReceived) -> InstallSnapshot | None:
         """Returns the core's message for a received file.

@@ -12,7 +12,7 @@ from metastore.engines.memory.store import MemoryStore
 from metastore.engines.snapshots.background import PAUSE_S
 from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.raft.model import Entry
-from metastore.node.services.capacity import LOG_BYTES_MAX
+from metastore.node.services.capacity import LOG_BYTES_MAX, Capacity
 from metastore.node.settings.sources import load
 from metastore.node.storage.recovery import LogMirror
 from metastore.node.storage.snapshot_policy import SnapshotPolicy
@@ -53,7 +53,7 @@ class CountingStore(MemoryStore):
 class Node:
     """A SnapshotManager with a real store and log mirror. `apply` does the work of the loop."""
 
-    def __init__(self, folder: Path, **limits: int | None) -> None:
+    def __init__(self, folder: Path, supported_bytes: int | None = 0, **limits: int | None) -> None:
         self.reports: Queue[Saved | Sent | SnapshotReceived | Unusable] = Queue()
         self.store = CountingStore(folder, node_id=1)
         self.store.asked = []
@@ -64,8 +64,15 @@ class Node:
         settings = load(["--node-id=2", f"--data-dir={folder}"], {})
         limited = replace(settings, **{f"snapshot_{name}": size for name, size in sizes.items()})
         policy = SnapshotPolicy(limited, self.store, LOG_BYTES_MAX)
+        capacity = Capacity(0, supported_bytes=supported_bytes or 0)
         self.manager = SnapshotManager(
-            limited, policy, self.store, self.mirror, self.reports.put, Files()
+            limited,
+            policy,
+            self.store,
+            self.mirror,
+            self.reports.put,
+            Files(),
+            capacity.has_room_for,
         )
 
     def apply(self, count: int, value: bytes = b"v") -> None:

@@ -20,7 +20,13 @@ from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged, 
 from metastore.engines.files import Files
 from metastore.engines.memory import records as records_module
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.memory.store import MemoryStore, SnapshotRejected, empty_state
+from metastore.engines.memory.store import (
+    Loaded,
+    MemoryStore,
+    SnapshotRejected,
+    empty_state,
+    load_state,
+)
 from metastore.engines.snapshots.background import BackgroundWork
 from metastore.engines.snapshots.directory import SNAPSHOTS_KEPT, snapshot_name
 from metastore.engines.snapshots.snapshot_format import (
@@ -112,9 +118,10 @@ def receive_without_sync(disk: Any) -> None:
     disk.remove(Path("/made"))
 
 
+@pytest.mark.parametrize("has_room", [True, False])
 @pytest.mark.parametrize("seed", [None, 1, 2, 3])
 def test_a_power_loss_at_any_step_of_installing_leaves_the_old_or_the_new_state(
-    disk: Any, power_cuts: Callable[..., bool], seed: int | None
+    disk: Any, power_cuts: Callable[..., bool], seed: int | None, has_room: bool
 ) -> None:  # D5
     for cut_at in range(100):
         disk.__init__(random.Random(f"{seed}/{cut_at}"))
@@ -125,7 +132,7 @@ def test_a_power_loss_at_any_step_of_installing_leaves_the_old_or_the_new_state(
         disk.cut_power_after(cut_at)
 
         def install(store: MemoryStore = store) -> None:
-            store.prepare_snapshot(NEW, RECEIVED)
+            store.prepare_snapshot(NEW, RECEIVED, has_room)
             store.install_snapshot(NEW, RECEIVED)
 
         cut = power_cuts(install)
@@ -171,8 +178,9 @@ def test_a_snapshot_with_valid_checksums_but_invalid_content_is_refused(
     with pytest.raises(StorageDamaged):
         verify(path, disk.files)
     store = opened(disk.files, Path("/other"))
-    with pytest.raises(StorageDamaged):
-        store.prepare_snapshot(NEW, path)
+    for has_room in (True, False):
+        with pytest.raises(StorageDamaged):
+            store.prepare_snapshot(NEW, path, has_room)
 
 
 # Failures
@@ -457,6 +465,31 @@ def test_replaced_records_are_kept_until_a_running_hash_is_finished(tmp_path: Pa
     may_end.set()
     assert has_ended.wait(DEADLINE_S)
     assert len(before) == 0
+
+
+@pytest.mark.parametrize(("readers", "kept"), [(0, 0), (1, 5)])
+def test_without_room_the_old_records_are_freed_before_the_load_unless_a_thread_reads_them(
+    disk: Any, monkeypatch: pytest.MonkeyPatch, readers: int, kept: int
+) -> None:
+    write(disk.files, OLD, 5)
+    write(disk.files, NEW, 6, RECEIVED)
+    store = opened(disk.files)
+    before, counts = store._records, []
+    store._state.keys.compaction_pauses += readers
+
+    def load(path: Path, files: Files) -> Loaded:
+        counts.append(len(before))
+        return load_state(path, files)
+
+    monkeypatch.setattr("metastore.engines.memory.store.load_state", load)
+    with pytest.raises(StorageDamaged, match="expected"):
+        store.prepare_snapshot(OLD, RECEIVED, has_room=False)
+    store.prepare_snapshot(NEW, RECEIVED, has_room=False)
+    store.discard_prepared()
+    store.prepare_snapshot(NEW, RECEIVED, has_room=False)
+    assert store.key_count == 5
+    store.install_snapshot(NEW, RECEIVED)
+    assert (counts, store.applied, store.key_count) == ([kept], NEW, 6)
 
 
 def test_a_store_that_closes_does_not_wait_for_work_on_a_replaced_state(tmp_path: Path) -> None:

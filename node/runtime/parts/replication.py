@@ -42,7 +42,13 @@ class ReplicationParts:
         self.disk = environment.make_disk(raft_log, resources.inbox.put, settings)
         policy = SnapshotPolicy(settings, store, resources.capacity.log_bytes)
         self.snapshots = SnapshotManager(
-            settings, policy, store, recovered.mirror, resources.inbox.put, environment.files
+            settings,
+            policy,
+            store,
+            recovered.mirror,
+            resources.inbox.put,
+            environment.files,
+            resources.capacity.has_room_for,
         )
         self.outbox = Outbox()
         self.effects = Effects(

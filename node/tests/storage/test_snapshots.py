@@ -348,7 +348,7 @@ def test_a_snapshot_that_the_core_ignores_does_not_stay_in_memory(
 ) -> None:
     received = received_from(node, tmp_path / "received")
     prepare(follower, received)
-    _, loaded = follower.store._prepared  # type: ignore[attr-defined]
+    *_, loaded = follower.store._prepared  # type: ignore[attr-defined]
     state = weakref.ref(loaded.state)
     del loaded
     assert follower.manager.to_message(received) is not None
@@ -369,13 +369,32 @@ def test_a_store_that_fails_while_it_prepares_a_snapshot_stops_the_node(
     one snapshot after the other."""
     error = StorageFailed("the disk is full")
 
-    def fail(meta: SnapshotMeta, path: Path) -> None:
+    def fail(meta: SnapshotMeta, path: Path, has_room: bool) -> None:
         raise error
 
     monkeypatch.setattr(follower.store, "prepare_snapshot", fail)
     with pytest.raises(StorageFailed):
         prepare(follower, received_from(node, tmp_path / "received"))
     assert follower.reports.get_nowait() == Unusable(error)
+
+
+@pytest.mark.parametrize(
+    ("supported_bytes", "own_keys", "has_room"),
+    [(0, 9, True), (10_000, 9, True), (2_000, 9, False), (2_000, 0, True), (100, 0, False)],
+)
+def test_a_snapshot_is_loaded_beside_the_store_only_if_both_fit_into_memory(
+    node: Node,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    supported_bytes: int,
+    own_keys: int,
+    has_room: bool,
+) -> None:
+    follower, calls = Node(tmp_path / "follower", supported_bytes), []
+    follower.apply(own_keys)
+    monkeypatch.setattr(follower.store, "prepare_snapshot", lambda *given: calls.append(given[2]))
+    prepare(follower, received_from(node, tmp_path / "received"))
+    assert calls == [has_room]
 
 
 def test_an_installed_snapshot_resets_the_byte_count_that_starts_the_next_save(
