@@ -197,7 +197,8 @@ class BaseMessage(Holder, HasValue):
         ending = self._postponement(leased, is_final=failure.is_final)
         if ending.ending == Ending.RETRY and failure.delay_s is not None:
             self._is_rate_limited = True
-            return self._ending(leased, Ending.RETRY, failure.delay_s, ending.note)
+            delay_s = max(failure.delay_s, 0.001)  # without a delay, it would stay at the front
+            return self._ending(leased, Ending.RETRY, delay_s, ending.note)
         return ending
 
     def _postponement(

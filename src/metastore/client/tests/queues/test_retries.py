@@ -31,6 +31,15 @@ def test_retry_after_replaces_the_backoff_and_counts_as_an_attempt(
     assert (times, dead.attempts, dead.reason) == ([0, 30, 31], 3, "RetryAfter: 5 s: HTTP 429")
 
 
+def test_retry_after_zero_queues_behind_the_waiting_messages(simulated: SimulatedCluster) -> None:
+    queue = simulated.client().queue("calls")
+    queue.put("limited")
+    queue.put("waiting")
+    queue.take().fail(RetryAfter(0))
+    taken = [queue.take(timeout_s=5) for _ in range(2)]
+    assert [message.text for message in taken] == ["waiting", "limited"]
+
+
 def test_do_not_retry_ends_every_enclosing_block_with_a_dead_letter(
     simulated: SimulatedCluster,
 ) -> None:
