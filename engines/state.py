@@ -153,10 +153,10 @@ class State:
 
     def let_go(self) -> None:
         """Frees a state that another state has replaced. Nothing may be applied or read afterwards.
-        The operation tables refer back to this object. Unless they are cleared, only Python's
-        cyclic garbage collector can free the state."""
+        Breaks its reference cycles, because a node hides old objects from the garbage collector."""
         for table in (self._all_operations, self._table, self._read_table, self._internal_table):
             table.clear()
+        del self.keys.metered
 
     # Applying
 

@@ -439,9 +439,9 @@ def test_a_replaced_state_is_freed_without_the_garbage_collector(
 ) -> None:
     source, target = open_store("source"), open_store("target")
     run(source, put(b"new", b""))
-    gone = weakref.ref(target._state)
+    gone = [weakref.ref(target._state), weakref.ref(target._state.leases)]
     install(source, target, tmp_path / "received")
-    assert gone() is None
+    assert [reference() for reference in gone] == [None, None]
 
 
 def replaced(tmp_path: Path) -> tuple[MemoryStore, MemoryStore, MemoryRecords]:
