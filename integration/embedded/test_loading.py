@@ -21,8 +21,10 @@ pytestmark = pytest.mark.extended
 SLOW_NODE = """
 import os, signal, sys, time
 if "metastore.embedded.launcher" in sys.orig_argv:
+    from metastore.engines.leases import LeaseOperations
     from metastore.node import opening
     from metastore.node.runtime.effects import Effects
+    from metastore.node.runtime.loop import NodeLoop
     open_engine, carry_out_some = opening.open_engine, Effects.carry_out_some
     def read(*arguments):
         while os.path.exists("../reading"):
@@ -37,6 +39,14 @@ if "metastore.embedded.launcher" in sys.orig_argv:
             return False
         return os.path.exists("../replaying") or carry_out_some(self)
     opening.open_engine, Effects.carry_out_some = read, replay
+    resume, continue_stop = LeaseOperations.resume, NodeLoop._continue_stop
+    def count_downtime(*arguments):
+        while os.path.exists("../resuming"):
+            pass
+        return resume(*arguments)
+    def stop(*arguments):
+        return not os.path.exists("../stopping") and continue_stop(*arguments)
+    LeaseOperations.resume, NodeLoop._continue_stop = count_downtime, stop
 """
 LOADING = "is loading its data"
 
@@ -46,7 +56,7 @@ def slow_node(programs: Programs, monkeypatch: pytest.MonkeyPatch) -> None:
     (programs.root / "sitecustomize.py").write_text(SLOW_NODE)
     monkeypatch.syspath_prepend(programs.root)
     with programs.open() as store:
-        store.put("key", "value")
+        store.put("key", "value", ttl_s=3600)
     stop_node(programs.folder)
 
 
@@ -54,7 +64,7 @@ def slow_node(programs: Programs, monkeypatch: pytest.MonkeyPatch) -> None:
 def pool(programs: Programs) -> Iterator[ThreadPoolExecutor]:
     with ThreadPoolExecutor() as executor:
         yield executor
-        for name in ("reading", "replaying"):
+        for name in ("reading", "replaying", "resuming"):
             (programs.root / name).unlink(missing_ok=True)
 
 
@@ -63,7 +73,7 @@ def begin(programs: Programs, phase: str) -> Path:
     return path
 
 
-@pytest.mark.parametrize("phase", ["reading", "replaying"])
+@pytest.mark.parametrize("phase", ["reading", "replaying", "resuming"])
 def test_open_waits_beyond_its_limit_while_the_node_makes_progress(
     programs: Programs,
     pool: ThreadPoolExecutor,
@@ -119,6 +129,17 @@ def test_a_frozen_node_does_not_count_as_loading(
         node_of(programs.folder).suspend()
         eventually("it is no longer loading", lambda: not attached.is_loading())
         assert "no progress" in attached.failure()
+
+
+def test_a_node_that_is_stopped_by_a_signal_counts_as_loading(programs: Programs) -> None:
+    with closing(attachment.Attachment(programs.folder, {})) as attached:
+        gate, node = begin(programs, "stopping"), node_of(programs.folder)
+        node.terminate()
+        try:
+            eventually("holders would keep waiting", attached.is_loading)
+            assert node_of(programs.folder) == node
+        finally:
+            gate.unlink()
 
 
 def test_commands_wait_for_a_node_whose_opener_has_left(programs: Programs) -> None:

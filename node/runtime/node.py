@@ -92,10 +92,7 @@ class Node:
 
         self.replication = ReplicationParts(resources, raft_log, recovered, self)
         self.core = self.replication.core
-        self._first_commit_index, self._first_last_index = (
-            self.core.commit_index,
-            self.core.last_index,
-        )
+        self._first_commit_index = self.core.commit_index
         self.ticks = self.replication.ticks
         self.sockets = environment.bind_sockets(
             settings,
@@ -229,13 +226,11 @@ class Node:
     @property
     def is_replaying(self) -> bool:
         """Whether the node has yet to apply entries that it found in its log at the start. Entries
-        that only other nodes can commit do not count."""
-        core, end = self.core, self._first_commit_index
-        if self.store.last_applied >= self._first_last_index:
-            return False
-        if core.is_sole_voter and core.role is not RaftRole.FOLLOWER:
-            end = min(self._first_last_index, core.last_index)
-        return self.store.last_applied < end
+        that only other nodes can commit do not count. A sole voter must also count its downtime
+        against all leases, which can take seconds."""
+        if self.core.is_sole_voter and self.core.role is not RaftRole.FOLLOWER:
+            return self.services.downtime.is_uncounted()
+        return self.store.last_applied < self._first_commit_index
 
     @property
     def may_campaign(self) -> bool:

@@ -64,6 +64,7 @@ class FolderUser:
     process_id: int
     end: int | None
     is_attached: bool = False
+    knows_of_stop: bool = False
     leases: Sequence[int] = ()
 
 
@@ -114,6 +115,14 @@ class Control:
             self._register_listener()
             self._machine.handle(Event.LOADED)
             threading.Thread(target=self._run, name="control", daemon=True).start()
+
+    def announce_stop(self) -> None:
+        """Tells the users not to give up their leases, although the node now refuses renewals."""
+        with self._lock:
+            for user in self._users:
+                if user.is_attached and not user.knows_of_stop:
+                    user.knows_of_stop = True
+                    links.send(user.link, messages.Stopping([]))
 
     def close(self) -> list[socket.socket]:
         """Ends the thread's use of the machine and the sockets. Returns the links of the users."""
@@ -309,9 +318,6 @@ class Control:
     def _stop(self, reason: str, successor: socket.socket | None = None) -> None:
         self._machine.on_stop(successor)
         self._selector.unregister(self._listener)
-        for user in self._users:
-            if user.is_attached and successor is not None:
-                links.send(user.link, messages.Stopping([]))
         LOG.info("the node is stopping, because %s", reason)
         os.kill(os.getpid(), signal.SIGTERM)
 

@@ -162,6 +162,8 @@ class Host:
 
     def _on_turn(self) -> None:
         if self._control is not None:
+            if self._loop.node.serving.requests.is_stopping:
+                self._control.announce_stop()
             return
         self._progress.is_waiting = not self._loop.has_more
         if not self._loop.node.is_replaying:

@@ -98,7 +98,7 @@ class Stop(Message, frozen=True):
 
 
 class Stopping(Message, frozen=True):
-    """From the node: the reply to Stop. All users also get it before a hand-over."""
+    """From the node: the reply to Stop. All users also get it when a stop begins."""
 
     users: list[int]  # their process IDs
 

@@ -45,7 +45,8 @@ class Reporter:
 
     The measure of progress is the CPU time of the other threads, which also covers imports and the
     recovery inside RocksDB. The node's loop uses CPU time even while it waits for the disk, so its
-    caller sets `is_waiting` then."""
+    caller sets `is_waiting` after each such turn. That lasts for one interval, because the next
+    turn can be long."""
 
     def __init__(self, access: Access) -> None:
         self.killed_count = count_starts(Path())
@@ -70,7 +71,8 @@ class Reporter:
         used_s = time.process_time() - time.thread_time()
         while not self._is_closed.wait(INTERVAL_S):
             before_s, used_s = used_s, time.process_time() - time.thread_time()
-            if used_s - before_s >= CPU_S_MIN and not self.is_waiting:
+            was_waiting, self.is_waiting = self.is_waiting, False
+            if used_s - before_s >= CPU_S_MIN and not was_waiting:
                 with suppress(OSError):
                     os.utime(descriptor)
         os.close(descriptor)

@@ -40,7 +40,7 @@ class State(Enum):
 class Event(Enum):
     DONE = auto()  # the step of the state has succeeded
     NO_NODE = auto()  # nobody listens on the socket, or the link has ended
-    PROGRESS = auto()  # the node has loaded more of its data, or has begun a hand-over
+    PROGRESS = auto()  # the node has loaded more of its data, or has begun to stop
     OUTDATED = auto()
     RETRY = auto()  # the outcome concerned another start than the one that this process now wants
     NO_ATTEMPTS = auto()

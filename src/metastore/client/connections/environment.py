@@ -108,8 +108,8 @@ class ClientEnvironment(Protocol):
 
     def is_loading(self) -> bool:
         """Returns whether the node of the client's folder is about to answer again: it is starting,
-        stopping for a successor, or loading its data. False for a node that has failed, is frozen
-        or is remote. Any thread may call this method, and it never blocks."""
+        stopping, or loading its data. False for a node that has failed, is frozen or is remote. Any
+        thread may call this method, and it never blocks."""
         ...
 
     def thread_id(self) -> object:
