@@ -91,6 +91,19 @@ def test_open_waits_beyond_its_limit_while_the_node_makes_progress(
     assert not (programs.folder / files.LOADING).exists()
 
 
+def test_a_node_that_replays_a_membership_change_is_ready_only_after_its_election(
+    programs: Programs,
+) -> None:
+    with programs.open() as store:
+        store.admin.member_update(1, priority=5)
+        store.put("key", "new")
+    node = node_of(programs.folder)
+    node.kill()
+    eventually("the node has exited", lambda: not nodes_below(programs.folder))
+    (status,) = programs.open().admin.status().values()
+    assert status.state == "leader"
+
+
 @pytest.mark.parametrize("phase", ["hanging", "waiting"])
 def test_open_fails_if_the_node_waits_for_its_disk(
     programs: Programs, monkeypatch: pytest.MonkeyPatch, phase: str

@@ -261,6 +261,11 @@ class RaftCore:
         return self.raft.configuration.all_voters == {self.id}
 
     @property
+    def is_promotable(self) -> bool:
+        """Returns whether this node may start an election."""
+        return self.raft.is_promotable
+
+    @property
     def hears_leader(self) -> bool:
         """Returns whether this node leads, or the leader sent a message within an election timeout.
 

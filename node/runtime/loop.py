@@ -79,7 +79,7 @@ class NodeLoop:
         self._known_leader = (0, 0)  # id and term
         self.has_more = False  # whether the next turn has work even without new input
         self._had_requests = False  # since the last tick
-        self._postponed: list[Saved | SnapshotReceived] = []  # reports that wait for a large delete
+        self._postponed: list[Saved | SnapshotReceived] = []  # wait for a large delete or a save
         self._unserved: Sequence[ClientMessage] = ()  # taken from the socket in an earlier turn
         self._last_turn_s = 0.0
         # Whether the inbox and the sockets may have input. `run` sets the values after each poll,
@@ -377,7 +377,8 @@ class NodeLoop:
             return
         # The core uses the member list of the snapshot as soon as it receives the message. A
         # membership change that was committed before must not be applied after that.
-        if not node.replication.effects.finish_applying():
+        is_applied = node.replication.effects.finish_applying()
+        if not is_applied or node.replication.snapshots.must_save_first():
             self._postponed.append(received)
             return
         self._step(message)

@@ -18,7 +18,7 @@ from metastore.node.membership.split_brain_guard import check_join
 from metastore.node.monitoring.readiness import LOADING
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.messages import InstallSnapshot
-from metastore.node.raft.model import Entry, RaftRole
+from metastore.node.raft.model import Entry
 from metastore.node.replies import Replies
 from metastore.node.runtime.environment import Environment
 from metastore.node.runtime.leader_search import is_enrolling
@@ -228,7 +228,7 @@ class Node:
         """Whether the node has yet to apply entries that it found in its log at the start. Entries
         that only other nodes can commit do not count. A sole voter must also count its downtime
         against all leases, which can take seconds."""
-        if self.core.is_sole_voter and self.core.role is not RaftRole.FOLLOWER:
+        if self.core.is_sole_voter and self.core.is_promotable and self.may_campaign:
             return self.services.downtime.is_uncounted()
         return self.store.last_applied < self._first_commit_index
 

@@ -129,6 +129,7 @@ class SnapshotManager:
         # reads a partial change.
         self._is_missing = False  # a peer needs the newest snapshot, but its file is missing
         self._is_prepared = False  # the loop has not handled the last received file yet
+        self._has_room = True  # for that file's state beside the current one
         self._received: dict[tuple[int, int], Path] = {}
         self._sending: dict[int, int] = {}  # {node id: index of the snapshot being sent}
         self._catching_up: dict[int, _CatchUp] = {}  # by node id
@@ -315,7 +316,8 @@ class SnapshotManager:
             raise NotNow("the previous snapshot has not been installed yet")
         snapshot = unpack_snapshot_facts(facts, sender, self._node_id).snapshot
         try:
-            self._store.prepare_snapshot(to_meta(snapshot), path, self._has_room_to_load(path))
+            self._has_room = self._has_room_to_load(path)
+            self._store.prepare_snapshot(to_meta(snapshot), path, self._has_room)
         except StorageFailed as error:
             # The node must stop. For a damaged file, the store raises StorageDamaged instead, and
             # the next file may be intact.
@@ -329,6 +331,11 @@ class SnapshotManager:
                 return self._has_room_for(self._store, file.seek(0, SEEK_END))
         except OSError as error:
             raise StorageFailed(f"cannot prepare the snapshot {path}: {error}") from error
+
+    def must_save_first(self) -> bool:
+        """Returns whether the prepared snapshot needs the memory of a state that is still being
+        saved. If so, stops throttling that work."""
+        return not self._has_room and self.finish_soon()
 
     def to_message(self, received: SnapshotReceived) -> InstallSnapshot | None:
         """Returns the core's message for a received file.

@@ -395,6 +395,11 @@ def test_a_snapshot_is_loaded_beside_the_store_only_if_both_fit_into_memory(
     monkeypatch.setattr(follower.store, "prepare_snapshot", lambda *given: calls.append(given[2]))
     prepare(follower, received_from(node, tmp_path / "received"))
     assert calls == [has_room]
+    assert not follower.manager.must_save_first()
+    follower.apply(10)
+    assert follower.manager.must_save_first() == (not has_room)
+    follower.manager.on_saved(follower.saved())
+    assert not follower.manager.must_save_first()
 
 
 def test_an_installed_snapshot_resets_the_byte_count_that_starts_the_next_save(
