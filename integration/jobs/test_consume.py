@@ -168,7 +168,9 @@ def test_a_function_chooses_the_retry_and_only_its_bugs_are_logged_with_a_traceb
     queue = first.queue("q", max_attempts=3, retry_delay_s=600)
     for text in ("429", "400", "30"):
         queue.put(text)
-    settle(queue.consume(call))
+    consumer = queue.consume(call)
+    eventually("the retries are over", lambda: len(list(queue.dead_letters())) == 2)
+    settle(consumer)
     dead = [(one.attempts, one.reason) for one in queue.dead_letters()]
     assert (dead, queue.count()) == ([(3, "RetryAfter: 0 s"), (1, "DoNotRetry: HTTP 400")], 1)
     (traced,) = (one for one in caplog.records if one.exc_info)

@@ -108,6 +108,11 @@ def test_a_burst_of_many_times_the_quota_does_not_fill_a_store_with_one_key(
         assert client.admin.alarms().alarms == ()
 
 
+def wait_until_status_shows_alarm(client: Client) -> None:
+    """`doctor` reads the status, whose details can be a moment older than the store."""
+    eventually("the store is full", lambda: any(s.alarms for s in client.admin.status().values()))
+
+
 def test_doctor_checks_the_queues_of_a_full_store() -> None:
     with LocalCluster(1, settings={"quota_bytes": QUOTA_BYTES}) as cluster:
         client = cluster.client()
@@ -117,7 +122,7 @@ def test_doctor_checks_the_queues_of_a_full_store() -> None:
         assert message is not None
         message.fail(DoNotRetry("no such address"))
         client.put("large", bytes(QUOTA_BYTES))
-        eventually("the store is full", lambda: client.admin.alarms().alarms)
+        wait_until_status_shows_alarm(client)
         found = CliRunner().invoke(cli, ["--endpoints", cluster.endpoints[0], "doctor"])
     assert "NOSPACE" in found.output
     assert re.search("the queue 'mails' has .* dead letter", found.output)
@@ -129,7 +134,7 @@ def test_doctor_names_what_fills_the_store() -> None:
         results = [ops.put(f"shop/_celery/results/{number}", VALUE) for number in range(60)]
         messages = [ops.enqueue("mails", VALUE)] * 30
         client.txn([], [*results, *messages, ops.put("shop/A", VALUE * 10), ops.put("z", "")])
-        eventually("the store is full", lambda: client.admin.alarms().alarms)
+        wait_until_status_shows_alarm(client)
         found = CliRunner().invoke(cli, ["--endpoints", cluster.endpoints[0], "doctor"])
         (command,) = re.findall(r"run `metastore (.*)`", found.output)
         assert CliRunner().invoke(cli, command).exit_code == 0
