@@ -50,6 +50,7 @@ class Shell:
 
 
 @pytest.mark.long
+@pytest.mark.alone
 @pytest.mark.skipif(CHROMIUM is None, reason="there is no Chromium")
 def test_a_new_user_sees_a_failover_and_runs_a_program_within_three_minutes(
     tmp_path: Path,
