@@ -364,6 +364,9 @@ def write_roll_and_compact(log: WriteAheadLog, promised: dict[str, Any]) -> None
         if index in (3, 7, 10):
             log.compact(SnapshotMeta(index - 1, term, b"configuration"))
             promised["snapshot"] = index - 1
+        if index == 10:  # without new entries, a compaction starts no new segment
+            log.compact(SnapshotMeta(index, term, b"configuration"))
+            promised["snapshot"] = index
 
 
 def check_promises(recovered: RecoveredLog, promised: dict[str, Any]) -> None:
