@@ -10,6 +10,7 @@
     rate_limits              the counters of rate limits
     leases, sessions, auth/  the other parts of the state, with alarms.py and timeline.py
     leased_keys              the keys of each lease, in memory or in a database
+    key_listing              lists those keys in slices
     records, meta_rows       what an engine stores: the versions of keys, and all other state
     memory/, rocksdb/        the two engines; they store the same records in different ways
     snapshots/               snapshot files, and hashes and digests of the whole state

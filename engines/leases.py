@@ -9,11 +9,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import heappop, heappush
 from itertools import chain
 from typing import Protocol
+from weakref import WeakSet
 
-from msgspec import Struct, field
+from msgspec import Struct, field, structs
 
 from metastore.engines import leased_keys
 from metastore.engines.contract import FromLaterRelease, LeaseChange, StorageDamaged
+from metastore.engines.key_listing import KeyListing
 from metastore.engines.leased_keys import (
     KEY_OFFSET,
     LEASE_ID,
@@ -55,7 +57,6 @@ from metastore.transport.protocol.results import (
 )
 
 LEASE_ROW = b"lease/"
-KEYS_AT_ONCE = 1_000  # that LeaseTimeToLive reads between two checks of its budget
 
 _LEASE = struct.Struct(">qqqB")
 _STAMP = struct.Struct(">qqq")
@@ -121,6 +122,7 @@ class Leases:
         self.next_owner: str | None = None  # of the leases that are added from now on
         # The leases that the next stamp must examine. None stands for all, and needs no memory.
         self._unstamped: set[int] | None = None
+        self._listings: WeakSet[KeyListing] = WeakSet()  # a node can drop a read at any pause
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -143,6 +145,10 @@ class Leases:
         first, _ = leased_keys.find(keys, start)
         return keys[first : first + limit if limit else None]
 
+    def begin_listing(self, meter: Meter) -> KeyListing:
+        self._listings.add(listing := KeyListing(self.keys_of, meter))
+        return listing
+
     def is_attached(self, lease: int, key: bytes) -> bool:
         return self.keys_of(lease, key, 1) == [key]
 
@@ -159,6 +165,9 @@ class Leases:
         return lease in self._leases
 
     def attach(self, lease: int, key: bytes) -> None:
+        """The key must not be attached to the lease yet."""
+        if self._listings:
+            self._tell_listings(lease, (key,), were_attached=False)
         changed = self._to_change(lease)
         if changed.keys is not None:
             changed.keys = self._in_memory(leased_keys.with_key(changed.keys, key))
@@ -167,6 +176,8 @@ class Leases:
 
     def detach(self, lease: int, keys: Sequence[bytes]) -> None:
         """Detaches at least one key. The keys must be in ascending order."""
+        if self._listings:
+            self._tell_listings(lease, keys, were_attached=True)
         changed = self._to_change(lease)
         if changed.keys is not None:
             changed.keys = leased_keys.without_keys(changed.keys, keys)
@@ -174,6 +185,10 @@ class Leases:
             leased_keys.delete_rows(self._stored, lease, keys)
         if self._is_emptied(lease):
             heappush(self.emptied, lease)
+
+    def _tell_listings(self, lease: int, keys: Sequence[bytes], *, were_attached: bool) -> None:
+        for listing in self._listings:
+            listing.note_change(lease, keys, were_attached=were_attached)
 
     def _in_memory(self, keys: KeyList) -> KeyList | None:
         """Returns the keys of a lease, or None if they must be read from the database instead."""
@@ -397,31 +412,24 @@ class LeaseOperations:
         return KeepAliveOk(self._keys.revision, self._leases.renew(operation.lease, index) or 0)
 
     def time_to_live(
-        self, operation: LeaseTimeToLive, meter: Meter, remaining_s: int | None = None
-    ) -> Result:
-        """Carries out a LeaseTimeToLive. Raises BudgetExceeded if the keys do not fit in `meter`.
+        self, operation: LeaseTimeToLive, listing: KeyListing, remaining_s: int | None = None
+    ) -> Result | Sliced[Result]:
+        """Carries out a LeaseTimeToLive. Returns slices if it lists keys. Raises BudgetExceeded if
+        the result does not fit in the meter of `listing`, and so do the slices.
 
         `remaining_s` is the remaining time that the lease clock of this node measured. If
         `remaining_s` is None, the result has the last replicated value, which is the same on every
         replica."""
         lease = self._leases.get(operation.lease)
         if lease is None:
-            return TimeToLiveOk(self._keys.revision, -1, 0, ())
-        if remaining_s is None:
-            remaining_s = lease.to_live_s
-        keys = self._listed_keys(operation.lease, meter) if operation.with_keys else ()
-        return TimeToLiveOk(self._keys.revision, remaining_s, lease.ttl_s, tuple(keys))
-
-    def _listed_keys(self, lease: int, meter: Meter) -> list[bytes]:
-        """Reads page by page, because a lease can have gigabytes of keys."""
-        keys: list[bytes] = []
-        start, size_bytes = b"", 0
-        while page := self._leases.keys_of(lease, start, KEYS_AT_ONCE):
-            size_bytes += sum(map(len, page)) + len(page) * rules.FRAMING_BYTES
-            meter.check_fits(size_bytes)
-            keys += page
-            start = page[-1] + b"\0"
-        return keys
+            result = TimeToLiveOk(self._keys.revision, -1, 0, ())
+        else:
+            left_s = lease.to_live_s if remaining_s is None else remaining_s
+            result = TimeToLiveOk(self._keys.revision, left_s, lease.ttl_s, ())
+            if operation.with_keys:
+                return _with_keys(result, listing.keys_of(operation.lease), listing.meter)
+        listing.meter.hold_list(result)
+        return result
 
     def list_all(self, _: ListLeases) -> Result:
         return LeasesOk(self._keys.revision, self._leases.ids())
@@ -464,6 +472,12 @@ class LeaseOperations:
         """Removes a lease and deletes all its keys in ascending order, at one revision."""
         yield from self._keys.delete_leased(lease)
         self._leases.remove(lease)
+
+
+def _with_keys(result: TimeToLiveOk, keys: Sliced[list[bytes]], meter: Meter) -> Sliced[Result]:
+    result = structs.replace(result, keys=tuple((yield from keys)))
+    meter.hold_list(result)
+    return result
 
 
 def _lease_rows(leases: Mapping[int, StoredLease]) -> Iterator[MetaRow]:

@@ -9,7 +9,6 @@ This module does not use the disk. A store keeps the records (records.py) and th
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
 from itertools import chain
 from types import GeneratorType
 from typing import Any, NamedTuple, TypeAlias
@@ -20,6 +19,7 @@ from metastore.engines.auth.authorizer import Authorizer
 from metastore.engines.auth.operations import CHANGES, READS, AuthOperations
 from metastore.engines.auth.tables import ADMINISTRATOR, AUTH_ROW, AuthTables
 from metastore.engines.contract import EntryUnreadable, FromLaterRelease, LogEntry
+from metastore.engines.key_listing import KeyListing
 from metastore.engines.leased_keys import LEASED_ROW, Attached, LeasedRows
 from metastore.engines.leases import LEASE_ROW, LeaseOperations, Leases
 from metastore.engines.meta_rows import SCALARS_ROW, MetaRow, Scalars, decode_scalars
@@ -142,8 +142,6 @@ class State:
         self.operations_ns = 0.0  # the estimated time of all applied operations (costs.py)
         self.is_checked = False  # set when an applied entry requests a digest; Store clears it
         self._listing: _Table = {
-            # Without the lease clock, because clocks differ between replicas.
-            LeaseTimeToLive: partial(self._lease_operations.time_to_live, meter=self.keys.meter),
             ListLeases: self._lease_operations.list_all,
             **dict.fromkeys(READS, self._auth_operations.execute),
         }
@@ -212,14 +210,16 @@ class State:
                 return encode_results([refusal] * len(operations))
         keys, results = self.keys, []
         records = LocalRecords(keys, meter, self._old_counts)
-        # Only keys have old revisions, so everything else is read before the first pause.
+        listing: KeyListing | None = None
+        # Only ranges and the listing can show an old state. The rest is read before any pause.
         for operation in operations:
             if isinstance(operation, Range):
                 result: Any = keys.range(operation, records)
             elif type(operation) is Txn:
                 result = keys.txn(operation, records)
             elif type(operation) is LeaseTimeToLive:
-                meter.hold_list(result := self._time_to_live(operation, meter))
+                listing = listing or self.leases.begin_listing(meter)
+                result = self._time_to_live(operation, listing)
             else:
                 result = self._read_table[type(operation)](operation)
                 if operation.has_read_cost:
@@ -307,6 +307,7 @@ class State:
             SharedLeaseGrant: self._grant,
             LeaseRevoke: leases.revoke,
             LeaseKeepAlive: self._keep_alive,
+            LeaseTimeToLive: self._replicated_time_to_live,
             **dict.fromkeys(self._listing, self._list),
             **dict.fromkeys(CHANGES, self._auth_operations.execute),
             Hash: _refuse_hash,
@@ -337,11 +338,19 @@ class State:
     def _keep_alive(self, operation: LeaseKeepAlive) -> Result:
         return self._lease_operations.keep_alive(operation, self._index)
 
-    def _time_to_live(self, operation: LeaseTimeToLive, meter: Meter) -> Result:
+    def _replicated_time_to_live(self, operation: LeaseTimeToLive) -> Result | Sliced[Result]:
+        """Does not use the lease clock, because clocks differ between replicas."""
+        self.keys.meter.check()
+        listing = self.leases.begin_listing(self.keys.meter)
+        return self._lease_operations.time_to_live(operation, listing)
+
+    def _time_to_live(
+        self, operation: LeaseTimeToLive, listing: KeyListing
+    ) -> Result | Sliced[Result]:
         remaining_s = None
         if self.remaining_s is not None and self.leases.exists(operation.lease):
             remaining_s = self.remaining_s(operation.lease)
-        return self._lease_operations.time_to_live(operation, meter, remaining_s)
+        return self._lease_operations.time_to_live(operation, listing, remaining_s)
 
     def _list_alarms(self, _: ListAlarms) -> Result:
         return AlarmsOk(self.keys.revision, self.alarms.active, self.alarms.quarantined)
