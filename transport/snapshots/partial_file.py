@@ -9,6 +9,7 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from secrets import token_hex
 
 from metastore.base import system
 from metastore.base.trusted_paths import open_to_read
@@ -56,10 +57,9 @@ class IncomingFile:
 
     def __init__(self, directory: Path, size: int, digest: bytes) -> None:
         self._directory = directory
-        self._name = f"{digest.hex()}-{size}"
         self._size = size
         self._expected = digest
-        self._path = directory / f"{_PARTIAL}{self._name}"
+        self._path = directory / f"{_PARTIAL}{digest.hex()}-{size}"
         for other in directory.glob(f"{_PARTIAL}*"):
             if other != self._path:
                 other.unlink()
@@ -105,7 +105,8 @@ class IncomingFile:
             self.discard()
             raise
         self._file.close()
-        return self._path.rename(self._directory / f"{_WHOLE}{self._name}")
+        # The same snapshot can arrive again while the node still needs the first file.
+        return self._path.rename(self._directory / f"{_WHOLE}{token_hex(8)}")
 
     def close(self) -> None:
         """Closes the file but keeps it, so that the transfer can be resumed."""

@@ -78,6 +78,30 @@ def test_every_chunk_is_confirmed_and_the_last_one_ends_the_transfer(
     assert receiving.arrived.qsize() == 1
 
 
+def test_a_refused_copy_does_not_delete_the_snapshot_that_waits_for_its_installation(
+    receiving: Any, raw: Any
+) -> None:
+    hand = HandSender(raw, receiving.server.address)
+
+    def transfer(transfer_id: int) -> Any:
+        hand.offer(transfer_id)
+        hand.hear()
+        for number in range(4):
+            hand.chunk(number, transfer_id)
+            hand.hear()
+        return hand.hear()
+
+    def refuse(*_: object) -> None:
+        raise RuntimeError("the previous snapshot has not been installed yet")
+
+    assert transfer(1) == Completed(1)
+    receiving.prepare = refuse
+    assert isinstance(transfer(2), Declined)
+    *_, path = receiving.arrived.get_nowait()
+    assert list(receiving.directory.iterdir()) == [path]
+    assert path.read_bytes() == CONTENT
+
+
 def test_a_damaged_chunk_is_requested_again(receiving: Any, raw: Any) -> None:
     hand = HandSender(raw, receiving.server.address)
     hand.offer()
