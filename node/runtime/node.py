@@ -18,7 +18,7 @@ from metastore.node.membership.split_brain_guard import check_join
 from metastore.node.monitoring.readiness import LOADING
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.messages import InstallSnapshot
-from metastore.node.raft.model import Entry
+from metastore.node.raft.model import NO_NODE, Entry, RaftRole
 from metastore.node.replies import Replies
 from metastore.node.runtime.environment import Environment
 from metastore.node.runtime.leader_search import is_enrolling
@@ -228,9 +228,13 @@ class Node:
         """Whether the node has yet to apply entries that it found in its log at the start. Entries
         that only other nodes can commit do not count. A sole voter must also count its downtime
         against all leases, which can take seconds."""
-        if self.core.is_sole_voter and self.core.is_promotable and self.may_campaign:
+        if self._can_elect_itself:
             return self.services.downtime.is_uncounted()
         return self.store.last_applied < self._first_commit_index
+
+    @property
+    def _can_elect_itself(self) -> bool:
+        return self.core.is_sole_voter and self.core.is_promotable and self.may_campaign
 
     @property
     def may_campaign(self) -> bool:
@@ -239,9 +243,18 @@ class Node:
             self.cluster.split_brain_guard.may_be_copy or self.replication.lost_tail.is_missing
         )
 
+    def _campaign_after_replay(self) -> None:
+        """A sole voter campaigns at its start, but the core refuses that while a membership change
+        is unapplied. Without another attempt, the start would take an election timeout."""
+        core = self.core
+        is_waiting = core.leader_id == NO_NODE and core.role is RaftRole.FOLLOWER
+        if is_waiting and core.last_applied == core.commit_index and self._can_elect_itself:
+            core.campaign()
+
     def on_tick(self, *, had_requests: bool) -> None:
         """Called once per tick. Components with long limits are called less often, because they
         would take most of the time of an idle node."""
+        self._campaign_after_replay()
         is_stopping = self.serving.requests.is_stopping
         self.services.on_tick(is_stopping=is_stopping)
         self.replication.snapshots.on_tick(had_requests=had_requests)

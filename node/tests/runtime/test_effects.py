@@ -154,10 +154,8 @@ def test_new_entries_are_sent_before_committed_ones_are_applied(make_runtime: Ma
 # --- snapshots
 
 
-def received_snapshot(node: Runtime, folder: Path, index: int) -> InstallSnapshot:
-    """Returns the message for a snapshot of another node's state at `index`, after its file was
-    received as in the loop.
-    """
+def received_file(folder: Path, index: int) -> SnapshotReceived:
+    """Returns the report about a snapshot of another node's state at `index`."""
     other = MemoryStore(folder / "other", node_id=2)
     other.skip(1, 1, record_of(ConfigurationState(voters=(1, 2, 3, 5))).encode())
     other.apply([normal(i, put(b"from-2")) for i in range(2, index + 1)])
@@ -170,9 +168,31 @@ def received_snapshot(node: Runtime, folder: Path, index: int) -> InstallSnapsho
         "term": 2,
         "configuration": meta.configuration,
     }
-    message = node.snapshots.to_message(SnapshotReceived(2, facts, other.export_snapshot(meta)))
+    return SnapshotReceived(2, facts, other.export_snapshot(meta))
+
+
+def received_snapshot(node: Runtime, folder: Path, index: int) -> InstallSnapshot:
+    """Returns the core's message for `received_file`, as in the loop."""
+    message = node.snapshots.to_message(received_file(folder, index))
     assert message is not None
     return message
+
+
+def test_a_snapshot_that_needs_the_memory_of_the_state_waits_until_that_state_is_saved(
+    make_runtime: MakeRuntime, tmp_path: Path
+) -> None:
+    node, received = make_runtime(THREE, entries_max=3), received_file(tmp_path, 20)
+    node.step(append([normal(i, put(b"k")) for i in range(2, 5)], commit=4))
+    node.settle()
+    saved = node.inbox.get(timeout=10)
+    node.snapshots._has_room_for = lambda store, file_bytes: False
+    node.snapshots.prepare(received.sender, received.facts, received.path)
+    node.inbox.put(received)
+    node.pass_ticks(2)
+    assert node.store.last_applied == 4
+    node.inbox.put(saved)
+    node.pass_ticks(2)
+    assert node.store.last_applied == 20
 
 
 def test_a_snapshot_replaces_the_state_before_it_is_recorded_in_the_log(

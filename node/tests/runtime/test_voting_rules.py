@@ -14,7 +14,14 @@ from metastore.node.raft.messages import (
     RequestVote,
     TimeoutNow,
 )
-from metastore.node.raft.model import Entry, RaftRole
+from metastore.node.raft.model import (
+    Change,
+    ChangeType,
+    ConfigurationChange,
+    Entry,
+    EntryType,
+    RaftRole,
+)
 from metastore.node.runtime.voting_rules import LostTail
 from metastore.node.settings.schema import Settings
 from metastore.node.tests.driven_node import ELECTION_TICKS, Runtime, ask, errors, get
@@ -116,3 +123,36 @@ def test_a_single_node_starts_an_election_immediately(make_runtime: MakeRuntime)
     node = make_runtime((1,))
     node.cluster.leader_search.begin()
     assert node.core.role is not RaftRole.FOLLOWER
+
+
+def before_the_replay_of_a_change(make_runtime: MakeRuntime) -> Runtime:
+    """Returns a sole voter that has just started, and was not allowed to campaign."""
+    node = make_runtime((1,))
+    change = ConfigurationChange((Change(ChangeType.ADD_LEARNER, 2),))
+    entry = Entry(2, 2, EntryType.CONFIGURATION, change.encode())
+    node.replication.raft_log.append([entry], (2, 0, 2), None)
+    node.replication.raft_log.sync()
+    node.replication.raft_log.close()
+    node.store.close()
+    node = make_runtime((1,))
+    node.cluster.leader_search.begin()
+    assert node.core.role is RaftRole.FOLLOWER
+    return node
+
+
+def test_a_single_node_starts_an_election_once_it_has_replayed_a_membership_change(
+    make_runtime: MakeRuntime,
+) -> None:
+    node = before_the_replay_of_a_change(make_runtime)
+    node.pass_ticks(2)
+    node.settle()
+    assert node.core.role is RaftRole.LEADER
+
+
+def test_a_node_that_hears_a_leader_does_not_campaign_early_because_it_was_once_alone(
+    make_runtime: MakeRuntime,
+) -> None:
+    node = before_the_replay_of_a_change(make_runtime)
+    node.step(append([], commit=2, prev=2))
+    node.pass_ticks(2)
+    assert (node.core.is_sole_voter, node.core.role) == (True, RaftRole.FOLLOWER)
