@@ -313,7 +313,11 @@ class SnapshotReceiver:
             )
             return
         preparation = Preparation(active, path, self._prepare)
-        preparation.start()
+        try:
+            preparation.start()
+        except Exception:  # no thread is available; each attempt of the sender would leave a file
+            path.unlink(missing_ok=True)
+            raise
         self._preparing = preparation
 
     def _maybe_finish_preparing(self) -> None:

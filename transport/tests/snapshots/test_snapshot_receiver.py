@@ -26,6 +26,7 @@ from metastore.transport.snapshots.snapshot_frames import (
     encode_body,
     encode_offer,
 )
+from metastore.transport.snapshots.snapshot_receiver import Preparation
 from metastore.transport.tests.helpers import CLUSTER, of_version
 
 META = {"index": 7, "term": 2, "configuration": b"\x01\x02"}
@@ -52,6 +53,15 @@ class HandSender:
 
     def send(self, *frames: bytes) -> None:
         self.socket.send_multipart([self.header, *frames])
+
+    def transfer(self, transfer_id: int) -> Any:
+        """Sends the whole file, and returns the last reply."""
+        self.offer(transfer_id)
+        self.hear()
+        for number in range(4):
+            self.chunk(number, transfer_id)
+            self.hear()
+        return self.hear()
 
     def hear(self) -> Any:
         return decode_receiver_frame(self.socket.recv_multipart()[1:])
@@ -83,23 +93,26 @@ def test_a_refused_copy_does_not_delete_the_snapshot_that_waits_for_its_installa
 ) -> None:
     hand = HandSender(raw, receiving.server.address)
 
-    def transfer(transfer_id: int) -> Any:
-        hand.offer(transfer_id)
-        hand.hear()
-        for number in range(4):
-            hand.chunk(number, transfer_id)
-            hand.hear()
-        return hand.hear()
-
     def refuse(*_: object) -> None:
         raise RuntimeError("the previous snapshot has not been installed yet")
 
-    assert transfer(1) == Completed(1)
+    assert hand.transfer(1) == Completed(1)
     receiving.prepare = refuse
-    assert isinstance(transfer(2), Declined)
+    assert isinstance(hand.transfer(2), Declined)
     *_, path = receiving.arrived.get_nowait()
     assert list(receiving.directory.iterdir()) == [path]
     assert path.read_bytes() == CONTENT
+
+
+def test_a_snapshot_is_deleted_if_no_thread_can_prepare_it(
+    receiving: Any, raw: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(_: Preparation) -> None:
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(Preparation, "start", fail)
+    assert isinstance(HandSender(raw, receiving.server.address).transfer(1), Declined)
+    assert not list(receiving.directory.iterdir())
 
 
 def test_a_damaged_chunk_is_requested_again(receiving: Any, raw: Any) -> None:
