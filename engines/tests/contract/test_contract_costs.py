@@ -91,6 +91,25 @@ def test_lists_of_leases_or_users_in_a_write_request_have_a_read_cost(
     assert is_refused(store, put(b"a", b""), *[listing] * 10)
 
 
+def test_the_time_of_a_lease_in_a_write_request_has_a_read_cost(
+    store: Any, monkeypatch: Any
+) -> None:
+    monkeypatch.setattr(rules, "READ_BYTES_MAX", 100)
+    assert not is_refused(filled(store), put(b"a", b""), LeaseTimeToLive(7, False))
+    assert is_refused(store, put(b"a", b""), *[LeaseTimeToLive(7, False)] * 100)
+
+
+def test_a_write_request_lists_no_keys_of_a_lease_once_its_work_is_used_up(
+    store: Any, monkeypatch: Any
+) -> None:
+    filled(store)
+    monkeypatch.setattr(rules, "WORK_MAX", 1)
+    count = range_(*ALL, count_only=True)
+    *done, listed = run(store, put(b"a", b""), count, LeaseTimeToLive(7, True))
+    assert Reason.READS_TOO_MUCH.name not in str(done)
+    assert Reason.READS_TOO_MUCH.name in str(listed)
+
+
 def read_in_slices(
     store: Any, operation: Operation, meanwhile: Callable[[int], None] = lambda _: None
 ) -> tuple[Any, int]:

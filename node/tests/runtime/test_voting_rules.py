@@ -156,3 +156,12 @@ def test_a_node_that_hears_a_leader_does_not_campaign_early_because_it_was_once_
     node.step(append([], commit=2, prev=2))
     node.pass_ticks(2)
     assert (node.core.is_sole_voter, node.core.role) == (True, RaftRole.FOLLOWER)
+
+
+def test_a_single_node_that_may_be_a_copy_does_not_campaign_after_its_replay(
+    make_runtime: MakeRuntime,
+) -> None:
+    node = before_the_replay_of_a_change(make_runtime)
+    node.cluster.split_brain_guard._former_address = "127.0.0.1:1"
+    node.pass_ticks(2)
+    assert (node.store.last_applied, node.core.role) == (2, RaftRole.FOLLOWER)
