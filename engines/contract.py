@@ -11,8 +11,6 @@ from msgspec import Struct
 from metastore.engines.records import KeyValue
 from metastore.transport.protocol.raft_status import RaftStatus as RaftStatus
 
-STANDALONE = "standalone"
-
 
 @runtime_checkable
 class RaftNode(Protocol):

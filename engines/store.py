@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from metastore.engines.contract import (
-    STANDALONE,
     Applied,
     Event,
     KeySpan,
@@ -79,14 +78,18 @@ class Store(ABC):
         self._report_digest: Callable[[Digest], None] | None = None
 
     def set_raft_node(self, node: RaftNode) -> None:
+        """Sets the Raft node whose status `get_raft_status` reports."""
         self._raft = node
 
     def get_raft_status(self) -> RaftStatus:
-        """Returns the Raft status of the node. Any thread may call this method."""
+        """Returns the status of the Raft node, or the state "standalone" if the store has none.
+
+        Every status reply takes its Raft fields from here. Any thread may call this method, and it
+        never blocks."""
         if self._raft is not None:
             return self._raft.status()
         applied = self.applied.index
-        return RaftStatus(self._node_id, 0, 0, STANDALONE, applied, applied)
+        return RaftStatus(self._node_id, 0, 0, "standalone", applied, applied)
 
     @property
     def last_applied(self) -> int:

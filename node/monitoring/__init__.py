@@ -1,6 +1,6 @@
 """Reports the state of a node in its status, its log and its metrics.
 
-status_board      the published status, which any thread can read
+status_board      builds the replies to status requests, in any thread
 health            monitors the node and its cluster, and logs each change
 round_trips       measures how long followers take to reply
 activity          counts the findings about jobs and queues, and the messages of each queue

@@ -1,8 +1,7 @@
-"""The published status of a node: one immutable record that the loop replaces.
+"""Builds the replies to status requests, in any thread.
 
-Any thread can read the record, for example the thread of the status socket. No reader waits or
-takes a lock. Reading and replacing one reference are atomic operations, so the whole record is from
-the same moment.
+The Raft fields of every reply come from `Store.get_raft_status()`. The detailed status adds the
+details that the loop has last published here.
 """
 
 import math
@@ -16,7 +15,7 @@ from typing import Any
 
 from metastore.base.certificates import end_of_certificate
 from metastore.base.trusted_paths import read_bytes
-from metastore.engines.contract import RaftStatus
+from metastore.engines.store import Store
 from metastore.health.releases import own_release
 from metastore.metrics.queue_gauges import QueueGauges
 from metastore.node.settings.schema import Settings
@@ -73,18 +72,25 @@ def process_facts(settings: Settings) -> dict[str, Any]:
 
 
 class StatusBoard:
-    """Publishes the status. Implements RaftNode of engines.contract for the store, and answers
-    requests to the status socket. `was_read` shows whether somebody has read the details since they
-    were published."""
+    """Serves the status socket and the metrics server.
+
+    `was_read` shows whether somebody has read the details since they were published. The loop holds
+    `lock` while it replaces both the Raft status and the details, so that no reply combines a new
+    leader with the details of the old one. Nothing that can block runs under this lock."""
 
     def __init__(
-        self, settings: Settings, identity: Identity, clock: Callable[[], float] = time.monotonic
+        self,
+        settings: Settings,
+        identity: Identity,
+        store: Store,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._clock = clock
         self._started_s = clock()
         self._settings = settings
-        first = RaftStatus(settings.node_id, 0, 0, "follower", 0, 0)
-        self._published = (first, STARTING)
+        self._store = store
+        self._details = STARTING
+        self.lock = threading.Lock()
         self.was_read = False
         self.read_count = 0
         self.queue_gauges: QueueGauges | None = None  # not in the status, which any token can read
@@ -113,14 +119,12 @@ class StatusBoard:
             "open_gateway": settings.has_open_gateway,
         }
 
-    def publish(self, raft: RaftStatus, details: Mapping[str, Any] | None = None) -> None:
-        """Replaces the published record. Without `details`, the previous details remain. Only the
-        loop may call this method."""
-        self._published = (raft, details or self._published[1])
-        if details is not None:
-            self.was_read = False
-            self._detailed_s = self._clock()
-            self._has_new_details.set()
+    def publish(self, details: Mapping[str, Any]) -> None:
+        """Replaces the published details. Only the loop may call this method."""
+        self._details = details
+        self.was_read = False
+        self._detailed_s = self._clock()
+        self._has_new_details.set()
 
     def show_members(self, members: Sequence[MemberInfo]) -> None:
         """Replaces the published list of members. Only the loop may call this method."""
@@ -152,11 +156,11 @@ class StatusBoard:
         """Returns the reply to a status request. Raises UnknownMethod if there is no such method.
         The status socket sends this error to the client."""
         if method == "raft_status":
-            return self.status().as_dict()
+            return self._store.get_raft_status().as_dict()
         if method == "status":
             self.was_read = True
             self.read_count += 1
-            return self._full_status(*self._published)
+            return self._full_status()
         if method == "time_series":
             return self.time_series()
         method_start = method[:METHOD_SHOWN_MAX]
@@ -164,19 +168,9 @@ class StatusBoard:
             f"{method_start!r}; the methods are raft_status, status and time_series"
         )
 
-    def status(self) -> RaftStatus:
-        return self._published[0]
-
-    def term(self) -> int:
-        return self.status().term
-
-    def leader(self) -> int:
-        return self.status().leader_id
-
-    def state(self) -> str:
-        return self.status().state
-
-    def _full_status(self, raft: RaftStatus, details: Mapping[str, Any]) -> dict[str, Any]:
+    def _full_status(self) -> dict[str, Any]:
+        with self.lock:
+            raft, details = self._store.get_raft_status(), self._details
         return {
             **raft.as_dict(),
             **self._constant_fields,

@@ -8,6 +8,7 @@ effects             carries out the work that the core returns in a Ready
 member_connections  connects the sockets to the current members
 leader_search       starts the registration and the first election
 status              collects and publishes the status
+raft_node           the store's reference to the Raft node
 environment         the interfaces to clocks, sockets and threads
 system_environment  the real environment; the simulator has another one
 """

@@ -27,6 +27,7 @@ from metastore.node.runtime.parts.monitoring import MonitoringParts
 from metastore.node.runtime.parts.replication import ReplicationParts
 from metastore.node.runtime.parts.services import ServiceParts
 from metastore.node.runtime.parts.serving import ServingParts
+from metastore.node.runtime.raft_node import RaftNodeHandle
 from metastore.node.runtime.resources import Resources
 from metastore.node.services.capacity import capacity_of
 from metastore.node.settings.schema import Settings
@@ -73,8 +74,7 @@ class Node:
         self.log = logger
         self.is_enrolling = is_enrolling(identity, address_book)
         self.inbox = environment.make_inbox()
-        self.status_board = StatusBoard(settings, identity, environment.clock)
-        store.set_raft_node(self.status_board)
+        self.status_board = StatusBoard(settings, identity, store, environment.clock)
         resources = Resources(
             settings=settings,
             capacity=self.capacity,
@@ -94,6 +94,8 @@ class Node:
         self.core = self.replication.core
         self._first_commit_index = self.core.commit_index
         self.ticks = self.replication.ticks
+        self.raft_node = RaftNodeHandle(settings.node_id, self.core, store)
+        store.set_raft_node(self.raft_node)  # before the status socket can reply
         self.sockets = environment.bind_sockets(
             settings,
             identity,

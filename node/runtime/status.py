@@ -1,4 +1,4 @@
-"""Collects the status of a node, and decides when the loop publishes it on the status board.
+"""Collects the status of a node, and decides when the loop publishes it.
 
 The Raft status is published after each turn that has changed it. Collecting the details would take
 a third of an idle node's CPU time, so they are collected at the next tick only if someone has read
@@ -322,25 +322,17 @@ class StatusPublisher:
         applied_index = self._node.store.applied.index
         return (core.term, core.leader_id, core.role, core.commit_index, applied_index)
 
-    def _raft_status(self) -> RaftStatus:
-        core = self._core
-        return RaftStatus(
-            node_id=self._node.settings.node_id,
-            term=core.term,
-            leader_id=core.leader_id,
-            state=core.role.value,
-            applied=self._node.store.applied.index,
-            commit=core.commit_index,
-        )
-
     def publish(self) -> None:
         """Publishes the complete status."""
         self._published_tick = self._node.ticks.count
         self._shown = self._detailed = self._facts()
-        raft, details = self._raft_status(), details_of(self._node)
-        self._node.status_board.queue_gauges = self._node.monitoring.activity.queue_gauges()
-        self._node.status_board.publish(raft, details)
-        self._time_series.add(raft, details)
+        node, board = self._node, self._node.status_board
+        details = details_of(node)
+        board.queue_gauges = node.monitoring.activity.queue_gauges()
+        with board.lock:
+            node.raft_node.refresh()
+            board.publish(details)
+        self._time_series.add(node.store.get_raft_status(), details)
 
     def on_tick(self) -> None:
         """Publishes the complete status if someone may be interested in it."""
@@ -362,4 +354,4 @@ class StatusPublisher:
             self.publish()
         else:
             self._shown = facts
-            self._node.status_board.publish(self._raft_status())
+            self._node.raft_node.refresh()

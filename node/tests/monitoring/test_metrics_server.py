@@ -19,30 +19,23 @@ import pytest
 from integration.support.certificates import Authority
 from metastore.base.tls import Tls, TlsFiles
 from metastore.engines.contract import RaftStatus
+from metastore.engines.tests.engines_under_test import StubNode
 from metastore.node import logs
 from metastore.node.monitoring import metrics_server
 from metastore.node.monitoring.metrics_server import MetricsServer
-from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.settings.schema import Settings
-from metastore.node.tests.monitoring.test_status import DETAILS, LEADING, Clock, started
+from metastore.node.tests.monitoring.test_status import DETAILS, Board
 from metastore.transport.errors import ListenFailed
 
 URL = "http://127.0.0.1:0"
 HEALTHY = {"health": "true", "reason": ""}
 
 
-class Board(StatusBoard):
-    """A status board whose clock the test sets."""
-
-    def __init__(self, settings: Settings) -> None:
-        self.test_clock = Clock()
-        super().__init__(settings, started(1), self.test_clock)
-        self.publish(LEADING, DETAILS)
-
-
 @pytest.fixture
 def board(settings: Settings) -> Board:
-    return Board(settings)
+    board = Board(settings)
+    board.publish(DETAILS)
+    return board
 
 
 @pytest.fixture
@@ -79,7 +72,7 @@ def test_a_node_without_a_leader_is_healthy_only_for_serializable_reads(
     server: MetricsServer, board: Board
 ) -> None:
     assert json.loads(ask(server, "/health")[2]) == HEALTHY
-    board.publish(RaftStatus(1, 4, 0, "follower", 17, 18))
+    board.store.set_raft_node(StubNode(RaftStatus(1, 4, 0, "follower", 17, 18)))
     status, _, body = ask(server, "/health")
     assert (status, json.loads(body)["reason"]) == (503, "RAFT NO LEADER")
     status, _, body = ask(server, "/health?serializable=true")
@@ -89,13 +82,14 @@ def test_a_node_without_a_leader_is_healthy_only_for_serializable_reads(
 def test_a_disconnected_learner_has_no_leader_although_it_keeps_its_id(
     server: MetricsServer, board: Board
 ) -> None:
-    board.publish(RaftStatus(3, 4, 1, "follower", 17, 18), DETAILS | {"leaderless_s": 2.0})
+    board.store.set_raft_node(StubNode(RaftStatus(3, 4, 1, "follower", 17, 18)))
+    board.publish(DETAILS | {"leaderless_s": 2.0})
     assert ask(server, "/health")[0] == 503
     assert "etcd_server_has_leader 0.0" in ask(server, "/metrics")[2].decode().splitlines()
 
 
 def test_a_node_whose_loop_hangs_is_not_healthy(server: MetricsServer, board: Board) -> None:
-    board.test_clock.now_s += 11
+    board.clock.now_s += 11
     for path in ("/health", "/health?serializable=true", "/livez"):
         status, _, body = ask(server, path)
         assert status == 503
@@ -108,6 +102,7 @@ def test_the_end_of_a_certificate_is_a_metric_and_a_finding(
     end = datetime.now(UTC).replace(microsecond=0) + timedelta(days=9)
     file, _ = Authority(tmp_path).issue(tmp_path, "node", end=end)
     board = Board(replace(settings, etcd_cert_file=file))
+    board.publish(DETAILS)
     with MetricsServer([URL], None, board, logs.get_logger()) as server:
         text = ask(server, "/metrics")[2].decode()
         (shown,) = re.findall(r'expiry_timestamp_seconds\{setting="etcd_cert_file"} (\S+)', text)

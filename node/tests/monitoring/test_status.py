@@ -1,10 +1,16 @@
 """The status board. The method `raft_status` returns six fields, `status` returns all details."""
 
+from concurrent.futures import ThreadPoolExecutor, wait
+from typing import Any
+
 import msgpack
 import pytest
 
 from metastore.engines.contract import RaftNode, RaftStatus
+from metastore.engines.memory.store import MemoryStore
+from metastore.engines.tests.engines_under_test import StubNode
 from metastore.node.monitoring.status_board import STARTING, StatusBoard
+from metastore.node.raft.messages import RequestVoteReply
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.disk import LATENCIES_KEPT, SyncLatencies
 from metastore.node.storage.identity import Identity
@@ -28,10 +34,20 @@ class Clock:
         return self.now_s
 
 
-def test_the_raft_status_is_exactly_the_six_fields(settings: Settings) -> None:
-    board = StatusBoard(settings, started(3))
-    board.publish(LEADING)
-    assert board.answer("raft_status") == {
+class Board(StatusBoard):
+    """A status board whose clock and Raft node the test sets."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.clock = Clock()
+        self.store = MemoryStore(settings.data_dir, node_id=1, raft=StubNode(LEADING))
+        super().__init__(settings, started(3), self.store, self.clock)
+
+
+def test_the_raft_status_is_exactly_the_six_fields_and_takes_no_lock(settings: Settings) -> None:
+    board = Board(settings)
+    with ThreadPoolExecutor() as threads, board.lock:
+        reply = threads.submit(board.answer, "raft_status").result(timeout=10)
+    assert reply == {
         "node_id": 1,
         "term": 4,
         "leader_id": 1,
@@ -41,36 +57,50 @@ def test_the_raft_status_is_exactly_the_six_fields(settings: Settings) -> None:
     }
 
 
-def test_the_initial_status_is_that_of_a_follower_without_a_leader(settings: Settings) -> None:
-    assert StatusBoard(settings, started(1)).status() == RaftStatus(1, 0, 0, "follower", 0, 0)
+def test_a_node_reports_its_recovered_term_before_its_loop_runs(make_runtime: Any) -> None:
+    status = make_runtime((1, 2, 3)).store.get_raft_status()
+    assert (status.term, status.leader_id, status.state) == (1, 0, "follower")
 
 
 def test_a_node_is_not_ready_before_its_loop_runs(settings: Settings) -> None:
     """`metastore ready` can ask while the node still opens its data."""
-    board = StatusBoard(settings, started(1))
+    board = Board(settings)
     assert board.answer("status")["waits_for"] == "startup to finish"
 
 
-def test_the_status_board_implements_the_raft_node_interface_of_the_stores(
-    settings: Settings,
-) -> None:
-    board = StatusBoard(settings, started(1))
-    board.publish(LEADING)
-    assert isinstance(board, RaftNode)
-    assert (board.status(), board.term(), board.leader(), board.state()) == (
-        LEADING,
-        4,
-        1,
-        "leader",
-    )
+def test_the_store_of_a_node_reports_the_state_of_the_raft_core(leader: Runtime) -> None:
+    leader.loop.turn()
+    node = leader.raft_node
+    assert isinstance(node, RaftNode)
+    assert (node.term(), node.leader(), node.state()) == (2, 1, "leader")
+    ask(leader, 1, put(1))
+    leader.settle()
+    leader.acknowledge()
+    leader.loop.turn()
+    assert leader.store.get_raft_status() == RaftStatus(1, 2, 1, "leader", 3, 3)
+
+
+def test_a_reply_never_combines_a_new_role_with_the_details_of_the_old_one(leader: Runtime) -> None:
+    def publish_during_a_request(details: Any) -> None:
+        replies.append(threads.submit(board.answer, "status"))
+        wait(replies, timeout=0.1)  # without the lock, the request would finish here
+        publish(details)
+
+    leader.loop.turn()
+    board, replies = leader.status_board, []
+    assert board.answer("status")["progress"]
+    publish, board.publish = board.publish, publish_during_a_request
+    with ThreadPoolExecutor() as threads:
+        leader.receive(RequestVoteReply(sender=2, to=1, term=9))
+    reply = replies[0].result()
+    assert (reply["state"], reply["progress"]) == ("follower", [])
 
 
 def test_the_full_status_contains_the_identity_and_the_uptime_of_the_node(
     settings: Settings,
 ) -> None:
-    clock = Clock()
-    board = StatusBoard(settings, started(3), clock)
-    clock.now_s += 12.5
+    board = Board(settings)
+    board.clock.now_s += 12.5
     board.show_members([MemberInfo(1, "voter", "member", *"pcts", 99, 0, "", "", "")])
     answer = board.answer("status")
     assert answer["engine"] == "memory"
@@ -84,18 +114,16 @@ def test_the_full_status_contains_the_identity_and_the_uptime_of_the_node(
 
 
 def test_the_full_status_shows_for_how_long_the_node_has_done_nothing(settings: Settings) -> None:
-    clock = Clock()
-    board = StatusBoard(settings, started(1), clock)
-    clock.now_s += 20.0
-    board.publish(LEADING, DETAILS)
-    clock.now_s += 12.5
-    board.publish(LEADING)
+    board = Board(settings)
+    board.clock.now_s += 20.0
+    board.publish(DETAILS)
+    board.clock.now_s += 12.5
     assert board.answer("status")["age_s"] == 12.5
 
 
 def test_an_unknown_method_gets_an_error_that_repeats_little_of_it(settings: Settings) -> None:
     with pytest.raises(UnknownMethod, match="raft_status, status and time_series") as caught:
-        StatusBoard(settings, started(1)).answer("x" * 10_000)
+        Board(settings).answer("x" * 10_000)
     assert len(str(caught.value)) < 200
 
 

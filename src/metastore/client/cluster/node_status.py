@@ -5,13 +5,12 @@ node/monitoring/status_board.py builds the reply. Sizes are in bytes.
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, NotRequired, TypedDict, cast
+from typing import Any, Literal, NotRequired, TypedDict, cast
 
 from metastore.health.findings import Finding
 from metastore.health.verdict import judge_node
+from metastore.transport.protocol.raft_status import RaftState
 from metastore.transport.protocol.raft_status import RaftStatus as RaftStatus
-
-UNREACHABLE = "unreachable"
 
 
 class MemberReply(TypedDict):
@@ -37,7 +36,7 @@ class StatusReply(TypedDict):
     node_id: int
     term: int
     leader_id: int
-    state: str
+    state: RaftState
     applied: int
     commit: int
     version: str
@@ -96,6 +95,8 @@ class NodeStatus(RaftStatus):
         details: The whole reply of the node, or None if there is an error.
     """
 
+    # Wider than in RaftStatus, because this record also describes a node that did not reply.
+    state: RaftState | Literal["unreachable"]  # type: ignore[assignment]
     error: str = ""
     version: str = ""
     engine: str = ""
@@ -133,4 +134,4 @@ def decode_status(node_id: int, reply: Mapping[str, Any]) -> NodeStatus:
 
 
 def _unreachable(node_id: int, error: str) -> NodeStatus:
-    return NodeStatus(node_id, 0, 0, UNREACHABLE, 0, 0, error)
+    return NodeStatus(node_id, 0, 0, "unreachable", 0, 0, error)

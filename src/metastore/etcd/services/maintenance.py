@@ -1,6 +1,8 @@
 """etcd's Maintenance service: status with the real term and leader, alarms, hashes, snapshots.
 
-All status values come from the node's status socket, which replies even without a leader.
+All status values come from the node's status socket, which replies even without a leader, and
+takes the Raft fields from `Store.get_raft_status()`.
+
 Defragmentation does nothing, because the engines release unused space automatically.
 """
 
