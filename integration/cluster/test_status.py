@@ -1,11 +1,33 @@
 """The status of a node in every state."""
 
+from contextlib import closing
+from typing import Any
+
 import pytest
 
-from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
+from integration.etcd.gateway_calls import Calls
+from integration.support.gateways import START_S, get_json
+from integration.support.node_changes import FAKE_STATUS
+from integration.support.node_processes import BOTH_ENGINES, NodeProcesses, ask_status
 from metastore.testing.waiting import eventually
 
 pytestmark = BOTH_ENGINES
+
+
+def test_every_status_reply_comes_from_the_raft_node_of_the_store(make_gateways: Any) -> None:
+    cluster = make_gateways(1)
+    cluster.faults[1] = ["--change", "fake raft node"]
+    cluster.start()
+    with closing(Calls(cluster.urls[1])) as calls:
+        eventually("the gateway serves", lambda: get_json(cluster.urls[1], "/version"), START_S)
+        etcd = calls.call("etcdserverpb.Maintenance.Status", {})
+    assert (etcd["raftTerm"], etcd["leader"], etcd["header"]["raft_term"]) == ("5", "7", "5")
+    assert (etcd["raftAppliedIndex"], etcd["raftIndex"]) == ("100", "101")
+    socket, fields = cluster.address(1, "status"), FAKE_STATUS.as_dict()
+    assert ask_status(socket, "raft_status", 10_000) == fields
+    assert ask_status(socket, "status", 10_000).items() >= fields.items()
+    with cluster.client() as client:
+        assert client.get_raft_status() == FAKE_STATUS
 
 
 @pytest.mark.long

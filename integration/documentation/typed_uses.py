@@ -77,6 +77,9 @@ def administration(client: Client) -> RaftStatus:
     client.admin.member_add(4, "host", role="lerner")  # wrong
     client.admin.status(tiemout_s=1)  # wrong
     str(status.trem)  # wrong
+    assert_type(status.state == "unreachable", bool)
+    assert_type(client.get_raft_status(1), RaftStatus)
+    RaftStatus(1, 2, 1, "laeder", 3, 3)  # wrong
     return status
 
 

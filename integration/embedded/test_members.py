@@ -64,6 +64,22 @@ def test_open_returns_without_a_quorum_and_members_stay_until_they_are_stopped(
     assert programs.open("m0").get("key").text == "value"  # with the remembered settings
 
 
+def test_the_raft_status_of_a_folder_comes_only_from_its_own_node(
+    programs: Programs, members: list[str], secret_file: Path
+) -> None:
+    def open_member(number: int) -> metastore.Client:
+        options = {"members": members, "address": members[number], "secret_file": secret_file}
+        return programs.open(f"m{number}", **options)
+
+    second = open_member(1)
+    without_quorum = second.get_raft_status()
+    assert (without_quorum.node_id, without_quorum.leader_id) == (2, 0)
+    open_member(0)
+    open_member(2).put("key", "value", timeout_s=30)
+    assert second.get_raft_status(3).node_id == 3
+    assert second.get_raft_status().node_id == 2
+
+
 def test_a_store_grows_from_one_machine_to_three_while_an_old_worker_runs(
     programs: Programs, members: list[str], secret_file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,4 +1,4 @@
-"""Named changes that break a part of a node, or make it a node of the next release.
+"""Named changes that break or replace a part of a node, or make it a node of the next release.
 
 `faulty_node.py --change NAME` applies one change before the node starts. A broken part raises an
 exception at its first task.
@@ -17,6 +17,7 @@ from metastore.node.storage.disk import DiskWriter
 from metastore.transport.handshakes import HandshakeMonitor, ZapHandler
 from metastore.transport.protocol import schema, versions
 from metastore.transport.protocol.operations import Operation
+from metastore.transport.protocol.raft_status import RaftStatus
 from metastore.transport.protocol.results import PutOk
 from metastore.transport.protocol.schema import StoreOperation
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver
@@ -69,4 +70,20 @@ def _know_more() -> None:
     State._operations = with_one_more  # type: ignore[method-assign]
 
 
-CHANGES = BROKEN | {"next release": _know_more}
+FAKE_STATUS = RaftStatus(node_id=1, term=5, leader_id=7, state="follower", applied=100, commit=101)
+
+
+def _fake_raft_node() -> None:
+    """Gives the store of an open node a fake Raft node. The real one keeps running."""
+    from metastore.engines.tests.engines_under_test import StubNode  # slow: it imports pytest
+
+    begin = Node.begin
+
+    def begin_with_fake(node: Node) -> None:
+        begin(node)
+        node.store.set_raft_node(StubNode(FAKE_STATUS))
+
+    Node.begin = begin_with_fake  # type: ignore[method-assign]
+
+
+CHANGES = BROKEN | {"next release": _know_more, "fake raft node": _fake_raft_node}

@@ -267,7 +267,7 @@ class ClientEnvironment:
         """Does nothing."""
 
     def ask_statuses(
-        self, addresses: Sequence[str], limit_s: float, security: ClientSecurity | None
+        self, addresses: Sequence[str], limit_s: float, security: ClientSecurity | None, method: str
     ) -> dict[str, dict[str, Any]]:
         """Raises ClientMisused, because status sockets are not simulated."""
         raise ClientMisused("status sockets are not simulated; ask the simulated nodes themselves")

@@ -2,6 +2,7 @@
 
     client, aio/        the class Client with all its calls, for threads and for asyncio
     admin, pipeline     `client.admin`, and pipelined requests
+    raft_status         `get_raft_status`: the term and the leader as one node sees them
     jobs/               `every` and `once`: jobs that run in one process
     activity/           lists jobs, queues and locks, and acts on them
     queues/             queues of messages, and their consumers

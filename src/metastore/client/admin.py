@@ -54,7 +54,7 @@ class AdminBackend(Backend, Protocol):
         ...
 
     async def ask_statuses(
-        self, addresses: Sequence[str], limit_s: float
+        self, addresses: Sequence[str], limit_s: float, method: str
     ) -> dict[str, dict[str, Any]]: ...
 
 
@@ -89,7 +89,7 @@ class BaseAdmin(ProcessBound):
         nodes = await self._known_nodes(timeout_s)
         addresses = [node.status for node in nodes]
         replies = await self._backend.ask_statuses(
-            addresses, max(0, deadline - self._backend.now())
+            addresses, max(0, deadline - self._backend.now()), "status"
         )
         return {node.node_id: decode_status(node.node_id, replies[node.status]) for node in nodes}
 

@@ -57,6 +57,7 @@ from metastore.client.paging import scan_pages
 from metastore.client.pipeline import WINDOW_COUNT, Pipeline
 from metastore.client.process_bound import ProcessBound
 from metastore.client.queues.queue import ATTEMPTS_MAX, RETRY_DELAY_S, Queue
+from metastore.client.raft_status import read_raft_status
 from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.barrier import Barrier
 from metastore.client.recipes.contender import TTL_S
@@ -86,6 +87,7 @@ from metastore.client.target import Target, find_target
 from metastore.client.watch import Event, EventKind, Feed, Watch, make_stream, open_watch
 from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.raft_status import RaftStatus
 
 TIMEOUT_S = 5.0
 # Each request leaves space for a session header, which counts as one operation.
@@ -1018,6 +1020,26 @@ class Client(BaseClient):
         """
         return run(activity_of(self._make_backend()))
 
+    def get_raft_status(
+        self, node_id: int | None = None, *, timeout_s: float | timedelta | None = None
+    ) -> RaftStatus:
+        """Returns the Raft term, leader and state as one node sees them. Works without a quorum.
+
+        Use `admin.status` for the detailed status of all nodes.
+
+        Args:
+            node_id: The node to ask. Defaults to the folder's own node if this client has opened a
+                folder, and otherwise to any node that replies. A pinned client chooses only among
+                its endpoints.
+            timeout_s: The timeout in seconds. Defaults to the client's timeout.
+
+        Raises:
+            InvalidRequest: No known member has this ID.
+            Unavailable: The node did not reply in time.
+            PermissionDenied: This client's token has been revoked.
+        """
+        return run(read_raft_status(BlockingBackend(self), node_id, self._limit(timeout_s)))
+
     def registry(self, name: str | bytes) -> Registry:
         """Returns a registry of workers, for service discovery."""
         return Registry(self, name)
@@ -1187,10 +1209,10 @@ class BlockingBackend(Backend):
         return self._client._driver.wait(is_done, self.now() + limit_s, asks=True)
 
     async def ask_statuses(
-        self, addresses: Sequence[str], limit_s: float
+        self, addresses: Sequence[str], limit_s: float, method: str
     ) -> dict[str, dict[str, Any]]:
         client = self._client
-        return client._environment.ask_statuses(addresses, limit_s, client._security)
+        return client._environment.ask_statuses(addresses, limit_s, client._security, method)
 
     def is_refused(self) -> bool:
         return self.discovery.is_refused

@@ -133,9 +133,9 @@ class SocketEnvironment:
         """Does nothing, because the context is shared."""
 
     def ask_statuses(
-        self, addresses: Sequence[str], limit_s: float, security: ClientSecurity | None
+        self, addresses: Sequence[str], limit_s: float, security: ClientSecurity | None, method: str
     ) -> dict[str, dict[str, Any]]:
-        return ask_statuses(self._context, addresses, limit_s, security)
+        return ask_statuses(self._context, addresses, limit_s, security, method)
 
 
 def _run(reference: "weakref.ref[Background]", wake_ups: "queue.SimpleQueue[None]") -> None:

@@ -48,6 +48,7 @@ from metastore.client.ops import Operation
 from metastore.client.paging import scan_pages
 from metastore.client.process_bound import AsyncOnly
 from metastore.client.queues.queue import ATTEMPTS_MAX, RETRY_DELAY_S, AsyncQueue
+from metastore.client.raft_status import read_raft_status
 from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.barrier import AsyncBarrier
 from metastore.client.recipes.contender import TTL_S
@@ -75,6 +76,7 @@ from metastore.client.results import (
 )
 from metastore.client.watch import EventKind, Feed, make_stream
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.raft_status import RaftStatus
 
 T = TypeVar("T")
 
@@ -633,6 +635,15 @@ class Client(BaseClient, AsyncOnly):
         """
         return await activity_of(self._make_backend())
 
+    async def get_raft_status(
+        self, node_id: int | None = None, *, timeout_s: float | timedelta | None = None
+    ) -> RaftStatus:
+        """Returns the Raft term, leader and state as one node sees them. Works without a quorum.
+
+        See `metastore.Client.get_raft_status` for details.
+        """
+        return await read_raft_status(AsyncBackend(self), node_id, self._limit(timeout_s))
+
     def registry(self, name: str | bytes) -> AsyncRegistry:
         """Returns a registry of workers, for service discovery."""
         return AsyncRegistry(self, name)
@@ -750,11 +761,11 @@ class AsyncBackend(Backend):
         return await self._client._bridge.wait(is_done, limit_s, asks=True)
 
     async def ask_statuses(
-        self, addresses: Sequence[str], limit_s: float
+        self, addresses: Sequence[str], limit_s: float, method: str
     ) -> dict[str, dict[str, Any]]:
         client = self._client
         return await asyncio.to_thread(
-            client._environment.ask_statuses, addresses, limit_s, client._security
+            client._environment.ask_statuses, addresses, limit_s, client._security, method
         )
 
     def is_refused(self) -> bool:

@@ -65,6 +65,7 @@ class Discovery:
         self.limits: dict[str, RequestLimits] = {}  # endpoint -> what its node accepts
         self._of_folder: MemberAddresses | None = None  # the node that answers in a given folder
         self._members_source_id = 0  # the node that reported `members`
+        self.status_source_id = 0  # the node that last replied to `get_raft_status`
         self.reason = "no node has been reached yet"  # why there is no leader to send requests to
         self.local_failure: Callable[[], str] = str  # see ClientEnvironment
         # The error of a node that refused this client permanently.
@@ -119,6 +120,20 @@ class Discovery:
         # Include every endpoint that answers, even if the latest member list does not contain it
         # yet.
         return tuple(dict.fromkeys((*self.given, *reported, *self._node_of)))
+
+    def status_sockets(self, node_id: int | None) -> list[str]:
+        """Returns the status sockets that `get_raft_status(node_id)` may ask, beginning with the
+        node that replied last. Any thread may call this method."""
+        members = list(self.members.values())
+        if node_id is not None:
+            return [member.status for member in members if member.node_id == node_id]
+        if (folder := folder_or_none(self.given[0])) is not None:
+            return [folder_status(folder)]
+        if self.is_pinned:
+            pinned = {self._node_of.get(endpoint) for endpoint in self.given}
+            members = [member for member in members if member.node_id in pinned]
+        first_id = self.status_source_id or self._members_source_id
+        return [one.status for one in sorted(members, key=lambda one: one.node_id != first_id)]
 
     def explain(self, reason: str) -> str:
         """Returns the text for a call that has timed out for this reason. If the node of the

@@ -133,7 +133,7 @@ class ClientEnvironment(Protocol):
         ...
 
     def ask_statuses(
-        self, addresses: Sequence[str], limit_s: float, security: ClientSecurity | None
+        self, addresses: Sequence[str], limit_s: float, security: ClientSecurity | None, method: str
     ) -> dict[str, dict[str, Any]]:
         """Returns the replies of the status sockets, by address; see status_client.py."""
         ...

@@ -1,0 +1,107 @@
+"""Which node `get_raft_status` asks, and what it raises."""
+
+import asyncio
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from metastore import (
+    Client,
+    ClientClosed,
+    InvalidRequest,
+    PermissionDenied,
+    RaftStatus,
+    Unavailable,
+    aio,
+)
+from metastore.client.tests.fake_node import WAIT_S, FakeNode
+from metastore.transport.protocol.envelope import ErrorCode
+
+
+def test_both_clients_get_the_status_of_a_given_node_without_a_leader(make_cluster: Any) -> None:
+    async def ask() -> RaftStatus:
+        async with aio.Client(cluster[1].address) as client:
+            return await client.namespace("shop/").get_raft_status(2)
+
+    cluster = make_cluster(3, leader_id=0)
+    with Client(cluster[1].address) as client:
+        assert client.get_raft_status(3) == RaftStatus(3, 7, 0, "follower", 12, 12)
+    assert asyncio.run(ask()) == RaftStatus(2, 7, 0, "follower", 12, 12)
+
+
+def test_a_silent_node_is_skipped_and_does_not_delay_the_next_call(
+    make_cluster: Any, unused_socket: str
+) -> None:
+    cluster = make_cluster(2)
+    cluster[1].status_address = unused_socket
+    with Client(cluster[1].address) as client:
+        assert client.get_raft_status(timeout_s=2).node_id == 2
+        client._environment.ask_statuses = ask = Mock(wraps=client._environment.ask_statuses)
+        assert client.get_raft_status().node_id == 2
+        assert ask.call_count == 1
+        with pytest.raises(Unavailable, match=f"node 1 did not report .*{unused_socket}"):
+            client.get_raft_status(1, timeout_s=0.2)
+
+
+def test_a_pinned_client_does_not_fall_back_to_another_node(make_cluster: Any) -> None:
+    cluster = make_cluster(2)
+    with Client(cluster[2].address, is_pinned=True) as client:
+        assert client.get_raft_status().node_id == 2
+        cluster[2].stop()
+        with pytest.raises(Unavailable, match="no node reported"):
+            client.get_raft_status(timeout_s=0.3)
+
+
+def test_a_node_is_unknown_until_it_becomes_a_member(cluster: Any) -> None:
+    with Client(cluster[1].address) as client:
+        client.get_raft_status()
+        with pytest.raises(InvalidRequest, match=r"node 2 is unknown.*\[1\]"):
+            client.get_raft_status(2, timeout_s=0.2)
+        cluster.nodes.append(FakeNode(cluster, 2))
+        assert client.get_raft_status(2).node_id == 2
+
+
+def test_a_node_that_has_moved_is_not_confused_with_the_node_at_its_old_address(
+    make_cluster: Any,
+) -> None:
+    cluster = make_cluster(2)
+    new_address, cluster[2].status_address = cluster[2].status_address, cluster[1].status_address
+    with Client(cluster[1].address) as client:
+        client.admin.known_nodes()
+        cluster[2].status_address = new_address
+        assert client.get_raft_status(2, timeout_s=WAIT_S).node_id == 2
+
+
+@pytest.mark.parametrize("reply", [{}, {"error": 1}, {"node_id": 1}])
+def test_a_reply_that_is_not_a_status_is_skipped(make_cluster: Any, reply: Any) -> None:
+    cluster = make_cluster(2)
+    cluster[1]._status_answer = lambda: reply
+    with Client(cluster[1].address) as client:
+        assert client.get_raft_status().node_id == 2
+
+
+@pytest.mark.parametrize("node_id", [0, -1, "1", True])
+def test_an_invalid_node_id_is_refused(unused_address: str, node_id: Any) -> None:
+    with Client(unused_address) as client, pytest.raises(InvalidRequest, match="node_id"):
+        client.get_raft_status(node_id)
+
+
+def test_a_node_of_an_unreachable_cluster_is_unavailable_and_not_unknown(
+    unused_address: str,
+) -> None:
+    with Client(unused_address) as client, pytest.raises(Unavailable):
+        client.get_raft_status(1, timeout_s=0.2)
+
+
+def test_a_refused_client_gets_the_refusal(cluster: Any) -> None:
+    cluster.greeting_error = ErrorCode.PERMISSION_DENIED
+    with Client(cluster[1].address) as client, pytest.raises(PermissionDenied):
+        client.get_raft_status()
+
+
+def test_a_closed_client_raises(cluster: Any) -> None:
+    with Client(cluster[1].address) as client:
+        client.get_raft_status()
+    with pytest.raises(ClientClosed):
+        client.get_raft_status()
