@@ -2,7 +2,7 @@
 """Starts a local cluster of real node processes, prints its addresses, and runs until Ctrl-C.
 
     python3 scripts/launch_local_cluster.py [--nodes N] [--engine memory|rocksdb] [--data-dir DIR]
-                                            [--base-port P] [--keys] [--etcd] [--detach]
+                                            [--base-port P] [--secret] [--etcd] [--detach]
     python3 scripts/launch_local_cluster.py --stop [--data-dir DIR]
     python3 scripts/launch_local_cluster.py --start NODE_ID [--data-dir DIR]
 

@@ -23,11 +23,20 @@ if TYPE_CHECKING:
     from metastore.client.connections.client_keys import ClientSecurity
 
 WATCH_SECONDS = 1.0
+NO_REPLY = (
+    "No status socket replied at {}.\n"
+    "This script expects a node's base port, as in the launcher's \"address\" column, and adds 2."
+)
 
 
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="Show the RaftStatus of nodes.")
-    parser.add_argument("addresses", nargs="+", metavar="ADDRESS", help="HOST or HOST:PORT")
+    parser.add_argument(
+        "addresses",
+        nargs="+",
+        metavar="ADDRESS",
+        help="HOST or HOST:PORT, with the node's base port",
+    )
     parser.add_argument("--json", action="store_true", help="print one line of JSON per node")
     parser.add_argument("--watch", action="store_true", help="repeat every second, until Ctrl-C")
     parser.add_argument(
@@ -70,6 +79,8 @@ def show(options: argparse.Namespace, security: "ClientSecurity | None") -> bool
     else:
         table = status.status_table(replies, {"address": options.addresses})
         print(table, *verdict.lines(), sep="\n", flush=True)
+    if all(reply.get("error", {}).get("code") == "no_reply" for reply in replies):
+        print(NO_REPLY.format(", ".join(options.sockets)), file=sys.stderr, flush=True)
     return verdict.health.name == "HEALTHY"
 
 

@@ -72,7 +72,7 @@ def test_the_launcher_lists_its_nodes_reports_a_killed_node_and_stops_on_ctrl_c(
             assert message.count(" follower ") == 2
             assert message.count(" leader ") == 1
             laid = recorded(directory)
-            assert all(node.address in message for node in laid.nodes)
+            assert all(node.address in message and node.status in message for node in laid.nodes)
             os.kill(laid.node(2).pid, signal.SIGKILL)
             obituary = read_until(launcher, "To restart it")
             assert "node 2 was killed by signal 9" in obituary
@@ -137,8 +137,8 @@ def test_a_cluster_with_a_secret_uses_the_same_one_after_a_restart(directory: Pa
     secret = read_secret_file(laid.secret_file)[0].value.hex()
     assert secret not in launched.stdout + (directory / "cluster.json").read_text()
     assert run("zmq_status.py", laid.node(1).address).returncode == 1
-    with_keys = ("--secret-file", laid.secret_file)
-    assert run("zmq_status.py", laid.node(1).address, *with_keys).returncode == 0
+    (pasted,) = (line for line in launched.stdout.splitlines() if "zmq_status.py" in line)
+    subprocess.run(["sh", "-c", pasted], env=ENVIRONMENT, check=True)
     assert run("launch_local_cluster.py", "--stop", *where).returncode == 0
     started = run("launch_local_cluster.py", "--start", "1", *where)  # without the option --secret
     assert started.returncode == 0, started.stderr
@@ -166,6 +166,14 @@ def test_a_cluster_with_gateways_prints_their_urls_and_serves_etcd_clients(direc
     again = run("launch_local_cluster.py", *place, "--detach")
     assert recorded(directory).nodes[0].etcd in again.stdout
     assert run("launch_local_cluster.py", *place, "--stop").returncode == 0
+
+
+def test_the_status_script_names_the_port_at_which_nobody_replied() -> None:
+    asked = run("zmq_status.py", "--json", "127.0.0.1:1")
+    assert asked.returncode == 1
+    assert json.loads(asked.stdout)["address"] == "127.0.0.1:1"
+    assert "tcp://127.0.0.1:3" in asked.stderr
+    assert "base port" in asked.stderr
 
 
 def test_a_missing_secret_file_is_refused(tmp_path: Path) -> None:

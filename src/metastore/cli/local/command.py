@@ -180,7 +180,9 @@ def _table(nodes: Sequence[NodeLayout], replies: Sequence[dict[str, Any]]) -> st
     more: dict[str, Sequence[object]] = {"pid": [node.pid for node in nodes]}
     if any(node.etcd for node in nodes):
         more["etcd endpoint"] = [node.etcd for node in nodes]
-    return status.status_table(replies, more | {"address": [node.address for node in nodes]})
+    more["address"] = [node.address for node in nodes]
+    more["status socket (REQ)"] = [node.status for node in nodes]
+    return status.status_table(replies, more)
 
 
 def start_command(directory: Path, node_id: int | str) -> str:
@@ -193,9 +195,11 @@ def tool() -> str:
     found = shutil.which("metastore")
     if found is not None and Path(found) == command:
         return "metastore"
-    if command.is_relative_to(Path.cwd()):
-        command = command.relative_to(Path.cwd())
-    return str(command)
+    return _short(command)
+
+
+def _short(path: Path) -> str:
+    return str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path)
 
 
 @click.command()
@@ -338,14 +342,20 @@ def _next_steps(directory: Path, layout: ClusterLayout) -> str:
     login = (
         f"  export ETCDCTL_USER=me ETCDCTL_PASSWORD=$({command.strip()} token create me --admin)"
     )
+    addresses = [node.address for node in layout.nodes]
+    # The script exists only in a checkout, beside scripts/launch_local_cluster.py.
+    script = Path(sys.argv[0]).parent / "zmq_status.py"
+    secret = ["--secret-file", layout.secret_file] if layout.secret_file else []
+    zmq_status = shlex.join([_short(Path(sys.executable)), _short(script), *addresses, *secret])
     return "\n".join(
         (
             "Try next, in another terminal:",
-            f"  export METASTORE_ENDPOINTS={','.join(node.address for node in layout.nodes)}",
+            f"  export METASTORE_ENDPOINTS={','.join(addresses)}",
             *([f"  export METASTORE_SECRET_FILE={secret_file}"] if layout.secret_file else []),
             f"{command} put greeting hello",
             f"{command} get greeting",
             f"{command} status",
+            *([f"  {zmq_status}"] if script.exists() else []),
             *([login] if urls and layout.secret_file else []),
             *([f"  etcdctl --endpoints={urls} endpoint status -w table"] if urls else []),
             *([f"Dashboard: {urls.partition(',')[0]}/dashboard/"] if urls else []),
