@@ -25,7 +25,8 @@ if TYPE_CHECKING:
 WATCH_SECONDS = 1.0
 NO_REPLY = (
     "No status socket replied at {}.\n"
-    "This script expects a node's base port, as in the launcher's \"address\" column, and adds 2."
+    "This script expects a node's base port, as in the launcher's \"address\" column, and "
+    "adds 2 to get the status port."
 )
 
 

@@ -43,7 +43,6 @@ def test_both_stores_print_what_the_comments_of_the_example_say() -> None:
 
 
 @BOTH_ENGINES
-@pytest.mark.skipif(shutil.which("etcdctl") is None, reason="etcdctl is not installed")
 def test_all_clients_agree_on_the_new_term_and_leader_after_the_leader_is_killed(
     launcher_output: list[str], tmp_path: Path
 ) -> None:
@@ -71,6 +70,8 @@ def test_all_clients_agree_on_the_new_term_and_leader_after_the_leader_is_killed
     replies = map(json.loads, run(f"{pasted} --json", ENVIRONMENT)[:2])
     assert [(one["term"], one["leader_id"]) for one in replies] == [(term, leader_id)] * 2
 
+    if shutil.which("etcdctl") is None:
+        pytest.skip("etcdctl is not installed")
     ((_, text),) = blocks(PAGE, "console")
     ((command, _),) = transcript(text)
     command = command.replace("http://127.0.0.1:7013", first.etcd).replace("table", "json")

@@ -267,10 +267,15 @@ class ClientEnvironment:
         """Does nothing."""
 
     def ask_statuses(
-        self, addresses: Sequence[str], limit_s: float, security: ClientSecurity | None, method: str
+        self, addresses: Sequence[str], limit_s: float, security: ClientSecurity | None
     ) -> dict[str, dict[str, Any]]:
         """Raises ClientMisused, because status sockets are not simulated."""
         raise ClientMisused("status sockets are not simulated; ask the simulated nodes themselves")
+
+    def ask_raft_status(
+        self, address: str, limit_s: float, security: ClientSecurity | None
+    ) -> dict[str, Any]:
+        return self.ask_statuses([address], limit_s, security)[address]
 
 
 class BackgroundRunner:

@@ -54,8 +54,10 @@ class AdminBackend(Backend, Protocol):
         ...
 
     async def ask_statuses(
-        self, addresses: Sequence[str], limit_s: float, method: str
+        self, addresses: Sequence[str], limit_s: float
     ) -> dict[str, dict[str, Any]]: ...
+
+    async def ask_raft_status(self, address: str, limit_s: float) -> dict[str, Any]: ...
 
 
 class BaseAdmin(ProcessBound):
@@ -89,7 +91,7 @@ class BaseAdmin(ProcessBound):
         nodes = await self._known_nodes(timeout_s)
         addresses = [node.status for node in nodes]
         replies = await self._backend.ask_statuses(
-            addresses, max(0, deadline - self._backend.now()), "status"
+            addresses, max(0, deadline - self._backend.now())
         )
         return {node.node_id: decode_status(node.node_id, replies[node.status]) for node in nodes}
 

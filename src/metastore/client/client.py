@@ -1029,8 +1029,8 @@ class Client(BaseClient):
 
         Args:
             node_id: The node to ask. Defaults to the folder's own node if this client has opened a
-                folder, and otherwise to any node that replies. A pinned client chooses only among
-                its endpoints.
+                folder, and otherwise to any node that replies (for a pinned client, any of its
+                endpoints).
             timeout_s: The timeout in seconds. Defaults to the client's timeout.
 
         Raises:
@@ -1209,10 +1209,13 @@ class BlockingBackend(Backend):
         return self._client._driver.wait(is_done, self.now() + limit_s, asks=True)
 
     async def ask_statuses(
-        self, addresses: Sequence[str], limit_s: float, method: str
+        self, addresses: Sequence[str], limit_s: float
     ) -> dict[str, dict[str, Any]]:
         client = self._client
-        return client._environment.ask_statuses(addresses, limit_s, client._security, method)
+        return client._environment.ask_statuses(addresses, limit_s, client._security)
+
+    async def ask_raft_status(self, address: str, limit_s: float) -> dict[str, Any]:
+        return self._client._environment.ask_raft_status(address, limit_s, self._client._security)
 
     def is_refused(self) -> bool:
         return self.discovery.is_refused

@@ -1,5 +1,6 @@
 """Implements `get_raft_status` for both clients, with the status sockets that `admin` uses."""
 
+import re
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
@@ -39,10 +40,11 @@ async def read_raft_status(
         if node_id and not addresses and (known := sorted(discovery.members)):
             raise InvalidRequest(f"node {node_id} is unknown; pass one of the node IDs {known}")
         for address in addresses:
-            share_s = min(left_s(), limit_s / len(addresses))
-            reply = (await backend.ask_statuses([address], share_s, "raft_status"))[address]
+            share_s = left_s(min(STATUS_TIMEOUT_S, limit_s / len(addresses)))
+            reply = await backend.ask_raft_status(address, share_s)
             if not (problem := _problem_of(reply, node_id)):
-                discovery.status_source_id = reply["node_id"]
+                if node_id is None:
+                    discovery.status_source_id = reply["node_id"]
                 return RaftStatus(**{name: reply[name] for name in RaftStatus.__annotations__})
             problems.setdefault(address, f"{address}: {problem}" if address else problem)
         await backend.probe_nodes(lambda: False, left_s(REFRESH_S))
@@ -56,6 +58,8 @@ async def read_raft_status(
 def _problem_of(reply: Mapping[str, Any], node_id: int | None) -> str:
     """Returns why the reply is not the requested status, or ""."""
     match reply:
+        case {"error": {"code": "no_reply", "message": str(message)}}:
+            return re.sub(r" within \S+ s", "", message)  # the duration of only one attempt
         case {"error": {"message": message}}:
             return str(message)
     if not reply.keys() >= RaftStatus.__annotations__.keys():

@@ -133,9 +133,17 @@ class SocketEnvironment:
         """Does nothing, because the context is shared."""
 
     def ask_statuses(
-        self, addresses: Sequence[str], limit_s: float, security: ClientSecurity | None, method: str
+        self, addresses: Sequence[str], limit_s: float, security: ClientSecurity | None
     ) -> dict[str, dict[str, Any]]:
-        return ask_statuses(self._context, addresses, limit_s, security, method)
+        return ask_statuses(self._context, addresses, limit_s, security)
+
+    def ask_raft_status(
+        self, address: str, limit_s: float, security: ClientSecurity | None
+    ) -> dict[str, Any]:
+        replies = ask_statuses(
+            self._context, [address], limit_s, security, "raft_status", refused_s=0
+        )
+        return replies[address]
 
 
 def _run(reference: "weakref.ref[Background]", wake_ups: "queue.SimpleQueue[None]") -> None:

@@ -32,6 +32,7 @@ from metastore.client.arguments import (
     to_timeout,
 )
 from metastore.client.client import BaseClient
+from metastore.client.cluster.status_client import STATUS_TIMEOUT_S
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.connection import PendingRequest, decode_call
 from metastore.client.connections.driver import Predicate
@@ -90,9 +91,11 @@ class Client(BaseClient, AsyncOnly):
     """
 
     _bridge: Bridge
+    _status_requests: dict[tuple[asyncio.AbstractEventLoop, str], asyncio.Future[dict[str, Any]]]
 
     def _set_up(self) -> None:
         self._bridge = Bridge(self._driver) if self._origin is None else self._origin._bridge
+        self._status_requests = {}
 
     @property
     def admin(self) -> AsyncAdmin:
@@ -761,12 +764,26 @@ class AsyncBackend(Backend):
         return await self._client._bridge.wait(is_done, limit_s, asks=True)
 
     async def ask_statuses(
-        self, addresses: Sequence[str], limit_s: float, method: str
+        self, addresses: Sequence[str], limit_s: float
     ) -> dict[str, dict[str, Any]]:
         client = self._client
         return await asyncio.to_thread(
-            client._environment.ask_statuses, addresses, limit_s, client._security, method
+            client._environment.ask_statuses, addresses, limit_s, client._security
         )
+
+    async def ask_raft_status(self, address: str, limit_s: float) -> dict[str, Any]:
+        """Shares one request among concurrent calls, so that a silent node occupies only one thread
+        of the application's executor."""
+        client, loop = self._client, asyncio.get_running_loop()
+        requests, key = client._status_requests, (loop, address)
+        if key not in requests:
+            ask = client._environment.ask_raft_status
+            requests[key] = loop.run_in_executor(
+                None, ask, address, STATUS_TIMEOUT_S, client._security
+            )
+            requests[key].add_done_callback(lambda _: requests.pop(key))
+        done, _ = await asyncio.wait([requests[key]], timeout=limit_s)
+        return done.pop().result() if done else {"error": {"message": "no reply"}}
 
     def is_refused(self) -> bool:
         return self.discovery.is_refused

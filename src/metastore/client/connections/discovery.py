@@ -65,7 +65,7 @@ class Discovery:
         self.limits: dict[str, RequestLimits] = {}  # endpoint -> what its node accepts
         self._of_folder: MemberAddresses | None = None  # the node that answers in a given folder
         self._members_source_id = 0  # the node that reported `members`
-        self.status_source_id = 0  # the node that last replied to `get_raft_status`
+        self.status_source_id = 0  # the node that `get_raft_status()` last chose
         self.reason = "no node has been reached yet"  # why there is no leader to send requests to
         self.local_failure: Callable[[], str] = str  # see ClientEnvironment
         # The error of a node that refused this client permanently.

@@ -133,7 +133,13 @@ class ClientEnvironment(Protocol):
         ...
 
     def ask_statuses(
-        self, addresses: Sequence[str], limit_s: float, security: ClientSecurity | None, method: str
+        self, addresses: Sequence[str], limit_s: float, security: ClientSecurity | None
     ) -> dict[str, dict[str, Any]]:
         """Returns the replies of the status sockets, by address; see status_client.py."""
+        ...
+
+    def ask_raft_status(
+        self, address: str, limit_s: float, security: ClientSecurity | None
+    ) -> dict[str, Any]:
+        """Returns one node's reply to `raft_status`, or an error at once if its port is closed."""
         ...

@@ -1,6 +1,7 @@
 """Which node `get_raft_status` asks, and what it raises."""
 
 import asyncio
+import socket
 from typing import Any
 from unittest.mock import Mock
 
@@ -37,11 +38,32 @@ def test_a_silent_node_is_skipped_and_does_not_delay_the_next_call(
     cluster[1].status_address = unused_socket
     with Client(cluster[1].address) as client:
         assert client.get_raft_status(timeout_s=2).node_id == 2
-        client._environment.ask_statuses = ask = Mock(wraps=client._environment.ask_statuses)
+        client._environment.ask_raft_status = ask = Mock(wraps=client._environment.ask_raft_status)
         assert client.get_raft_status().node_id == 2
         assert ask.call_count == 1
         with pytest.raises(Unavailable, match=f"node 1 did not report .*{unused_socket}"):
             client.get_raft_status(1, timeout_s=0.2)
+
+
+def test_asking_a_given_node_does_not_change_the_default_node(make_cluster: Any) -> None:
+    with Client(make_cluster(2)[1].address) as client:
+        assert [client.get_raft_status(n).node_id for n in (None, 2, None)] == [1, 2, 1]
+
+
+def test_a_burst_of_coroutines_shares_one_request_to_a_hanging_node(make_cluster: Any) -> None:
+    async def burst() -> None:
+        async with aio.Client(cluster[1].address, timeout_s=WAIT_S) as client:
+            await client.admin.known_nodes()
+            ask = Mock(wraps=client._environment.ask_raft_status)
+            client._environment.ask_raft_status = ask
+            statuses = await asyncio.gather(*(client.get_raft_status() for _ in range(50)))
+            assert {status.node_id for status in statuses} == {2}
+            assert [call.args[0] for call in ask.call_args_list].count(hanging) == 1
+
+    cluster = make_cluster(2)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        cluster[1].status_address = hanging = f"tcp://127.0.0.1:{server.getsockname()[1]}"
+        asyncio.run(burst())
 
 
 def test_a_pinned_client_does_not_fall_back_to_another_node(make_cluster: Any) -> None:
