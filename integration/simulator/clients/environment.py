@@ -20,7 +20,7 @@ from metastore.client.client import TIMEOUT_S
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.driver import Driver
-from metastore.client.connections.environment import Channel
+from metastore.client.connections.environment import Channel, Sleep
 from metastore.client.connections.watch_state import WatchState
 from metastore.client.errors import ClientClosed, ClientMisused
 from metastore.client.leases.background import Background
@@ -272,8 +272,8 @@ class ClientEnvironment:
         """Raises ClientMisused, because status sockets are not simulated."""
         raise ClientMisused("status sockets are not simulated; ask the simulated nodes themselves")
 
-    def ask_raft_status(
-        self, address: str, limit_s: float, security: ClientSecurity | None
+    async def ask_raft_status(
+        self, address: str, limit_s: float, security: ClientSecurity | None, sleep: Sleep
     ) -> dict[str, Any]:
         return self.ask_statuses([address], limit_s, security)[address]
 

@@ -1215,7 +1215,8 @@ class BlockingBackend(Backend):
         return client._environment.ask_statuses(addresses, limit_s, client._security)
 
     async def ask_raft_status(self, address: str, limit_s: float) -> dict[str, Any]:
-        return self._client._environment.ask_raft_status(address, limit_s, self._client._security)
+        environment, security = self._client._environment, self._client._security
+        return await environment.ask_raft_status(address, limit_s, security, self.sleep)
 
     def is_refused(self) -> bool:
         return self.discovery.is_refused

@@ -1,6 +1,5 @@
 """Implements `get_raft_status` for both clients, with the status sockets that `admin` uses."""
 
-import re
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
@@ -58,8 +57,6 @@ async def read_raft_status(
 def _problem_of(reply: Mapping[str, Any], node_id: int | None) -> str:
     """Returns why the reply is not the requested status, or ""."""
     match reply:
-        case {"error": {"code": "no_reply", "message": str(message)}}:
-            return re.sub(r" within \S+ s", "", message)  # the duration of only one attempt
         case {"error": {"message": message}}:
             return str(message)
     if not reply.keys() >= RaftStatus.__annotations__.keys():

@@ -17,10 +17,10 @@ from typing import Any
 import zmq
 
 from metastore.base import clock
-from metastore.client.cluster.status_client import ask_statuses
+from metastore.client.cluster.status_client import ask_raft_status, ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.driver import FOREVER_S
-from metastore.client.connections.environment import CannotConnect, Channel
+from metastore.client.connections.environment import CannotConnect, Channel, Sleep
 from metastore.client.connections.local_channel import LocalChannel
 from metastore.client.connections.sockets import (
     NO_DESCRIPTORS,
@@ -137,13 +137,10 @@ class SocketEnvironment:
     ) -> dict[str, dict[str, Any]]:
         return ask_statuses(self._context, addresses, limit_s, security)
 
-    def ask_raft_status(
-        self, address: str, limit_s: float, security: ClientSecurity | None
+    async def ask_raft_status(
+        self, address: str, limit_s: float, security: ClientSecurity | None, sleep: Sleep
     ) -> dict[str, Any]:
-        replies = ask_statuses(
-            self._context, [address], limit_s, security, "raft_status", refused_s=0
-        )
-        return replies[address]
+        return await ask_raft_status(self._context, address, limit_s, security, sleep)
 
 
 def _run(reference: "weakref.ref[Background]", wake_ups: "queue.SimpleQueue[None]") -> None:

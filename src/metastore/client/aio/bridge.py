@@ -9,7 +9,7 @@ import os
 import sys
 import warnings
 import weakref
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -25,6 +25,7 @@ from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError,
 from metastore.client.process_bound import ForkAware, abandon
 
 BLOCKED_S = 0.1  # by which a timer is late if the application has blocked the event loop
+STATUS_REQUESTS_MAX = 8  # in flight to one node
 
 Value = TypeVar("Value")
 Waiting: TypeAlias = "asyncio.Future[None]"
@@ -119,6 +120,10 @@ class Bridge(ForkAware):
         # Each with the time of the call, in seconds of the driver's `now()`.
         self._unsent: list[tuple[PendingRequest, Waiting, float]] = []
         self._window = WriteWindow()
+        # By address. Each status request has its own sockets, which a burst would exhaust.
+        self.status_slots: dict[str, asyncio.Semaphore] = defaultdict(
+            partial(asyncio.Semaphore, STATUS_REQUESTS_MAX)
+        )
         self._followers: dict[WatchState, Follower] = {}
         self._watches_count = 0  # watches that later calls must not overtake
         self._ended: Waiting | None = None
@@ -315,6 +320,7 @@ class Bridge(ForkAware):
         self._unsent.clear()
         self._followers.clear()
         self._callbacks.clear()
+        self.status_slots.clear()
         self._window = WriteWindow()
         # Set the loop before the flag, because the thread wakes the loop that it finds here.
         self._loop = loop

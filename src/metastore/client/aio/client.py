@@ -32,7 +32,6 @@ from metastore.client.arguments import (
     to_timeout,
 )
 from metastore.client.client import BaseClient
-from metastore.client.cluster.status_client import STATUS_TIMEOUT_S
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.connection import PendingRequest, decode_call
 from metastore.client.connections.driver import Predicate
@@ -91,11 +90,9 @@ class Client(BaseClient, AsyncOnly):
     """
 
     _bridge: Bridge
-    _status_requests: dict[tuple[asyncio.AbstractEventLoop, str], asyncio.Future[dict[str, Any]]]
 
     def _set_up(self) -> None:
         self._bridge = Bridge(self._driver) if self._origin is None else self._origin._bridge
-        self._status_requests = {}
 
     @property
     def admin(self) -> AsyncAdmin:
@@ -772,18 +769,15 @@ class AsyncBackend(Backend):
         )
 
     async def ask_raft_status(self, address: str, limit_s: float) -> dict[str, Any]:
-        """Shares one request among concurrent calls, so that a silent node occupies only one thread
-        of the application's executor."""
-        client, loop = self._client, asyncio.get_running_loop()
-        requests, key = client._status_requests, (loop, address)
-        if key not in requests:
-            ask = client._environment.ask_raft_status
-            requests[key] = loop.run_in_executor(
-                None, ask, address, STATUS_TIMEOUT_S, client._security
-            )
-            requests[key].add_done_callback(lambda _: requests.pop(key))
-        done, _ = await asyncio.wait([requests[key]], timeout=limit_s)
-        return done.pop().result() if done else {"error": {"message": "no reply"}}
+        client, deadline = self._client, self.now() + limit_s
+        sleep = partial(client._bridge.wait, lambda: False)  # raises when the client is closed
+        with suppress(TimeoutError):
+            async with asyncio.timeout(limit_s) as wait, client._bridge.status_slots[address]:
+                wait.reschedule(None)  # the request reports its own timeout, with the cause
+                return await client._environment.ask_raft_status(
+                    address, deadline - self.now(), client._security, sleep
+                )
+        return {"error": {"message": "no reply"}}
 
     def is_refused(self) -> bool:
         return self.discovery.is_refused

@@ -9,7 +9,7 @@ why a node refused the connection.
 import math
 import time
 from collections.abc import Iterable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +23,7 @@ from metastore.client.connections.client_keys import (
     ClientSecurity,
     why_failed,
 )
+from metastore.client.connections.environment import Sleep
 from metastore.client.connections.sockets import (
     NO_DESCRIPTORS,
     NO_SOCKET,
@@ -43,6 +44,7 @@ NO_ADDRESS = f"its address is not known; {ADD_ADDRESS}"
 NOT_LET_IN = "not_let_in"  # error code: the node is reachable, but refuses this client
 _MONITORED_EVENTS = HANDSHAKE_FAILURES | zmq.EVENT_CLOSED | zmq.EVENT_CONNECTED
 LOOKUP_POLL_S = 0.005  # seconds between two checks of a host name that is being resolved
+POLL_S_MIN, POLL_S_MAX = 0.001, 0.02  # between two checks for a reply to `raft_status`
 
 
 def ask_statuses(
@@ -85,6 +87,31 @@ def ask_statuses(
         or _error("no_reply", f"no reply within {round(limit_s, 2):g} s{question.failure_hint}")
         for question in questions
     }
+
+
+async def ask_raft_status(
+    context: "zmq.Context[zmq.Socket[bytes]]",
+    address: str,
+    timeout_s: float,
+    security: ClientSecurity | None,
+    sleep: Sleep,
+) -> dict[str, Any]:
+    """Returns one node's reply to `raft_status`. Returns {"error": …} after `timeout_s` seconds, or
+    at once if the node's port is closed.
+
+    Polls instead of blocking a thread, so that the request ends with the call, even if a coroutine
+    is cancelled or its client is closed."""
+    deadline, pause_s = time.monotonic() + timeout_s, POLL_S_MIN
+    with closing(_Question(context, address, security, "raft_status")) as question:
+        question.ask()
+        while question.reply is None:
+            if question.is_closed or time.monotonic() >= deadline:
+                return _error("no_reply", f"no reply{question.failure_hint}")
+            await sleep(pause_s)
+            pause_s = min(2 * pause_s, POLL_S_MAX)
+            if not question.is_resolving():
+                question.proceed()
+        return question.reply
 
 
 class _Question:

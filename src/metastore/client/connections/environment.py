@@ -5,11 +5,13 @@ its own implementation, and uses the rest of the client unchanged.
 """
 
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Protocol
 
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.transport.encryption.curve_keys import CurveClient
+
+Sleep = Callable[[float], Awaitable[object]]  # waits for a number of seconds
 
 
 class CannotConnect(Exception):
@@ -138,8 +140,8 @@ class ClientEnvironment(Protocol):
         """Returns the replies of the status sockets, by address; see status_client.py."""
         ...
 
-    def ask_raft_status(
-        self, address: str, limit_s: float, security: ClientSecurity | None
+    async def ask_raft_status(
+        self, address: str, limit_s: float, security: ClientSecurity | None, sleep: Sleep
     ) -> dict[str, Any]:
-        """Returns one node's reply to `raft_status`, or an error at once if its port is closed."""
+        """Returns one node's reply to `raft_status`; see status_client.py."""
         ...

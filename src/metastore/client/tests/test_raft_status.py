@@ -2,10 +2,12 @@
 
 import asyncio
 import socket
+from collections.abc import Iterator
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
+import zmq
 
 from metastore import (
     Client,
@@ -16,6 +18,7 @@ from metastore import (
     Unavailable,
     aio,
 )
+from metastore.client.aio.bridge import STATUS_REQUESTS_MAX
 from metastore.client.tests.fake_node import WAIT_S, FakeNode
 from metastore.transport.protocol.envelope import ErrorCode
 
@@ -50,20 +53,40 @@ def test_asking_a_given_node_does_not_change_the_default_node(make_cluster: Any)
         assert [client.get_raft_status(n).node_id for n in (None, 2, None)] == [1, 2, 1]
 
 
-def test_a_burst_of_coroutines_shares_one_request_to_a_hanging_node(make_cluster: Any) -> None:
-    async def burst() -> None:
-        async with aio.Client(cluster[1].address, timeout_s=WAIT_S) as client:
-            await client.admin.known_nodes()
-            ask = Mock(wraps=client._environment.ask_raft_status)
-            client._environment.ask_raft_status = ask
-            statuses = await asyncio.gather(*(client.get_raft_status() for _ in range(50)))
-            assert {status.node_id for status in statuses} == {2}
-            assert [call.args[0] for call in ask.call_args_list].count(hanging) == 1
-
+@pytest.fixture
+def hanging(make_cluster: Any) -> Iterator[Any]:
+    """Two nodes. The status port of node 1 accepts connections, but never replies."""
     cluster = make_cluster(2)
     with socket.create_server(("127.0.0.1", 0)) as server:
-        cluster[1].status_address = hanging = f"tcp://127.0.0.1:{server.getsockname()[1]}"
+        cluster[1].status_address = f"tcp://127.0.0.1:{server.getsockname()[1]}"
+        yield cluster
+
+
+def test_a_burst_of_calls_to_a_hanging_node_is_bounded_and_ends_with_the_client(
+    hanging: Any,
+) -> None:
+    async def burst() -> None:
+        async with aio.Client(hanging[1].address, timeout_s=WAIT_S, context=context) as client:
+            await client.admin.known_nodes()
+            calls = [asyncio.create_task(client.get_raft_status(1)) for _ in range(100)]
+            assert (await client.get_raft_status(2)).node_id == 2
+            with pytest.raises(Unavailable, match="no reply"):
+                await client.get_raft_status(1, timeout_s=0.1)
+            assert open_requests() <= STATUS_REQUESTS_MAX
+        assert open_requests() == 0
+        errors = await asyncio.gather(*calls, return_exceptions=True)
+        assert {type(error) for error in errors} <= {ClientClosed, Unavailable}
+
+    def open_requests() -> int:
+        return sum(not one.closed and one.type == zmq.REQ for one in list(context._sockets))
+
+    with zmq.Context() as context:
         asyncio.run(burst())
+
+
+def test_a_hanging_node_leaves_time_for_the_others(hanging: Any) -> None:
+    with Client(hanging[1].address) as client:
+        assert client.get_raft_status(timeout_s=2).node_id == 2
 
 
 def test_a_pinned_client_does_not_fall_back_to_another_node(make_cluster: Any) -> None:
