@@ -8,6 +8,7 @@ import itertools
 import os
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import TypeAlias
 
 import zmq
@@ -249,7 +250,8 @@ def close_monitor(monitor: Socket) -> None:
     if socket is not None and not socket.closed:
         # At an event without a reader, libzmq's I/O thread would block permanently. No TCP
         # connection of the context would work any more.
-        socket.disable_monitor()
+        with suppress(zmq.ContextTerminated):  # libzmq has already stopped the monitor
+            socket.disable_monitor()
     monitor.close(0)
 
 

@@ -1,6 +1,7 @@
 """Socket options: each replaces a default of libzmq that loses messages or queues too many."""
 
 import os
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -121,3 +122,17 @@ def test_a_socket_works_after_its_monitor_was_closed(context: zmq.Context[Any], 
         raw(f"tcp://127.0.0.1:{port}").send(b"hello")
         assert router.poll(20_000)
         assert router.recv_multipart()[1] == b"hello"
+
+
+def test_a_monitor_can_be_closed_while_its_context_terminates() -> None:
+    context: Any = zmq.Context()
+    with (
+        ThreadPoolExecutor() as threads,
+        context.socket(zmq.DEALER) as socket,
+        open_monitor(context, socket, zmq.EVENT_CLOSED) as monitor,
+    ):
+        threads.submit(context.term)
+        with pytest.raises(zmq.ContextTerminated):
+            socket.recv()
+        close_monitor(monitor)
+        assert monitor.closed
