@@ -777,7 +777,9 @@ class AsyncBackend(Backend):
                 return await client._environment.ask_raft_status(
                     address, deadline - self.now(), client._security, sleep
                 )
-        return {"error": {"message": "no reply"}}
+        return {
+            "error": {"message": "not asked, because this client has too many requests in flight"}
+        }
 
     def is_refused(self) -> bool:
         return self.discovery.is_refused
