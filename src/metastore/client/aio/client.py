@@ -777,9 +777,7 @@ class AsyncBackend(Backend):
                 return await client._environment.ask_raft_status(
                     address, deadline - self.now(), client._security, sleep
                 )
-        return {
-            "error": {"message": "not asked, because this client has too many requests in flight"}
-        }
+        return {"error": {"message": "no reply to this client's earlier requests"}}
 
     def is_refused(self) -> bool:
         return self.discovery.is_refused

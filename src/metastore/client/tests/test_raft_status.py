@@ -70,7 +70,7 @@ def test_a_burst_of_calls_to_a_hanging_node_is_bounded_and_ends_with_the_client(
             await client.admin.known_nodes()
             calls = [asyncio.create_task(client.get_raft_status(1)) for _ in range(100)]
             assert (await client.get_raft_status(2)).node_id == 2
-            with pytest.raises(Unavailable, match="node 1 did not report"):
+            with pytest.raises(Unavailable, match="no reply"):
                 await client.get_raft_status(1, timeout_s=0.1)
             assert open_requests() <= STATUS_REQUESTS_MAX
         assert open_requests() == 0
