@@ -17,7 +17,7 @@ from typing import IO
 import click
 
 from metastore.cli.addresses import open_client
-from metastore.cli.keys import level_option
+from metastore.cli.keys import level_option, scan_one_revision
 from metastore.cli.options import TrustedFile
 from metastore.cli.terminal.json_lines import BadLine, decode_line, encode_line
 from metastore.cli.terminal.printing import progress_bar
@@ -247,5 +247,5 @@ def dump(
     key, range_end = prefix_range(os.fsencode(prefix))
     output = sys.stdout.buffer
     with open_client(ctx, is_pinned=endpoint_only, endpoint=node) as client:
-        for item in client.scan(key, range_end, level=level):
+        for item in scan_one_revision(client, key, range_end, level=level):
             output.write(encode_line(item.key, item.value) + b"\n")

@@ -6,7 +6,7 @@ Keys and values from the command line are used as the exact bytes that the shell
 import logging
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any
 
@@ -37,9 +37,12 @@ from metastore.cli.terminal.printing import (
     write_result,
 )
 from metastore.client.arguments import LEVELS, Level
+from metastore.client.client import Client
 from metastore.client.connections.watch_manager import LOG
+from metastore.client.coroutine_runner import run_each
 from metastore.client.ops import Order, OrderBy
-from metastore.client.results import KeyValue
+from metastore.client.paging import scan_pages
+from metastore.client.results import KeyValue, RangeResult
 
 level_option = click.option(
     "--level",
@@ -167,7 +170,7 @@ def get(
         if order or sort_by or not end:
             items = client.range(start, end, limit=limit, **options).items
         else:  # in pages, because there may be many keys
-            items = islice(client.scan(start, end, **options), limit or None)
+            items = islice(scan_one_revision(client, start, end, **options), limit or None)
         for item in items:
             found_count += 1
             if raw:
@@ -181,6 +184,15 @@ def get(
                 write_line(pair_line(item) if end else item.value)
     if not found_count:
         fail(f"key {key!r} not found")
+
+
+def scan_one_revision(client: Client, key: bytes, end: bytes, **options: Any) -> Iterator[KeyValue]:
+    """Unlike `Client.scan`, raises Compacted instead of mixing several revisions."""
+
+    async def read(*keys: bytes, **page_options: Any) -> RangeResult:
+        return client.range(*keys, **page_options)
+
+    return (item for page in run_each(scan_pages(read, key, end, **options)) for item in page)
 
 
 @click.command("del")

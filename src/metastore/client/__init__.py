@@ -13,7 +13,7 @@
     connections/        sends the requests and decides about retries
     system_environment  the real sockets, threads and clock, which the simulator replaces
     target              selects the cluster from arguments or variables
-    namespace, paging   adds a prefix to all keys; reads many keys at one revision
+    namespace, paging   adds a prefix to all keys; reads many keys in pages
     ops, comparisons    operations and conditions; members and tokens are for `admin`
     log                 the loggers
     results, errors     what calls return and raise

@@ -474,20 +474,23 @@ class Client(BaseClient):
     ) -> Iterator[KeyValue]:
         """Yields the keys of a range in order.
 
-        The keys are read in pages, all at the same revision. If several threads share the iterator,
-        each key goes to only one of them.
+        The keys are read in pages. Without `revision`, the scan reads the revision at which it
+        began, and continues at the newest one if that is compacted. It yields every key that exists
+        throughout exactly once, and no key that was created after it began.
+
+        If several threads share the iterator, each key goes to only one of them.
 
         Args:
             key: The key, or the start of the range.
             range_end: The exclusive end of the range. If empty, only `key` is selected.
             prefix: If True, selects all keys that start with `key`.
-            revision: The revision to read at, or 0 for the latest revision when the scan starts.
+            revision: If given, all keys are read at this revision, for a consistent view.
             keys_only: If True, omits the values.
             level: The consistency level, "linearizable" or "local".
             timeout_s: The timeout for each page in seconds. Defaults to the client's timeout.
 
         Raises:
-            Compacted: The revision was compacted before the last page was read.
+            Compacted: The given `revision` was compacted before the last page was read.
         """
         start, end = key_range(key, range_end, prefix=prefix)
         check_number("revision", revision)
@@ -497,7 +500,15 @@ class Client(BaseClient):
         async def read(key: bytes, range_end: bytes, **options: Any) -> RangeResult:
             return self.range(key, range_end, **options, timeout_s=timeout_s)
 
-        pages = scan_pages(read, start, end, revision=revision, keys_only=keys_only, level=level)
+        pages = scan_pages(
+            read,
+            start,
+            end,
+            revision=revision,
+            keys_only=keys_only,
+            level=level,
+            survives_compaction=not revision,
+        )
         return SharedIterator(item for page in run_each(pages) for item in page)
 
     def delete(

@@ -1,6 +1,7 @@
-"""Reads many keys in pages of limited size, all at the same revision."""
+"""Reads many keys in pages of limited size."""
 
 from collections.abc import AsyncGenerator, Callable, Coroutine
+from dataclasses import replace
 from typing import Any
 
 from metastore.client.arguments import Level
@@ -26,17 +27,19 @@ async def scan_pages(
     keys_only: bool = False,
     level: Level = "linearizable",
     key_after: Callable[[bytes], bytes] = lambda last: last + b"\0",
+    survives_compaction: bool = False,
 ) -> AsyncGenerator[RangeResult, None]:
     """Yields all keys of [key, range_end) in order, page by page.
 
     revision: the revision to read. 0 means the revision of the first page.
     key_after: returns the first key of the next page, given the last key of a page. The function
         may skip keys.
+    survives_compaction: if the revision is compacted during the scan, continues at the newest one
+        instead of raising Compacted. Keys that were created after the first page are left out.
 
-    Raises Compacted if the revision is compacted during the scan, and ResponseTooLarge if a single
-    key does not fit into one message.
+    Raises ResponseTooLarge if a single key does not fit into one message.
     """
-    limit = PAGE_KEYS_FIRST
+    limit, first_revision = PAGE_KEYS_FIRST, revision
     while True:
         try:
             page = await read(
@@ -54,12 +57,25 @@ async def scan_pages(
             limit = max(1, limit // 8)
             continue
         except Compacted as error:
-            text = f"revision {revision} was compacted during the scan"
-            raise Compacted(f"{text}; restart the scan", error.revision) from None
-        yield page
+            if survives_compaction:
+                revision = 0
+                continue
+            raise Compacted(
+                f"revision {revision} was compacted before all keys were read; keep a longer "
+                "history with the setting auto_compact_revisions, or use scan() without a "
+                "revision if the keys may come from several revisions",
+                error.revision,
+            ) from None
+        revision = revision or page.revision
+        first_revision = first_revision or revision
+        if revision < first_revision:  # a local read on a node that is behind would miss keys
+            revision = first_revision
+            continue
+        # The node's own filter would read the whole range for every page.
+        items = tuple(item for item in page.items if item.create_revision <= first_revision)
+        yield replace(page, items=items)
         if not page.more or not page.items:
             return
-        revision = revision or page.revision
         key = key_after(page.items[-1].key)
         limit = _next_limit(page, limit)
 

@@ -283,7 +283,15 @@ class Client(BaseClient, AsyncOnly):
         to_level(level)
         timeout_s = to_timeout(timeout_s)
         read = partial(self.range, timeout_s=timeout_s)
-        pages = scan_pages(read, start, end, revision=revision, keys_only=keys_only, level=level)
+        pages = scan_pages(
+            read,
+            start,
+            end,
+            revision=revision,
+            keys_only=keys_only,
+            level=level,
+            survives_compaction=not revision,
+        )
         return (item async for page in pages for item in page)
 
     async def delete(

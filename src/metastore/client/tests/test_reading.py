@@ -1,12 +1,16 @@
 """Known nodes and their statuses, scans over many pages, and replies that are too large."""
 
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from metastore import Client, Compacted, ResponseTooLarge, Unavailable
+from integration.simulator.simulated import SimulatedCluster
+from metastore import Client, Compacted, KeyValue, RangeResult, ResponseTooLarge, Unavailable
+from metastore.cli.keys import scan_one_revision
 from metastore.client.connections import routing
+from metastore.client.coroutine_runner import run_each
+from metastore.client.paging import scan_pages
 from metastore.client.tests.scripted_watches import client_of
 from metastore.transport import limits
 from metastore.transport.protocol import schema
@@ -31,14 +35,37 @@ def test_known_nodes_raises_unavailable_if_no_node_answers(unused_address: str) 
         client.admin.known_nodes(timeout_s=0.2)
 
 
-def test_a_scan_raises_compacted_if_its_revision_is_compacted_meanwhile(cluster: Any) -> None:
+def test_a_scan_of_one_revision_raises_if_it_is_compacted_meanwhile(cluster: Any) -> None:
     with client_of(cluster.leader) as client:
         client.batch([schema.put(b"%04d" % number, b"v") for number in range(40)])
-        scan = client.scan(b"\0", b"\0")
-        next(scan)
+        scans = client.scan(b"\0", b"\0", revision=41), scan_one_revision(client, b"\0", b"\0")
+        for scan in scans:
+            next(scan)
         client.put("0039", "new")  # the fake cluster compacts old revisions at once
-        with pytest.raises(Compacted, match=r"revision 41 was compacted .* restart"):
-            list(scan)
+        for scan in scans:
+            with pytest.raises(Compacted, match=r"41 was compacted .* auto_compact_revisions"):
+                list(scan)
+
+
+def test_a_scan_survives_compactions_and_skips_new_keys(simulated: SimulatedCluster) -> None:
+    client, seen = simulated.client(), []
+    keys = [b"%04d" % number for number in range(100)]
+    client.batch([schema.put(key, b"old") for key in keys])
+    for item in client.scan("", prefix=True):
+        if not seen:  # several pages have nothing but new keys
+            client.batch([schema.put(b"0020/%d" % number, b"") for number in range(300)])
+        seen.append(item.key)
+        client.admin.compact(client.put(keys[-1], "updated").revision)
+    assert (seen, item.value) == (keys, b"updated")
+
+
+def test_a_scan_does_not_continue_on_a_node_that_is_behind_its_start() -> None:
+    first, second = (KeyValue(key, b"", 9, 9, 1, 0) for key in (b"a", b"b"))
+    behind = RangeResult(8, (), False, 0)
+    replies = RangeResult(9, (first,), True, 1), Compacted(""), behind
+    read = AsyncMock(side_effect=[*replies, RangeResult(9, (second,), False, 1)])
+    pages = run_each(scan_pages(read, b"a", b"z", level="local", survives_compaction=True))
+    assert [item for page in pages for item in page] == [first, second]
 
 
 def test_all_pages_of_a_scan_read_one_revision_and_request_no_count(cluster: Any) -> None:
