@@ -102,7 +102,16 @@ def test_a_backup_is_restored_into_another_folder(programs: Programs) -> None:
     programs.open().put("key", "value")
     assert programs.command("backup", "file").returncode == 0
     assert programs.command("restore", "file", name="copy").returncode == 0
-    assert programs.open("copy").get("key").text == "value"
+    restored = programs.open("copy")
+    assert restored.get("key").text == "value"
+    # The revision has jumped. JavaScript rounds numbers from 2**53 on, so IDs must be strings.
+    queue = restored.queue("mails")
+    first_id, second_id = queue.put("first"), queue.put("second")
+    with restored.lock("lock") as held, queue.take() as message:
+        numbers = held.fencing_token, message.fencing_token, restored.put("key", "").revision
+        assert max(numbers) < 2**53 < int(first_id)
+        assert message.id == first_id == str(int(first_id))
+    assert queue.cancel(second_id)
 
 
 @pytest.mark.smoke

@@ -70,6 +70,17 @@ def is_message_id(text: bytes) -> bool:
     return len(text) == 20 and text.isdigit()
 
 
+def public_id(message_id: bytes) -> str:
+    """Returns the ID that applications see. It is a string, because after a restore the number is
+    too large for a database's integers and for JavaScript."""
+    return str(int(message_id))
+
+
+def stored_id(message_id: str) -> bytes:
+    """Returns a public ID as it appears in keys."""
+    return message_id.zfill(20).encode()
+
+
 def parse_index_key(index_key: bytes) -> IndexKey | None:
     """Returns None if another application has written the key."""
     for pattern in _INDEX_KEYS:

@@ -41,6 +41,7 @@ from metastore.transport.protocol.queue_keys import (
     is_message_id,
     parse_dead_key,
     parse_index_key,
+    public_id,
     split_value,
 )
 
@@ -76,7 +77,7 @@ class ConsumerInfo:
 class ClaimInfo:
     """The claim of a worker on the message `id`. Only a consumer has a `host` and a `pid`."""
 
-    id: int
+    id: str
     since: datetime
     host: str | None
     pid: int | None
@@ -110,7 +111,7 @@ class MessageInfo:
         task_id: The ID of this task, which Celery's `revoke` accepts.
     """
 
-    id: int
+    id: str
     body: bytes
     attempts: int
     reason: str
@@ -340,7 +341,7 @@ def _oldest_claims(
             host, pid = processes.get(item.lease, (None, None))
             since = utc_time(int(item.value))
             claims[prefix + index_key] = ClaimInfo(
-                int(parsed.message_id), since, host, pid, item.lease
+                public_id(parsed.message_id), since, host, pid, item.lease
             )
     return claims
 
@@ -362,7 +363,7 @@ async def _messages(
         past = _past(prefix, item, is_taken=claim is not None)
         messages += (
             MessageInfo(
-                int(message_id),
+                public_id(message_id),
                 body.value[:BODY_BYTES_MAX],
                 past.attempts + (claim is not None),
                 past.reason,

@@ -161,8 +161,8 @@ def enqueue(
 ) -> Operation:
     """Adds a message to the named queue.
 
-    The result's `key` ends with the 20-digit ID of the message. See `Queue.put` for the other
-    arguments.
+    The result's `key` ends with the 20-digit ID of the message, so `Queue.cancel` accepts
+    `result.key[-20:].decode()`. See `Queue.put` for the other arguments.
     """
     check_number("priority", priority, minimum=PRIORITY_MIN, maximum=PRIORITY_MAX)
     if delay_s is not None and at is not None:

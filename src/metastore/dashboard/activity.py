@@ -151,4 +151,4 @@ def _plain(value: Any, name: str = "") -> Any:
         return part.encode(errors="replace").decode()  # JSON can contain halves of surrogate pairs
     if isinstance(value, datetime):
         return (datetime.now(UTC) - value).total_seconds()
-    return f"{value:x}" if name == "lease" else str(value) if name == "id" else value
+    return f"{value:x}" if name == "lease" else value

@@ -17,7 +17,7 @@ from aiohttp import web
 
 from metastore.activity.job_listing import FOLDER_OF
 from metastore.base import clock
-from metastore.client.activity.dead_letters import MESSAGE_ID_END, end_dead_letters
+from metastore.client.activity.dead_letters import end_dead_letters, to_message_id
 from metastore.client.activity.job_control import JobControl
 from metastore.client.errors import MetastoreError
 from metastore.dashboard import activity, contents, time_series
@@ -218,7 +218,7 @@ class PageServer:
         """Requeues or discards the dead letter `id`, or all dead letters if there is no `id`."""
         queue = _bytes_in(body, "namespace"), _bytes_in(body, "name")
         is_requeued = _choice_in(body, "action", ("requeue", "discard")) == "requeue"
-        ids = [_number_in(body, "id", end=MESSAGE_ID_END)] if "id" in body else None
+        ids = [to_message_id(body["id"])] if "id" in body else None
         calls = UserCalls(self._link, caller)
         count = await end_dead_letters(calls, *queue, ids, is_requeued=is_requeued)
         if ids and not count:
@@ -284,9 +284,9 @@ def _bytes_in(body: Any, name: str) -> bytes:
         ) from None
 
 
-def _number_in(body: Any, name: str, default: str = "", *, end: int = 1 << 64) -> int:
+def _number_in(body: Any, name: str, default: str = "") -> int:
     text = body.get(name, default) if isinstance(body, dict) else None
-    if not (isinstance(text, str) and re.fullmatch("[0-9]{1,20}", text) and int(text) < end):
+    if not (isinstance(text, str) and re.fullmatch("[0-9]{1,20}", text) and int(text) < 1 << 64):
         raise ApiError(
             Status.INVALID_ARGUMENT, f"metastore: {name} must be an integer encoded as a string"
         )

@@ -100,8 +100,6 @@ def plain(value: Any, name: str = "") -> Any:
         return list(map(plain, value))
     if isinstance(value, datetime):
         return value.isoformat(timespec="milliseconds")
-    if name == "id":  # jq and JavaScript round numbers above 2^53
-        return str(value)
     return f"{value:x}" if name == "lease" else value
 
 

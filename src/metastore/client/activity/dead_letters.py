@@ -18,36 +18,35 @@ from metastore.transport.protocol.queue_keys import (
     join_value,
     parse_dead_key,
     ready_key,
+    stored_id,
 )
 
 BATCH_MESSAGES = 100
-MESSAGE_ID_END = 10**20  # an ID has up to 20 digits, and can exceed 64 bits in a restored store
 
 
-def to_message_id(given: object) -> int:
-    """Returns the ID of a message, given as a number or as its digits. Raises InvalidRequest."""
-    if isinstance(given, str) and re.fullmatch("[0-9]{1,20}", given):
-        return int(given)
-    if type(given) is not int or not 0 <= given < MESSAGE_ID_END:
+def to_message_id(given: object) -> bytes:
+    """Returns the stored form of a message ID. Raises InvalidRequest, also for a number, which may
+    have been rounded to the ID of another message."""
+    if not isinstance(given, str) or not re.fullmatch("[0-9]{1,20}", given):
         raise InvalidRequest(
-            f"{given!r:.200} is not a message ID; use the number returned by put() or shown by "
-            "`metastore queues NAME`"
+            f"{given!r:.200} is not a message ID; use the string returned by put() or shown by "
+            "`metastore queues NAME`, and store it as text"
         )
-    return given
+    return stored_id(given)
 
 
 async def end_dead_letters(
     requests: Requests,
     namespace: bytes,
     name: bytes,
-    ids: Sequence[int] | None,
+    ids: Sequence[bytes] | None,
     *,
     is_requeued: bool,
 ) -> int:
     """Requeues or discards these dead letters, or all for None. Returns how many there were."""
     prefix = queue_prefix(namespace, name)
     if ids is not None:
-        starts = [prefix + DEAD + b"%020d" % one for one in ids]  # the priority follows the ID
+        starts = [prefix + DEAD + one for one in ids]  # the priority follows the ID
         reads = [first_keys(start, prefix_end(start), 1, keys_only=True) for start in starts]
         pages = await RequestReader(requests).read(reads)
         # A missing ID is also sent, so that a caller without write permission is always refused.

@@ -33,7 +33,7 @@ from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.holder import Holder, with_headroom
 from metastore.client.results import PutResult, decode_only
 from metastore.transport.protocol.operations import Ending, Operation, Settle
-from metastore.transport.protocol.queue_keys import BODIES, dead_key
+from metastore.transport.protocol.queue_keys import BODIES, dead_key, stored_id
 
 CONCURRENCY_MAX = 10_000
 # A call is very late if it takes this long, and so many times as long as any that has succeeded.
@@ -258,7 +258,7 @@ class MessageDispatcher(Dispatcher):
                 continue  # its key can belong to another message now
             if ending.ending == Ending.DONE:
                 # The next claim removes an index key without a body, so no further attempt begins.
-                message_id = b"%020d" % message.id
+                message_id = stored_id(message.id)
                 body = self.rules.prefix + BODIES + message_id
                 dead = self.rules.prefix + dead_key(message_id, message._priority)
                 await self.backend.txn(create_revision(dead) == 0, [ops.delete(body)])
@@ -280,7 +280,7 @@ class MessageDispatcher(Dispatcher):
             message._report = None
             if call.has_begun and leased.is_lost:
                 text = (
-                    "consumer lost its lease, so a message may be processed twice: queue=%r id=%d"
+                    "consumer lost its lease, so a message may be processed twice: queue=%r id=%s"
                 )
                 LOG.warning(text, self.name, message.id)
             if not call.has_begun:
@@ -301,7 +301,7 @@ class MessageDispatcher(Dispatcher):
 
     def _fail_message(self, message: BaseMessage, leased: LeasedKey, error: BaseException) -> None:
         failure, fields = Failure.of(error), (self.name, message.id, message.attempts)
-        text = "message failed: queue=%r id=%d attempt=%d"
+        text = "message failed: queue=%r id=%s attempt=%d"
         if failure.is_expected:  # a dead letter is logged as an error when it is stored
             LOG.info(text + " reason=%.200s", *fields, failure.reason)
         else:

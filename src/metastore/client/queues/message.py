@@ -29,7 +29,7 @@ from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.holder import Holder, with_headroom
 from metastore.client.results import ClaimResult, HasValue
 from metastore.transport.protocol.operations import Ending, Operation, Settle
-from metastore.transport.protocol.queue_keys import join_value, parse_index_key
+from metastore.transport.protocol.queue_keys import join_value, parse_index_key, public_id
 
 RETRY_DELAY_S_MAX = 3600  # the delay stops growing here
 # Above the longest attempt record that workers write, and below one request.
@@ -88,7 +88,7 @@ class DeadLetter(HasValue):
         failures: The last 50 failures, oldest first.
     """
 
-    id: int
+    id: str
     value: bytes
     attempts: int
     reason: str
@@ -107,7 +107,7 @@ class BaseMessage(Holder, HasValue):
 
     queue: str
     """The name of the queue."""
-    id: int
+    id: str
     """The message ID, as returned by `put`."""
     value: bytes
     attempts: int
@@ -132,7 +132,7 @@ class BaseMessage(Holder, HasValue):
         if self._was_interrupted:
             self._past = self._past.with_interruptions(claims - 1, self._wall_ms())
         message_id, _, self._priority = parse_index_key(self._index_key) or (b"0", 0, 0)
-        self.id = int(message_id)
+        self.id = public_id(message_id)
         self.queue, self.attempts = rules.name, self._past.attempts + 1
         self.fencing_token, self._is_store_full = claimed.revision, claimed.is_full
         self._claimed_ms, self._lease_id = claimed.now_ms, 0
@@ -224,7 +224,7 @@ class BaseMessage(Holder, HasValue):
     def _on_settled(self, ending: Settle) -> None:
         if ending.ending == Ending.DEAD:
             text, past = (
-                "message moved to dead letters: queue=%r id=%d attempts=%d reason=%.200s",
+                "message moved to dead letters: queue=%r id=%s attempts=%d reason=%.200s",
                 self._past,
             )
             LOG.error(text, self.queue, self.id, past.attempts, past.reason)
@@ -275,7 +275,7 @@ class BaseMessage(Holder, HasValue):
                 # The work is done, so an exception would only end the loop of the worker.
                 text = (
                     "cannot confirm that a message is done, so it may be processed again: "
-                    "queue=%r id=%d error=%s"
+                    "queue=%r id=%s error=%s"
                 )
                 LOG.warning(text, self.queue, self.id, problem)
             return

@@ -57,7 +57,7 @@ class Isolation:
                 continue
             leased, attempts, ending = message._held, message._past.attempts, None
             if message._was_interrupted:
-                text = "message interrupted: queue=%r id=%d attempt=%d reason=%s"
+                text = "message interrupted: queue=%r id=%s attempt=%d reason=%s"
                 LOG.warning(text, message.queue, message.id, attempts, NO_RESULT)
             if message._was_interrupted or message._rules.is_last(attempts):
                 ending = self._after_last_failure(message)

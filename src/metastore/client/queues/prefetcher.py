@@ -37,7 +37,7 @@ from metastore.client.queues.poison import StrictIsolation
 from metastore.client.queues.queue import Queue
 from metastore.client.queues.retries import MalformedMessage
 from metastore.client.results import RangeResult, decode_only
-from metastore.transport.protocol.queue_keys import BODIES, TAKEN
+from metastore.transport.protocol.queue_keys import BODIES, TAKEN, stored_id
 
 # "reject", "requeue" and "release" all return a message to its queue. The first two count as
 # an attempt, and only "reject" counts towards the delivery limit.
@@ -280,7 +280,7 @@ class Prefetcher:
             self._skip(lost)
         done = [message for message, outcome in ended.items() if outcome == "done"]
         for lost in (message for message in done if not message._is_kept):
-            text = "message lease lost, so the message may be processed again: queue=%r id=%d"
+            text = "message lease lost, so the message may be processed again: queue=%r id=%s"
             LOG.warning(text, lost.queue, lost.id)
         self._unconfirmed += done
         _return_unfinished(ended)
@@ -319,7 +319,7 @@ class Prefetcher:
                     waiting.set_result(may_run)
 
     def _skip(self, message: QueueMessage) -> None:
-        text = "message lease lost, so the message is left to other workers: queue=%r id=%d"
+        text = "message lease lost, so the message is left to other workers: queue=%r id=%s"
         LOG.warning(text, message.queue, message.id)
         self._let_start([message], may_run=False)
 
@@ -439,7 +439,7 @@ class Prefetcher:
         return any(claim.lease != message._lease_id for claim in claims)
 
     def _is_stored(self, message: QueueMessage) -> bool:
-        get = ops.range(message._rules.prefix + BODIES + b"%020d" % message.id, count_only=True)
+        get = ops.range(message._rules.prefix + BODIES + stored_id(message.id), count_only=True)
         return decode_only(run(self._backend.perform([get])), RangeResult).count > 0
 
     def _check_store(self) -> None:

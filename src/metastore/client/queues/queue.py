@@ -80,6 +80,7 @@ from metastore.transport.protocol.queue_keys import (
     is_message_id,
     parse_dead_key,
     parse_index_key,
+    public_id,
 )
 from metastore.transport.protocol.rules import QUEUE_LIMIT_MAX
 
@@ -124,13 +125,13 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
         """Waits until one of several watches may have something to read."""
         raise NotImplementedError
 
-    async def _put(self, operation: Operation) -> int:
+    async def _put(self, operation: Operation) -> str:
         namespace = self._backend.namespace
         results = await self._backend.perform(namespace.whole_operations([operation]))
-        return int((decode_only(results, PutResult).key or b"").rpartition(BODIES)[2])
+        return public_id((decode_only(results, PutResult).key or b"").rpartition(BODIES)[2])
 
-    async def _cancel(self, message_id: int) -> bool:
-        cancel = Cancel(self._prefix, b"%020d" % to_message_id(message_id))
+    async def _cancel(self, message_id: str) -> bool:
+        cancel = Cancel(self._prefix, to_message_id(message_id))
         return decode_only(await self._backend.perform([cancel]), CancelResult).is_cancelled
 
     async def _take(
@@ -315,7 +316,9 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
             for body in await self._get_all(keys[start : start + MESSAGES_PER_REQUEST]):
                 past = read_attempt_record(notes[digits := body.key.removeprefix(bodies)])
                 found.append(
-                    DeadLetter(int(digits), body.value, past.attempts, past.reason, past.failures)
+                    DeadLetter(
+                        public_id(digits), body.value, past.attempts, past.reason, past.failures
+                    )
                 )
         return found
 
@@ -328,7 +331,7 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
                 raise
         return await self._get_all(keys[:half]) + await self._get_all(keys[half:])
 
-    async def _end_dead(self, message: DeadLetter | int, *, is_requeued: bool) -> bool:
+    async def _end_dead(self, message: DeadLetter | str, *, is_requeued: bool) -> bool:
         queue = self._backend.namespace.prefix, to_name(self._name)
         ids = [to_message_id(message.id if isinstance(message, DeadLetter) else message)]
         return bool(await end_dead_letters(self._backend, *queue, ids, is_requeued=is_requeued))
@@ -354,10 +357,11 @@ class Queue(BaseQueue[QueueMessage]):
         delay_s: float | timedelta | None = None,
         at: datetime | None = None,
         priority: int = 0,
-    ) -> int:
+    ) -> str:
         """Adds a message to the queue, and returns its ID.
 
-        To add a message in a transaction or a batch, use `metastore.ops.enqueue`.
+        The ID is a string of up to 20 digits. Store it as text, because the number can exceed 64
+        bits. To add a message in a transaction or a batch, use `metastore.ops.enqueue`.
 
         Args:
             value: The content of the message.
@@ -376,7 +380,7 @@ class Queue(BaseQueue[QueueMessage]):
         put = ops.enqueue(self._name, value, json=json, delay_s=delay_s, at=at, priority=priority)
         return run(self._put(put))
 
-    def cancel(self, message_id: int) -> bool:
+    def cancel(self, message_id: str) -> bool:
         """Deletes a message that is ready, delayed or waiting for a retry.
 
         Args:
@@ -506,7 +510,7 @@ class Queue(BaseQueue[QueueMessage]):
         """Returns the messages that will not be retried, in the order they were added."""
         return run(self._dead_letters())
 
-    def requeue(self, message: DeadLetter | int) -> bool:
+    def requeue(self, message: DeadLetter | str) -> bool:
         """Returns a dead letter to the queue, and resets its attempts.
 
         Args:
@@ -518,7 +522,7 @@ class Queue(BaseQueue[QueueMessage]):
         """
         return run(self._end_dead(message, is_requeued=True))
 
-    def discard(self, message: DeadLetter | int) -> bool:
+    def discard(self, message: DeadLetter | str) -> bool:
         """Deletes a dead letter, given as a DeadLetter or an ID. Returns False if there is none."""
         return run(self._end_dead(message, is_requeued=False))
 
@@ -544,7 +548,7 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
         delay_s: float | timedelta | None = None,
         at: datetime | None = None,
         priority: int = 0,
-    ) -> int:
+    ) -> str:
         """Adds a message to the queue, and returns its ID.
 
         See `metastore.Queue.put` for details.
@@ -552,7 +556,7 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
         put = ops.enqueue(self._name, value, json=json, delay_s=delay_s, at=at, priority=priority)
         return await self._put(put)
 
-    async def cancel(self, message_id: int) -> bool:
+    async def cancel(self, message_id: str) -> bool:
         """Deletes a message that is ready, delayed or waiting for a retry.
 
         See `metastore.Queue.cancel` for details.
@@ -632,14 +636,14 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
         """Returns the messages that will not be retried, in the order they were added."""
         return await self._dead_letters()
 
-    async def requeue(self, message: DeadLetter | int) -> bool:
+    async def requeue(self, message: DeadLetter | str) -> bool:
         """Returns a dead letter to the queue, and resets its attempts.
 
         See `metastore.Queue.requeue` for details.
         """
         return await self._end_dead(message, is_requeued=True)
 
-    async def discard(self, message: DeadLetter | int) -> bool:
+    async def discard(self, message: DeadLetter | str) -> bool:
         """Deletes a dead letter, given as a DeadLetter or an ID. Returns False if there is none."""
         return await self._end_dead(message, is_requeued=False)
 

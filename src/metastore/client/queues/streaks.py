@@ -33,12 +33,12 @@ class Streak:
         self._key = prefix + FAILING_KEY
         self.yielding = Yielding()
         self._success_token = 0  # the highest fencing token of a message that has succeeded
-        self._postponed_ids: set[int] = set()  # by RetryAfter, since the last success
+        self._postponed_ids: set[str] = set()  # by RetryAfter, since the last success
         self._reported_at = self._reported_until = -math.inf
         self._reset()
 
     def _reset(self) -> None:
-        self._ids: set[int] = set()
+        self._ids: set[str] = set()
         self._attempts_count = self._dead_count = 0
         self._began_at = self._lapses_at = -math.inf
 
@@ -52,20 +52,20 @@ class Streak:
                 self._reported_until = -math.inf
                 renewer.send_later(ops.delete(self._key))
 
-    def includes(self, message_id: int, attempt: int, fencing_token: int) -> bool:
+    def includes(self, message_id: str, attempt: int, fencing_token: int) -> bool:
         """Returns False for a message that was first tried before the last success. Otherwise, the
         retries of a few poison messages would look like a broken consumer in a quiet queue."""
         is_new = attempt == 1 and fencing_token > self._success_token
         is_known = message_id in self._ids or message_id in self._postponed_ids
         return is_new or is_known or not self._success_token
 
-    def postpone(self, message_id: int) -> None:
+    def postpone(self, message_id: str) -> None:
         """A RetryAfter is no failure, but the later attempts of its message can be."""
         if len(self._postponed_ids) < IDS_MAX:
             self._postponed_ids.add(message_id)
 
     def fail(
-        self, renewer: LeaseRenewer, message_id: int, reason: str, delay_s: float | None
+        self, renewer: LeaseRenewer, message_id: str, reason: str, delay_s: float | None
     ) -> None:
         """`delay_s` is the time until the retry, or None for a dead letter."""
         now = renewer.now()

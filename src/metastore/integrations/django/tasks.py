@@ -50,7 +50,7 @@ from metastore.client.queues.retries import MalformedMessage
 from metastore.client.recipes.holder import as_result
 from metastore.client.results import KeyValue, RangeResult
 from metastore.integrations.urls import SCHEME, SharedStore, shared_store
-from metastore.transport.protocol.queue_keys import BODIES
+from metastore.transport.protocol.queue_keys import BODIES, stored_id
 from metastore.transport.protocol.rules import PRIORITY_MAX, PRIORITY_MIN
 
 _PACKAGE = "django.tasks" if django.VERSION >= (6,) else "django_tasks"
@@ -209,7 +209,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
         message_id = queue.put(message, at=at, priority=record["priority"])
         result = self._result(_id(message_id, record), record, task)
         if record.get("on_commit"):
-            self._store_number(result.id, b"%020d" % message_id, at)
+            self._store_number(result.id, stored_id(message_id), at)
         _signals.task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -409,10 +409,10 @@ def _after_commits(transactions: Sequence[Any], send: Callable[[], object]) -> N
         connection.on_commit(partial(on_commit, connection.alias))
 
 
-def _id(message_id: int, record: Record) -> str:
+def _id(message_id: str, record: Record) -> str:
     if record.get("on_commit"):
         return str(record["random"])
-    return f"{message_id:020d}-{record['random']}"
+    return f"{stored_id(message_id).decode()}-{record['random']}"
 
 
 def _keys(result_id: str) -> str:

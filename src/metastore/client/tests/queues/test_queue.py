@@ -295,7 +295,7 @@ def test_a_dead_letter_can_be_named_by_the_id_that_put_has_returned(
     message_id = queue.put("")
     take(queue).fail()
     assert [dead.id for dead in queue.dead_letters()] == [message_id]
-    for wrong in (b"_queues/mails/#bodies/%020d" % message_id, -1, True, ""):
+    for wrong in (f"_queues/mails/#bodies/{message_id}", int(message_id), "-1", True, ""):
         with pytest.raises(InvalidRequest, match="not a message ID"):
             queue.discard(wrong)
     assert queue.discard(message_id)
