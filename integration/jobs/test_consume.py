@@ -156,7 +156,7 @@ def test_a_function_chooses_the_retry_and_only_its_bugs_are_logged_with_a_traceb
 ) -> None:
     async def request(message: aio.ConsumedMessage) -> None:
         if message.text == "429":
-            raise RetryAfter(0)
+            raise RetryAfter(0) if message.postponements < 5 else DoNotRetry("gave up")
         if message.text == "400":
             raise DoNotRetry("HTTP 400")
         raise RetryAfter(message.text)  # type: ignore[arg-type]
@@ -172,7 +172,7 @@ def test_a_function_chooses_the_retry_and_only_its_bugs_are_logged_with_a_traceb
     eventually("the retries are over", lambda: len(list(queue.dead_letters())) == 2)
     settle(consumer)
     dead = [(one.attempts, one.reason) for one in queue.dead_letters()]
-    assert (dead, queue.count()) == ([(3, "RetryAfter: 0 s"), (1, "DoNotRetry: HTTP 400")], 1)
+    assert (dead, queue.count()) == ([(1, "DoNotRetry: gave up"), (1, "DoNotRetry: HTTP 400")], 1)
     (traced,) = (one for one in caplog.records if one.exc_info)
     assert "must be a number of seconds" in caplog.handler.format(traced)
     others = [one for one in caplog.records if one.levelno > logging.INFO and one is not traced]
@@ -413,7 +413,7 @@ def test_a_late_success_deletes_no_message_of_a_new_store() -> None:
         assert client.queue("mails").put("new", delay_s=600) == message_id
         may_end.set()
         consumer.stop()
-        assert client.get(f"_queues/mails/#bodies/{message_id:020}").text == "new"
+        assert client.get(f"_queues/mails/#bodies/{message_id.zfill(20)}").text == "new"
 
 
 def test_failures_in_a_full_store_have_short_notes() -> None:

@@ -21,6 +21,7 @@ LATE_S = 3600  # for a run without a limit of its own, as those of `once`
 BACKLOG_S = 15 * 60
 LOCK_WAIT_S = 60
 ATTEMPTS_USUAL = 11  # a message with the default limit is a dead letter by then
+POSTPONEMENTS_USUAL = 11
 LEADER_FAILURES_MIN = 3
 NAME_BYTES_MAX = 500  # in the text of a finding
 
@@ -181,6 +182,9 @@ def _queue_problems(queue: QueueInfo, now: datetime) -> Iterator[tuple[Rule, str
     elif queue.most_attempts > ATTEMPTS_USUAL:
         text = f"has a message that has been tried {queue.most_attempts} times"
         yield "queue_failing", text, "check its failure reasons and the workers' logs"
+    elif queue.most_postponements > POSTPONEMENTS_USUAL:
+        text = f"has a message that has been postponed {queue.most_postponements} times"
+        yield "queue_failing", text, "check the reason, and raise DoNotRetry if it cannot succeed"
     waited_s = (now - queue.waiting_since).total_seconds() if queue.waiting_since else 0
     if waited_s > BACKLOG_S:
         text = f"has a message that has waited for {duration(waited_s)}"

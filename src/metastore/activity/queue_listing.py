@@ -99,16 +99,17 @@ class AttemptInfo:
 
 @dataclass(frozen=True, slots=True)
 class MessageInfo:
-    """A message that is taken, or has failed.
+    """A message that is taken, has failed or was postponed.
 
     Attributes:
         id: Identifies the message in its queue.
         body: The first 2000 bytes of the message.
-        reason: The reason of the last failure.
+        reason: The reason of the last failure or postponement.
         failures: The last failures, the oldest first.
         claim: None unless the message is taken.
         task_name: The name of the Celery task in the message. Empty for other messages.
         task_id: The ID of this task, which Celery's `revoke` accepts.
+        postponements: How often RetryAfter has postponed the message.
     """
 
     id: str
@@ -119,6 +120,7 @@ class MessageInfo:
     claim: ClaimInfo | None = None
     task_name: str = ""
     task_id: str = ""
+    postponements: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +135,7 @@ class QueueInfo:
         waiting_since: When the oldest ready message started waiting, or None.
         oldest_claim: The claim that a consumer has held the longest, or None.
         most_attempts: The highest number of attempts among the messages at the front.
+        most_postponements: The highest number of postponements among the same messages.
         retry_reason: Why one of the messages at the front is waiting for a retry, or "". This
             includes a crash of its worker.
         failure_streak: The failures of a worker in which all messages fail, or None.
@@ -152,6 +155,7 @@ class QueueInfo:
     consumers: tuple[ConsumerInfo, ...]
     oldest_claim: ClaimInfo | None = None
     most_attempts: int = 0
+    most_postponements: int = 0
     retry_reason: str = ""
     failure_streak: FailureStreak | None = None
     dead_letters: tuple[MessageInfo, ...] = ()
@@ -216,11 +220,9 @@ async def read_queues(
         consumed = [item for item in taken.items if item.lease in leases]
         oldest = next(iter(_oldest_claims(prefix, consumed, found, 1).values()), None)
         front = (*due.items, *ready.items, *timed.items)
-        attempts, reason = await _attempts_and_reason(reader, prefix, front, taken)
+        retries = await _retry_summary(reader, prefix, front, taken)
         streak = streak_or_none(next(iter(reports[position].items), None))
-        queues.append(
-            QueueInfo(namespace, name, *counts, since, found, oldest, attempts, reason, streak)
-        )
+        queues.append(QueueInfo(namespace, name, *counts, since, found, oldest, *retries, streak))
     return queues
 
 
@@ -284,20 +286,21 @@ async def with_messages(reader: Reader, queue: QueueInfo, messages_max: int) -> 
     )
 
 
-async def _attempts_and_reason(
+async def _retry_summary(
     reader: Reader, prefix: bytes, index_keys: Sequence[Item], claims: Page
-) -> tuple[int, str]:
-    """Returns `most_attempts` and `retry_reason` of QueueInfo."""
+) -> tuple[int, int, str]:
+    """Returns `most_attempts`, `most_postponements` and `retry_reason` of QueueInfo."""
     retried = await _retried(reader, prefix, index_keys, claims)
-    attempts, reason = 0, ""
+    attempts, postponements, reason = 0, 0, ""
     for item in index_keys:
         await reader.pause()
         past = attempt_record_of(prefix, item.key, item.value)
         claim_count = split_value(item.value)[0]
         attempts = max(attempts, past.attempts + claim_count)
+        postponements = max(postponements, past.postponements)
         if not reason and item in retried:
             reason = NO_RESULT if claim_count else past.reason[:REASON_CHARACTERS_MAX]
-    return attempts, reason
+    return attempts, postponements, reason
 
 
 async def _retried(
@@ -370,6 +373,7 @@ async def _messages(
                 tuple(map(_attempt_info, past.failures)),
                 claim,
                 *task_of(body.value[:BODY_BYTES_MAX]),
+                past.postponements,
             )
             for body in page.items  # none if the message has ended in between
         )

@@ -72,18 +72,20 @@ class FailedAttempt(Stored, frozen=True, kw_only=True, repr_omit_defaults=True):
 
 
 class AttemptRecord(Stored, frozen=True, kw_only=True):
-    """The failed attempts of a message."""
+    """The failed attempts and the postponements of a message."""
 
     attempts: int = 0
     interruptions: int = 0  # the attempts whose worker has ended without a result
     no_result: bool = False  # whether the last attempt was one of these
     rejections: int = 0  # the attempts that count towards the delivery limit of prefetcher.py
     failures: tuple[FailedAttempt, ...] = ()  # the last ones, oldest first
+    postponements: int = 0  # by RetryAfter; they are neither attempts nor failures
+    postponed_reason: str = ""  # until the next failure
 
     @property
     def reason(self) -> str:
-        """The reason of the last failure."""
-        return self.failures[-1].reason if self.failures else ""
+        """The reason of the last failure or postponement."""
+        return self.postponed_reason or (self.failures[-1].reason if self.failures else "")
 
     @classmethod
     def from_note(cls, note: bytes) -> Self:
@@ -109,17 +111,22 @@ class AttemptRecord(Stored, frozen=True, kw_only=True):
         for position in traced[:-TRACEBACKS_KEPT]:
             failures[position] = replace(failures[position], traceback="")
         kept = tuple(failures[-REASONS_KEPT:])
-        return replace(self, attempts=failure.attempt, no_result=False, failures=kept)
+        return replace(
+            self, attempts=failure.attempt, no_result=False, failures=kept, postponed_reason=""
+        )
+
+    def with_postponement(self, reason: str) -> Self:
+        count = self.postponements + 1
+        return replace(self, postponements=count, postponed_reason=reason[:REASON_CHARACTERS_MAX])
 
     def shortened(self) -> "AttemptRecord":
-        """Returns the attempt record for a full store, which takes at most 340 bytes."""
-        reason = self.reason.encode("ascii", "replace").decode()[:SHORT_REASON_CHARACTERS]
-        reason = "".join(one if one.isprintable() else " " for one in reason)
-        last = [
-            FailedAttempt(attempt=one.attempt, reason=reason, at_ms=one.at_ms)
+        """Returns the attempt record for a full store, with one failure and short reasons."""
+        last = tuple(
+            FailedAttempt(attempt=one.attempt, reason=_short(one.reason), at_ms=one.at_ms)
             for one in self.failures[-1:]
-        ]
-        return replace(self, unknown={}, failures=tuple(last))
+        )
+        postponed = _short(self.postponed_reason)
+        return replace(self, unknown={}, failures=last, postponed_reason=postponed)
 
     def with_interruptions(self, count: int, now_ms: int) -> Self:
         """Returns the attempt record after this many attempts without a result."""
@@ -129,6 +136,11 @@ class AttemptRecord(Stored, frozen=True, kw_only=True):
             past = past.with_failure(failure)
         total = self.interruptions + count
         return replace(past, interruptions=total, no_result=True) if count else self
+
+
+def _short(reason: str) -> str:
+    reason = reason.encode("ascii", "replace").decode()[:SHORT_REASON_CHARACTERS]
+    return "".join(one if one.isprintable() else " " for one in reason)
 
 
 class ConsumerRecord(Stored, frozen=True, kw_only=True):

@@ -18,6 +18,7 @@ from metastore.client.jobs.dispatcher import CALL_OBSERVERS, Dispatcher
 from metastore.client.jobs.periodic import Scheduler
 from metastore.client.jobs.schedule import Schedule, to_datetime
 from metastore.client.queues.advancing import advance_messages, delayed_messages
+from metastore.client.queues.retries import Failure
 from metastore.testing.redirection import Redirection
 
 TICKS_MAX = 100  # of one job that `advance` visits one by one
@@ -45,6 +46,7 @@ class Clock:
         self._now_ms = round(1000 * (time.time() if start is None else start.timestamp()))
         self._failures: list[BaseException] = []
         self._runs_count = 0
+        self._progress_at = 0.0
         self._stack: ExitStack | None = None
 
     def __repr__(self) -> str:
@@ -100,7 +102,8 @@ class Clock:
             The exceptions from the runs, if `raises` is False.
 
         Raises:
-            TimeoutError: Work is pending, but no run has finished for 60 real seconds.
+            TimeoutError: Work is pending, but no run has finished for 60 real seconds. A run that
+                raises RetryAfter has not finished its message.
         """
         seconds = seconds.total_seconds() if isinstance(seconds, timedelta) else seconds
         if not isinstance(seconds, int | float) or not 0 <= seconds < math.inf:
@@ -133,6 +136,8 @@ class Clock:
         if failure is not None and not call.was_interrupted:
             self._failures.append(failure)
         self._runs_count += 1
+        if failure is None or not Failure.of(failure).is_postponement:  # which can repeat forever
+            self._progress_at = time.monotonic()
 
     @contextmanager
     def _running(self) -> Iterator[None]:
@@ -167,7 +172,7 @@ class Clock:
 
     def _settle(self) -> None:
         """Waits for a round without runs, because any run can make work for the others."""
-        count = -1
+        count, self._progress_at = -1, time.monotonic()
         while count != self._runs_count:
             count = self._runs_count
             found = self._application.dispatchers()
@@ -176,11 +181,8 @@ class Clock:
             self._wait_until_idle(found)
 
     def _wait_until_idle(self, found: list[Dispatcher]) -> None:
-        count, deadline = -1, math.inf
         while busy := [f"the {one.kind} {one.name!r}" for one in found if not one.is_idle]:
-            if count != self._runs_count:
-                count, deadline = self._runs_count, time.monotonic() + SILENCE_S_MAX
-            elif time.monotonic() > deadline:
+            if time.monotonic() > self._progress_at + SILENCE_S_MAX:
                 raise TimeoutError(f"{', '.join(busy)} did not finish within {SILENCE_S_MAX:g} s")
             time.sleep(POLL_INTERVAL_S)
 

@@ -198,8 +198,11 @@ def _show_taken(messages: Sequence[MessageInfo]) -> None:
 def _show_messages(title: str, messages: Sequence[MessageInfo]) -> None:
     if messages:
         click.echo()
-    rows = [(one.id, one.attempts, _summary(one), _brief(one.reason)) for one in messages]
-    write_rows((title, "attempts", "body", "reason"), rows)
+    rows = [
+        (one.id, one.attempts, one.postponements, _summary(one), _brief(one.reason))
+        for one in messages
+    ]
+    write_rows((title, "attempts", "postponed", "body", "reason"), rows)
 
 
 def _brief(reason: str) -> str:

@@ -22,6 +22,8 @@ class BaseConsumedMessage(HasValue, Generic[Stop]):
         """The content of the message."""
         self.attempts = message.attempts
         """The number of attempts so far, including this one."""
+        self.postponements = message.postponements
+        """How often RetryAfter has postponed the message. These calls do not count as attempts."""
         self.failures = message.failures
         """The last 50 failures of earlier attempts, oldest first."""
         self.fencing_token = message.fencing_token

@@ -301,7 +301,8 @@ class MessageDispatcher(Dispatcher):
 
     def _fail_message(self, message: BaseMessage, leased: LeasedKey, error: BaseException) -> None:
         failure, fields = Failure.of(error), (self.name, message.id, message.attempts)
-        text = "message failed: queue=%r id=%s attempt=%d"
+        event = "postponed" if failure.is_postponement else "failed"
+        text = f"message {event}: queue=%r id=%s attempt=%d"
         if failure.is_expected:  # a dead letter is logged as an error when it is stored
             LOG.info(text + " reason=%.200s", *fields, failure.reason)
         else:

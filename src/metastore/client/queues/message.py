@@ -41,7 +41,7 @@ def read_attempt_record(note: bytes) -> AttemptRecord:
     """Returns the attempt record in a note, which any client with write access can have forged."""
     with suppress(RecursionError):
         past = AttemptRecord.from_note(note)
-        counts = (past.attempts, past.interruptions, past.rejections)
+        counts = (past.attempts, past.interruptions, past.rejections, past.postponements)
         if all(0 <= count <= INT64_MAX for count in counts):
             return past
     return AttemptRecord(
@@ -103,7 +103,6 @@ class BaseMessage(Holder, HasValue):
         "this message is already done, failed or released, or was taken before a fork; take the "
         "next one"
     )
-    _is_rate_limited = False  # whether RetryAfter has postponed it, which is no sign of a fault
 
     queue: str
     """The name of the queue."""
@@ -112,6 +111,8 @@ class BaseMessage(Holder, HasValue):
     value: bytes
     attempts: int
     """The number of attempts so far, including this one."""
+    postponements: int
+    """How often RetryAfter has postponed the message. These calls do not count as attempts."""
     fencing_token: int
     """Greater than the tokens of all earlier workers of this message."""
 
@@ -134,6 +135,7 @@ class BaseMessage(Holder, HasValue):
         message_id, _, self._priority = parse_index_key(self._index_key) or (b"0", 0, 0)
         self.id = public_id(message_id)
         self.queue, self.attempts = rules.name, self._past.attempts + 1
+        self.postponements = self._past.postponements
         self.fencing_token, self._is_store_full = claimed.revision, claimed.is_full
         self._claimed_ms, self._lease_id = claimed.now_ms, 0
         self._new_timelines = self._renewer.new_timelines
@@ -190,18 +192,20 @@ class BaseMessage(Holder, HasValue):
         return self._past.with_failure(attempt)
 
     def _failure(self, leased: LeasedKey, failure: Failure) -> Settle:
-        """Returns the ending of this attempt, which has failed."""
+        """Returns the ending of this attempt, which has failed or was postponed."""
         if self._rules.limit:  # now, because the request that sends the ending can also claim
             streak_of(self._renewer, self._rules.prefix).yielding.fail(self._renewer.now())
-        self._past = self._past_with(failure)
-        ending = self._postponement(leased, is_final=failure.is_final)
+        if failure.is_postponement:
+            self._past = self._past.with_postponement(failure.reason)
+        else:
+            self._past = self._past_with(failure)
+        ending = self._retry_or_bury(leased, is_final=failure.is_final)
         if ending.ending == Ending.RETRY and failure.delay_s is not None:
-            self._is_rate_limited = True
             delay_s = max(failure.delay_s, 0.001)  # without a delay, it would stay at the front
             return self._ending(leased, Ending.RETRY, delay_s, ending.note)
         return ending
 
-    def _postponement(
+    def _retry_or_bury(
         self, leased: LeasedKey, delay_s_min: float = 0, *, is_final: bool = False
     ) -> Settle:
         """Returns the ending that stores the attempt record, and lets the message wait or die."""
@@ -218,7 +222,7 @@ class BaseMessage(Holder, HasValue):
         reason, it is an ordinary failure, and otherwise no attempt at all."""
         past = self._past if reason is None else self._past_with(Failure(reason))
         key = self._rules.prefix + self._index_key
-        put = ops.put(key, join_value(0, _note_of(past) if past.failures else b""))
+        put = ops.put(key, join_value(0, b"" if past == _NO_ATTEMPTS else _note_of(past)))
         return ops.txn([*leased.ownership, version(key) > 0], [with_headroom(put)])
 
     def _on_settled(self, ending: Settle) -> None:
@@ -234,11 +238,9 @@ class BaseMessage(Holder, HasValue):
         streak, token = streak_of(self._renewer, self._rules.prefix), self.fencing_token
         if ending.ending == Ending.DONE:
             streak.succeed(self._renewer, token)
-        elif ending.ending == Ending.RELEASE or not streak.includes(self.id, self.attempts, token):
-            return
-        elif self._is_rate_limited:
-            streak.postpone(self.id)
-        else:
+        elif ending.ending == Ending.RELEASE or self._past.postponed_reason:
+            return  # no sign of a fault
+        elif streak.includes(self.id, self.attempts, token):
             delay_s = None if ending.ending == Ending.DEAD else ending.delay_ms / 1000
             streak.fail(self._renewer, self.id, self._past.reason, delay_s)
 
@@ -319,7 +321,8 @@ class QueueMessage(BaseMessage):
 
         Args:
             reason: A description or an exception, which is stored with the message. Pass a
-                RetryAfter to choose the delay, or a DoNotRetry to make a dead letter at once.
+                RetryAfter to postpone the message without counting this attempt, or a DoNotRetry to
+                make a dead letter at once.
         """
         run(self._fail(self._detach(), reason))
 

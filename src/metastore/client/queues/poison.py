@@ -64,9 +64,9 @@ class Isolation:
             elif not _is_poison(message):
                 continue
             elif any(map(_is_poison, running_elsewhere())):
-                ending = message._postponement(leased, POISON_RETRY_S)
+                ending = message._retry_or_bury(leased, POISON_RETRY_S)
             elif self._endangers_last_attempt(message, running, is_alone=is_alone):
-                ending = message._postponement(leased, ALONE_S_MAX)
+                ending = message._retry_or_bury(leased, ALONE_S_MAX)
             else:
                 self.alone_until = self._now() + ALONE_S_MAX
                 if not is_alone:
@@ -77,7 +77,7 @@ class Isolation:
 
     def _after_last_failure(self, message: BaseMessage) -> Settle:
         """Returns the ending that records the failure, and lets the message wait or die."""
-        return message._postponement(message._held)
+        return message._retry_or_bury(message._held)
 
     def _endangers_last_attempt(
         self, message: BaseMessage, running: Collection[BaseMessage], *, is_alone: bool
@@ -106,7 +106,7 @@ class StrictIsolation(Isolation):
         # interruptions of workers that isolate nothing.
         stored = message._stored_past
         delay_s = POISON_RETRY_S if stored.interruptions >= POISON_INTERRUPTIONS else 0
-        return message._postponement(message._held, delay_s, is_final=self._is_last(stored))
+        return message._retry_or_bury(message._held, delay_s, is_final=self._is_last(stored))
 
     def _endangers_last_attempt(
         self, message: BaseMessage, running: Collection[BaseMessage], *, is_alone: bool

@@ -241,7 +241,7 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
     async def _bury_exhausted(self, taken: list[AnyMessage]) -> None:
         """Removes the messages whose last attempt had no result, and makes them dead letters."""
         exhausted = [one for one in taken if one._rules.is_last(one.attempts - 1)]
-        ended = [end(one, one._held, one._postponement(one._held)) for one in exhausted]
+        ended = [end(one, one._held, one._retry_or_bury(one._held)) for one in exhausted]
         taken[:] = [one for one in taken if one._leased is not None]
         await self._settle(ended)
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from datetime import timedelta
 from typing import NamedTuple
 
-from metastore.client.arguments import to_delay_s
+from metastore.client.arguments import to_delay_s, to_seconds
 from metastore.client.errors import MetastoreError
 from metastore.client.jobs.calls import reason_of, traceback_of
 
@@ -13,13 +13,15 @@ RETRY_AFTER_S_MAX = 366 * 86400
 
 
 class RetryAfter(MetastoreError):
-    """Retries a message after the given delay instead of the queue's backoff, as for HTTP 429.
+    """Postpones a message by the given delay, as for HTTP 429.
 
     Raise it in a consumer's function or in the `with` block of a taken message, or pass it to the
-    message's `fail`. The attempt counts, so after the last one the message becomes a dead letter.
+    message's `fail`. A postponement counts towards neither `max_attempts` nor the backoff. To give
+    up, check `message.postponements` and raise DoNotRetry.
 
     Args:
-        delay_s: The delay in seconds or as a timedelta, from 0 to 366 days.
+        delay_s: The delay in seconds or as a timedelta, at most 366 days. A negative delay
+            means now.
         reason: A description, which is stored with the message.
 
     Raises:
@@ -30,6 +32,8 @@ class RetryAfter(MetastoreError):
     _delay_s: float | None = None  # a subclass can omit the call of the constructor
 
     def __init__(self, delay_s: float | timedelta, reason: str = "") -> None:
+        if isinstance(seconds := to_seconds(delay_s), int | float) and seconds < 0:
+            delay_s = 0
         self._delay_s = to_delay_s("delay_s of RetryAfter", delay_s, maximum=RETRY_AFTER_S_MAX)
         delay = f"{self._delay_s:.10g} s"
         super().__init__(f"{delay}: {reason}" if reason else delay)
@@ -62,6 +66,10 @@ class Failure(NamedTuple):
     delay_s: float | None = None  # None selects the queue's backoff
     is_expected: bool = False  # the application has raised only RetryAfter or DoNotRetry
 
+    @property
+    def is_postponement(self) -> bool:
+        return self.is_expected and not self.is_final
+
     @classmethod
     def of(cls, cause: object) -> "Failure":
         """In an exception group, DoNotRetry takes precedence, and then the longest RetryAfter.
@@ -79,7 +87,6 @@ class Failure(NamedTuple):
         if not retries:
             return cls(reason_of(cause), traceback_of(cause))
         longest = max(retries, key=lambda one: one._delay_s or 0)
-        # Only three tracebacks are kept, and rate limits must not displace the real errors.
         traceback = "" if is_expected else traceback_of(cause)
         return cls(_reason(longest), traceback, False, longest._delay_s, is_expected)
 

@@ -33,7 +33,6 @@ class Streak:
         self._key = prefix + FAILING_KEY
         self.yielding = Yielding()
         self._success_token = 0  # the highest fencing token of a message that has succeeded
-        self._postponed_ids: set[str] = set()  # by RetryAfter, since the last success
         self._reported_at = self._reported_until = -math.inf
         self._reset()
 
@@ -44,7 +43,6 @@ class Streak:
 
     def succeed(self, renewer: LeaseRenewer, fencing_token: int) -> None:
         self._success_token = max(self._success_token, fencing_token)
-        self._postponed_ids.clear()
         self.yielding.succeed()
         if self._attempts_count:
             self._reset()
@@ -56,13 +54,7 @@ class Streak:
         """Returns False for a message that was first tried before the last success. Otherwise, the
         retries of a few poison messages would look like a broken consumer in a quiet queue."""
         is_new = attempt == 1 and fencing_token > self._success_token
-        is_known = message_id in self._ids or message_id in self._postponed_ids
-        return is_new or is_known or not self._success_token
-
-    def postpone(self, message_id: str) -> None:
-        """A RetryAfter is no failure, but the later attempts of its message can be."""
-        if len(self._postponed_ids) < IDS_MAX:
-            self._postponed_ids.add(message_id)
+        return is_new or message_id in self._ids or not self._success_token
 
     def fail(
         self, renewer: LeaseRenewer, message_id: str, reason: str, delay_s: float | None

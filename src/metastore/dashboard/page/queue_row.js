@@ -59,6 +59,7 @@ function messageOf(message, buttons) {
     return failure(one.reason, `attempt ${one.attempt}${when}${where}`, one.traceback, false);
   };
   const holder = claim ? `, taken ${age(claim.since)} ago by ${processOf(claim)}` : "";
+  const postponed = `${counted(message.postponements, "postponement")}; last: ${message.reason}`;
   const summary = taskId ? `${name} ${taskId}` : keyText(body);
   const text = el("span", { class: "text", title: summary }, summary);
   return el(
@@ -68,6 +69,7 @@ function messageOf(message, buttons) {
       "div",
       {},
       line(text, note(`ID ${id}, ${counted(attempts, "attempt")}${holder}`)),
+      message.postponements > 0 && line(note(postponed)),
       failures.count > 0 && lines(failures, failed),
     ),
     el("div", { class: "buttons" }, buttons),

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from metastore import Client, ClientMisused, ConsumedMessage, Tick, TimedOut, aio
+from metastore import Client, ClientMisused, ConsumedMessage, RetryAfter, Tick, TimedOut, aio
 from metastore.testing import Clock
 
 pytestmark = pytest.mark.metastore(nodes=1)
@@ -134,6 +134,19 @@ def test_the_test_gets_the_exceptions_of_runs(metastore_store: Client, clock: Cl
     mails.put("")
     failures = clock.advance(timedelta(days=1), raises=False)
     assert [failure.args for failure in failures] == [(1,), (2,), (3,), (4,)]
+
+
+def test_a_message_that_is_postponed_forever_does_not_hang_the_test(
+    metastore_store: Client, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def postpone(_: object) -> None:
+        raise RetryAfter(0)
+
+    monkeypatch.setattr("metastore.testing.clock.SILENCE_S_MAX", 0.3)
+    calls = metastore_store.queue("calls")
+    calls.put("")
+    with calls.consume(postpone), pytest.raises((TimeoutError, RetryAfter)):
+        clock.drain()
 
 
 @pytest.mark.extended

@@ -17,25 +17,42 @@ from metastore.client.queues.retries import Failure
 from metastore.transport.protocol.operations import Range
 
 
-def test_retry_after_replaces_the_backoff_and_counts_as_an_attempt(
+def test_retry_after_counts_towards_neither_the_attempts_nor_the_backoff(
     simulated: SimulatedCluster,
 ) -> None:
-    queue = simulated.client().queue("calls", max_attempts=3, retry_delay_s=10)
+    queue = simulated.client().queue("calls", max_attempts=2, retry_delay_s=10)
     queue.put("limited")
-    began_at, times = simulated.now, []
-    for delay_s in (timedelta(seconds=30), 1, 5):
+    began_at, seen = simulated.now, []
+    mixed = ExceptionGroup("", [KeyError(), RetryAfter(1)])  # counts, because of the real error
+    for cause in (RetryAfter(timedelta(seconds=30)), RetryAfter(1), "error", RetryAfter(5), mixed):
         message = queue.take(timeout_s=60)
-        times.append(round(simulated.now - began_at))
-        message.fail(RetryAfter(delay_s, "HTTP 429"))
+        seen.append((round(simulated.now - began_at), message.attempts, message.postponements))
+        message.fail(cause)
+    assert seen == [(0, 1, 0), (30, 1, 1), (31, 1, 2), (41, 2, 2), (46, 2, 3)]
     (dead,) = queue.dead_letters()
-    assert (times, dead.attempts, dead.reason) == ([0, 30, 31], 3, "RetryAfter: 5 s: HTTP 429")
+    assert (dead.reason, [one.attempt for one in dead.failures]) == ("RetryAfter: 1 s", [1, 2])
 
 
-def test_retry_after_zero_queues_behind_the_waiting_messages(simulated: SimulatedCluster) -> None:
+def test_a_message_that_never_gets_through_is_a_finding(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    queue = client.queue("calls")
+    queue.put("limited")
+    for _ in range(12):
+        assert "postponed" not in str(client.activity().findings)
+        queue.take(timeout_s=5).fail(RetryAfter(1, "HTTP 429"))
+    activity = client.activity()
+    assert "postponed 12 times" in str(activity.findings)
+    assert activity.queues[0].retry_reason == "RetryAfter: 1 s: HTTP 429"
+
+
+@pytest.mark.parametrize("delay_s", [0, -0.5, timedelta(hours=-1)])
+def test_retry_after_without_a_delay_queues_behind_the_waiting_messages(
+    simulated: SimulatedCluster, delay_s: Any
+) -> None:
     queue = simulated.client().queue("calls")
     queue.put("limited")
     queue.put("waiting")
-    queue.take().fail(RetryAfter(0))
+    queue.take().fail(RetryAfter(delay_s))
     taken = [queue.take(timeout_s=5) for _ in range(2)]
     assert [message.text for message in taken] == ["waiting", "limited"]
 
@@ -55,7 +72,7 @@ def test_do_not_retry_ends_every_enclosing_block_with_a_dead_letter(
 
 @pytest.mark.parametrize(
     "delay_s",
-    [-1, math.nan, math.inf, "30", None, True, 1_800_000_000, pytest.param(10**400, id="huge")],
+    [math.nan, math.inf, "30", None, True, 1_800_000_000, pytest.param(10**400, id="huge")],
 )
 def test_an_invalid_delay_is_an_ordinary_failure(simulated: SimulatedCluster, delay_s: Any) -> None:
     queue = simulated.client().queue("calls")
