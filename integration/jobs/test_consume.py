@@ -92,6 +92,7 @@ def test_a_consumer_that_keeps_failing_yields_its_slot_and_then_resumes(first: C
     fill(first, 5)
     with queue.consume(broken):
         eventually("it has the slot", lambda: calls)
+        assert first.activity().queues[0].consumers[0].limit == 1
         lease = first.lease(60)
         claim = Claim(b"_queues/q/#", 1, lease.id, 1)
         eventually("another worker gets the slot", lambda: first.batch([claim])[0].messages)

@@ -4,6 +4,7 @@ The CLI, the dashboard and the metrics all show these findings. They never affec
 node, because restarting a node would not fix a job.
 """
 
+import math
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
@@ -188,9 +189,7 @@ def _queue_problems(queue: QueueInfo, now: datetime) -> Iterator[tuple[Rule, str
     waited_s = (now - queue.waiting_since).total_seconds() if queue.waiting_since else 0
     if waited_s > BACKLOG_S:
         text = f"has a message that has waited for {duration(waited_s)}"
-        advice = "start a consumer, or check the log of a running one for a blocked event loop"
-        advice = "add consumers" if queue.taken_count else advice
-        yield "queue_backlog", text, advice
+        yield "queue_backlog", text, _backlog_advice(queue)
     if claim := queue.oldest_claim:
         # What is usual for one consumer is also right for another one that has just started.
         taken_s = (now - claim.since).total_seconds()
@@ -201,6 +200,16 @@ def _queue_problems(queue: QueueInfo, now: datetime) -> Iterator[tuple[Rule, str
             )
             advice = "check that process's log, and set time_limit_s (time_limit in Celery)"
             yield "queue_hanging", text, advice
+
+
+def _backlog_advice(queue: QueueInfo) -> str:
+    if not queue.taken_count:
+        return "start a consumer, or check the log of a running one for a blocked event loop"
+    if not queue.consumers:  # `take` does not store its limit
+        return "add workers, or raise the queue's limit if it has one"
+    if queue.taken_count >= (limit := max(one.limit or math.inf for one in queue.consumers)):
+        return f"raise the queue's limit of {limit}, because more consumers would only wait"
+    return "add consumers"
 
 
 def _current_streak(queue: QueueInfo) -> FailureStreak | None:

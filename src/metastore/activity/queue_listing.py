@@ -62,6 +62,7 @@ class ConsumerInfo:
 
     Attributes:
         late_after_s: The duration in seconds after which a call is probably hung.
+        limit: The `limit` that this process has given the queue, or None.
     """
 
     host: str
@@ -71,6 +72,7 @@ class ConsumerInfo:
     function: str
     late_after_s: int
     lease: int
+    limit: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -414,5 +416,12 @@ def _consumer_or_none(item: Item) -> ConsumerInfo | None:
         return None
     since, function = utc_time(label.since_ms), record.function[:BODY_BYTES_MAX]
     return ConsumerInfo(
-        label.host, label.pid, since, label.capacity, function, record.late_after_s, item.lease
+        label.host,
+        label.pid,
+        since,
+        label.capacity,
+        function,
+        record.late_after_s,
+        item.lease,
+        record.limit,
     )

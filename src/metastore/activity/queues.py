@@ -148,6 +148,7 @@ class ConsumerRecord(Stored, frozen=True, kw_only=True):
 
     function: str  # its module and qualified name
     late_after_s: int  # a message that the consumer keeps for longer probably hangs
+    limit: int | None = None  # of the queue, as this consumer was given it
 
 
 class Counts(NamedTuple):

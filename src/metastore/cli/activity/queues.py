@@ -167,10 +167,10 @@ def _show_one(queue: QueueInfo) -> None:
     if queue.consumers:
         click.echo()
     rows = [
-        (f"{one.host}:{one.pid}", one.function, one.concurrency, when(one.since))
+        (f"{one.host}:{one.pid}", one.function, one.concurrency, one.limit or "-", when(one.since))
         for one in queue.consumers
     ]
-    write_rows(("consumer", "function", "concurrency", "since"), rows)
+    write_rows(("consumer", "function", "concurrency", "queue limit", "since"), rows)
     _show_taken(queue.taken_messages)
     _show_messages("to be retried", queue.retried_messages)
     _show_messages("dead letter", queue.dead_letters)

@@ -110,7 +110,9 @@ class MessageDispatcher(Dispatcher):
 
     def _set_late_after(self, seconds: float) -> None:
         late_after_s = math.ceil(min(seconds, LATE_S_MAX))
-        self._record = ConsumerRecord(function=self.function.origin, late_after_s=late_after_s)
+        self._record = ConsumerRecord(
+            function=self.function.origin, late_after_s=late_after_s, limit=self.rules.limit
+        )
 
     def describe(self, call: Call) -> str:
         return f"queue={self.name!r} id={self._running[call].id}"

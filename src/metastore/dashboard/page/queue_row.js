@@ -11,8 +11,9 @@ export function queueRow(queue, { title, href, isOpen }) {
   const count = (value) => el("span", { class: value ? "count" : "count zero" }, number(value));
   const isOld = queue.rules.includes("queue_backlog");
   const hung = queue.rules.includes("queue_hanging") && queue.oldest_claim;
+  const limitOf = ({ limit }) => (limit ? `, queue limit ${number(limit)}` : "");
   const consumer = (one) =>
-    line(oneLine(processOf(one)), note(`${number(one.concurrency)} at a time`));
+    line(oneLine(processOf(one)), note(`${number(one.concurrency)} at a time${limitOf(one)}`));
   const buttons = dead > 0 && [
     actionButton("Requeue dead", "requeue", queue),
     actionButton("Discard dead", "discard", queue),

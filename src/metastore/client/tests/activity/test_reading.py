@@ -161,6 +161,23 @@ def test_a_taken_message_hangs_only_after_the_limit_of_its_consumer(
     assert "web:9" in finding.text
 
 
+@pytest.mark.parametrize(
+    ("limits", "advice"),
+    [([1], "limit of 1"), ([1, 2], "add consumers"), ([1, None], "add consumers"), ([], "if it")],
+)
+def test_the_advice_for_a_backlog_names_a_limit_that_is_reached(
+    simulated: SimulatedCluster, limits: list[int | None], advice: str
+) -> None:
+    client, prefix = simulated.client(), b"_queues/hooks/#"
+    for pid, limit in enumerate(limits, 1):
+        record = ConsumerRecord(function="send", late_after_s=300, limit=limit)
+        client.put(prefix + b"consumers/1-1@consumer,web,%d,1" % pid, record.encode())
+    client.put(prefix + b"taken/" + ready_key(ID, 0), str(NOW_MS))
+    client.put(prefix + ready_key(b"%020d" % 8, 0), "0")
+    (finding,) = Counting(client).activity().findings
+    assert advice in finding.advice
+
+
 def test_a_message_that_returns_without_end_is_found(simulated: SimulatedCluster) -> None:
     client = simulated.client()
     for name, claims in ((b"again", "12"), (b"usual", "10")):
