@@ -35,6 +35,7 @@ def static() -> Sequence[Step]:
         Step("imports", (str(Path(sys.executable).with_name("lint-imports")), "--no-logo")),
         Step("tidy", (sys.executable, "scripts/tidy.py")),
         Step("types", _module("mypy")),
+        Step("example types", (sys.executable, "scripts/type_check_examples.py")),
     )
 
 

@@ -36,7 +36,7 @@ def check_stock():
 
 web = Flask(__name__)
 limiter = Limiter(
-    lambda: request.view_args["customer"],
+    lambda: (request.view_args or {})["customer"],
     app=web,
     storage_uri=STORE,
     in_memory_fallback_enabled=True,  # orders are also accepted during an election

@@ -29,6 +29,7 @@ def keys(client: Client) -> None:
     if item := shop.get("a", level="local"):
         assert_type(item.json(int), int)
         item.json(dict)["port"] += 1
+        item.json()["port"] += shop.get_json("a", default=0) - 1
         item.jsno()  # wrong
     assert_type(shop.get_text("a"), str | None)
     assert_type(shop.get_text("a", ""), str)

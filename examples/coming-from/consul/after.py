@@ -3,6 +3,7 @@ from metastore import Client, mod_revision, ops
 with Client() as client:
     client.put("config/port", "80")
     found = client.get("config/port")
+    assert found is not None
     unchanged = mod_revision("config/port") == found.mod_revision
     assert client.txn(unchanged, [ops.put("config/port", "81")])  # false after a change
 
@@ -11,4 +12,5 @@ with Client() as client:
             print("one process at a time")
 
     with client.watch("config/port", start_revision=found.mod_revision + 1) as watch:
-        print(watch.get(timeout_s=30).item.text)
+        if event := watch.get(timeout_s=30):
+            print(event.item.text)

@@ -3,6 +3,7 @@ from metastore import Client, mod_revision, ops
 with Client() as client:
     client.put("config/port", "80")
     found = client.get("config/port")
+    assert found is not None
     unchanged = mod_revision("config/port") == found.mod_revision
     assert client.txn(unchanged, [ops.put("config/port", "81")])  # false after a change
 

@@ -71,7 +71,6 @@ from metastore.client.recipes.registry import Registry
 from metastore.client.results import (
     BatchResult,
     DeleteResult,
-    Json,
     KeyValue,
     PutResult,
     RangeResult,
@@ -363,17 +362,13 @@ class Client(BaseClient):
     ) -> Value | T: ...
     @overload
     def get_json(
-        self, key: str | bytes, *, level: Level = ..., timeout_s: float | timedelta | None = ...
-    ) -> Json: ...
-    @overload
-    def get_json(
         self,
         key: str | bytes,
-        default: T,
+        default: object = ...,
         *,
         level: Level = ...,
         timeout_s: float | timedelta | None = ...,
-    ) -> "Json | T": ...
+    ) -> Any: ...
     def get_json(
         self,
         key: str | bytes,

@@ -2,8 +2,10 @@
 
 import json
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
-from typing import TypeAlias, TypeVar, cast, get_origin, overload
+from dataclasses import dataclass, field, is_dataclass
+from typing import Any, TypeAlias, TypeVar, cast, get_args, get_origin, overload
+
+import msgspec
 
 from metastore.client.errors import (
     BatchError,
@@ -56,7 +58,6 @@ from metastore.transport.protocol.results import (
 
 Value = TypeVar("Value")
 Step = TypeVar("Step", bound="TxnStepResult")
-Json: TypeAlias = "dict[str, Json] | list[Json] | str | int | float | bool | None"
 
 
 class HasValue:
@@ -75,15 +76,16 @@ class HasValue:
         return self.value.decode()
 
     @overload
-    def json(self) -> Json: ...
+    def json(self) -> Any: ...
     @overload
     def json(self, kind: type[Value]) -> Value: ...
     def json(self, kind: type[object] = object) -> object:
         """Parses the value as JSON.
 
         Args:
-            kind: The expected type, such as `dict`. Type checkers use it as the return type. For a
-                generic type such as `list[int]`, only the outer type is checked.
+            kind: The expected type, which type checkers use as the return type. A pydantic model
+                or a dataclass is built from the value and validated, also in `list[Model]`. For a
+                built-in type such as `dict` or `list[int]`, only the outer type is checked.
 
         Raises:
             ValueError: The value is not valid JSON, or is not of type `kind`.
@@ -92,12 +94,30 @@ class HasValue:
             found = json.loads(self.value)
         except RecursionError:
             raise ValueError("the value is nested too deeply") from None
+        if _has_model(kind):
+            return _to_model(kind, found)
         kind = get_origin(kind) or kind
         if kind is float and type(found) is int:  # JSON has only one kind of number
             return float(found)
         if not isinstance(found, kind) or (kind is int and type(found) is bool):
             raise ValueError(f"the value is not of type {kind.__name__}: {found!r:.60}")
         return found
+
+
+def _has_model(kind: object) -> bool:
+    is_model = hasattr(kind, "model_validate") or is_dataclass(get_origin(kind) or kind)
+    return is_model or any(map(_has_model, get_args(kind)))
+
+
+def _to_model(kind: Any, plain: object) -> object:
+    """Reverses the conversion that the argument `json=` applies."""
+
+    def validate(inner: Any, value: object) -> object:
+        return inner.model_validate(value) if hasattr(inner, "model_validate") else value
+
+    if hasattr(kind, "model_validate"):  # msgspec would replace pydantic's ValidationError
+        return validate(kind, plain)
+    return msgspec.convert(plain, kind, str_keys=True, dec_hook=validate)
 
 
 @dataclass(frozen=True, slots=True)

@@ -63,7 +63,6 @@ from metastore.client.recipes.registry import AsyncRegistry
 from metastore.client.results import (
     BatchResult,
     DeleteResult,
-    Json,
     KeyValue,
     PutResult,
     RangeResult,
@@ -194,17 +193,13 @@ class Client(BaseClient, AsyncOnly):
     ) -> Value | T: ...
     @overload
     async def get_json(
-        self, key: str | bytes, *, level: Level = ..., timeout_s: float | timedelta | None = ...
-    ) -> Json: ...
-    @overload
-    async def get_json(
         self,
         key: str | bytes,
-        default: T,
+        default: object = ...,
         *,
         level: Level = ...,
         timeout_s: float | timedelta | None = ...,
-    ) -> "Json | T": ...
+    ) -> Any: ...
     async def get_json(
         self,
         key: str | bytes,

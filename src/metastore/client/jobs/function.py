@@ -9,6 +9,14 @@ from pathlib import PurePath
 
 from metastore.client.errors import InvalidRequest
 
+if sys.version_info >= (3, 14):
+    from annotationlib import Format
+
+    # An annotation can name a type that is imported only under TYPE_CHECKING.
+    _signature = partial(inspect.signature, annotation_format=Format.STRING)
+else:
+    _signature = inspect.signature
+
 
 class Function:
     """A function of the application. Raises InvalidRequest if a job cannot call it."""
@@ -76,20 +84,20 @@ def _origin_of(function: object) -> str:
 
 def _check_takes_message(function: Callable[..., object]) -> None:
     try:
-        inspect.signature(function).bind(None)
+        _signature(function).bind(None)
     except ValueError:  # some built-in functions have no signature
         pass
     except TypeError:
         raise InvalidRequest(
             "a consumer function must take the message as its only argument, but its signature "
-            f"is {inspect.signature(function)}; bind other arguments with functools.partial"
+            f"is {_signature(function)}; bind other arguments with functools.partial"
         ) from None
 
 
 def _takes_tick(function: Callable[..., object]) -> bool:
     """An optional parameter keeps its default, as in `lambda i=i: ...`, unless it is `tick`."""
     try:
-        signature = inspect.signature(function)
+        signature = _signature(function)
     except ValueError:  # some built-in functions have none
         return False
     is_named = next(iter(signature.parameters), "") == "tick"

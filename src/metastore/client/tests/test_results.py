@@ -95,6 +95,22 @@ def test_json_checks_the_expected_type(simulated: SimulatedCluster) -> None:
             client.get(key).json(kind)
 
 
+def test_json_reads_back_models_and_dataclasses(simulated: SimulatedCluster) -> None:
+    @dataclass
+    class Parcel:
+        orders: dict[int, Order]
+        sent: datetime
+
+    client, order = simulated.client(), Order(id=UUID(int=1), at=datetime(2030, 1, 2, tzinfo=UTC))
+    values = {Order: order, Parcel: Parcel({1: order}, order.at), list[Order]: [order], Box: Box(1)}
+    client.put("wrong", json={"id": 1})
+    for kind, value in values.items():
+        client.put("a", json=value)
+        assert client.get_json("a", kind=kind) == value
+        with pytest.raises(pydantic.ValidationError if kind is Order else ValueError):
+            client.get("wrong").json(kind)
+
+
 def test_a_range_can_be_iterated_indexed_and_counted(simulated: SimulatedCluster) -> None:
     client = simulated.client()
     client.batch([ops.put(key, "") for key in "abc"])

@@ -1,5 +1,6 @@
 """The name of a job's function, and whether it gets the tick."""
 
+import sys
 from functools import partial, wraps
 from typing import Any
 
@@ -87,3 +88,14 @@ def test_an_object_whose_call_is_a_coroutine_is_a_coroutine_function() -> None:
 def test_a_function_that_a_job_cannot_call_is_refused(function: Any, words: str) -> None:
     with pytest.raises(InvalidRequest, match=words):
         Function(function)
+
+
+def test_annotations_are_not_evaluated() -> None:
+    names: dict[str, Any] = {}
+    future = "" if sys.version_info >= (3, 14) else "from __future__ import annotations\n"
+    exec(f"{future}def run(tick: Missing | None) -> int.missing: return tick", names)
+    run = names["run"]
+    for given in (run, partial(run), wraps(run)(lambda *arguments: run(*arguments))):
+        assert Function(given)("tick") == Function(given, takes_message=True)("tick") == "tick"
+    with pytest.raises(InvalidRequest, match="only argument"):
+        Function(partial(run, 1), takes_message=True)
