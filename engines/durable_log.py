@@ -36,6 +36,10 @@ class DurableLog(ABC):
         """Repairs the effects of a crash, and returns the content, which is then durable. Must be
         called once, before other methods. Raises StorageDamaged if the log is damaged."""
 
+    def remove_obsolete(self) -> None:  # noqa: B027 - RocksDB removes its own files
+        """Removes the files that `recover` did not need. The caller must first have checked that
+        the store has the snapshot at which the log begins. Raises StorageFailed."""
+
     def append(
         self,
         entries: Sequence[LogEntry],

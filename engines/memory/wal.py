@@ -4,6 +4,7 @@ segments.py defines the bytes, and recovery.py reads them at startup. This modul
 byte, and never removes data that recovery still needs.
 """
 
+import secrets
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
@@ -30,7 +31,8 @@ class WriteAheadLog(DurableLog):
 
     A new segment begins at each compaction, and when the newest one has `segment_bytes_max` bytes.
     `sync` makes a file descriptor durable; a caller can replace the real function, for example by
-    one that does nothing. Creating and removing segments always syncs, through `files`."""
+    one that does nothing. Creating and removing segments always syncs, through `files`. A new
+    log gets `log_id`, which is random by default."""
 
     def __init__(
         self,
@@ -39,6 +41,7 @@ class WriteAheadLog(DurableLog):
         segment_bytes_max: int = SEGMENT_BYTES_MAX,
         sync: Callable[[int], None] | None = None,
         files: Files | None = None,
+        log_id: int | None = None,
     ) -> None:
         super().__init__()
         self._directory = Path(directory)
@@ -46,15 +49,16 @@ class WriteAheadLog(DurableLog):
         self._files = files if files is not None else Files()
         self._sync_file = sync or self._files.sync
         self._segments: list[Segment] = []
+        self._log_id = secrets.randbits(64) if log_id is None else log_id
         self._descriptor = -1
         self._synced = 0  # durable bytes of the newest segment
         self._hard_state = (0, 0, 0)
 
     def recover(self) -> RecoveredLog:
         try:
-            found = read_segments(self._directory, self._files)
+            found = read_segments(self._directory, self._files, self._log_id)
             recovered, segments = found.log, found.segments
-            self._segments = segments
+            self._segments, self._log_id = segments, found.log_id
             self._hard_state = found.hard_state
             self._snapshot = recovered.snapshot
             self._terms = TermRuns(recovered.snapshot.index, recovered.snapshot.term)
@@ -66,6 +70,12 @@ class WriteAheadLog(DurableLog):
         self._synced = segments[-1].size_bytes
         self._failure = None
         return recovered
+
+    def remove_obsolete(self) -> None:
+        try:
+            self._remove_covered()
+        except OSError as error:
+            raise self._failed("removing the segments before", error) from error
 
     def _append(
         self,
@@ -171,6 +181,7 @@ class WriteAheadLog(DurableLog):
             self._snapshot,
             last_index,
             self._terms.term_or_none(last_index) or 0,
+            self._log_id,
         )
         segment = create_segment(self._directory, self._files, start)
         old, self._descriptor = self._descriptor, self._files.open_append(segment.path)

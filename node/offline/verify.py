@@ -260,6 +260,9 @@ class _LogStandIn:
     def append(self, *_: object) -> None:
         pass
 
+    def remove_obsolete(self) -> None:
+        pass
+
     def sync(self) -> None:
         pass
 

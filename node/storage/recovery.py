@@ -143,6 +143,7 @@ def recover(
         raft_log.append((), None, base)
         raft_log.sync()
     _advance_store(base, store)
+    raft_log.remove_obsolete()
     membership = membership_of(store.applied)
     mirror = _make_mirror(base, entries, membership)
     committed_index = max(store.last_applied, _committed_change(entries))

@@ -176,6 +176,50 @@ def test_the_vote_is_cleared_if_the_snapshot_has_a_later_term(disk: Disk) -> Non
     assert (hard_state.term, hard_state.voted_for) == (7, 0)
 
 
+def write_and_compact(disk: Disk, rounds: int) -> None:
+    """Each round replaces the only segment with the next one."""
+    for index in range(2, 2 + rounds):
+        disk.write([entry(index)], (1, 0, index))
+        disk.store.apply([entry(index)])
+        disk.log.compact(disk.save_snapshot())
+    disk.write([entry(2 + rounds)], (1, 2, 1 + rounds))
+    disk.crash()
+
+
+@pytest.mark.parametrize("rounds", [1, 3], ids=["incomplete segment", "missing segments"])
+def test_a_copy_over_an_earlier_copy_starts_once_it_is_complete(
+    tmp_path: Path, rounds: int
+) -> None:
+    original, copy = Disk(tmp_path / "original"), Disk(tmp_path / "copy")
+    original.start()
+    shutil.copytree(original.wal, copy.wal)
+    (obsolete,) = copy.wal.iterdir()
+    write_and_compact(original, rounds)
+    shutil.copytree(original.wal, copy.wal, dirs_exist_ok=True)
+    with pytest.raises(StorageDamaged, match="a snapshot file is missing"):
+        copy.start()
+    copy.crash()
+    assert obsolete.exists()
+
+    shutil.copytree(original.snapshots, copy.snapshots, dirs_exist_ok=True)
+    found = copy.start()
+    assert (found.last_applied, indexes(found)) == (1 + rounds, [2 + rounds])
+    assert found.mirror.initial_state()[0] == HardState(1, 2, 1 + rounds)
+    assert "obsolete" in found.warnings[0]
+    assert not obsolete.exists()
+
+
+def test_a_copy_over_a_copy_of_another_store_is_refused(tmp_path: Path) -> None:
+    """A restored store numbers its segments from 1 again, so they would look obsolete."""
+    old, restored = Disk(tmp_path / "old"), Disk(tmp_path / "restored")
+    old.start()
+    write_and_compact(old, 3)
+    restored.start()
+    shutil.copytree(restored.wal, old.wal, dirs_exist_ok=True)
+    with pytest.raises(StorageDamaged, match="different stores"):
+        old.start()
+
+
 def test_a_start_without_the_snapshot_at_which_the_log_begins_is_refused(disk: Disk) -> None:
     disk.start()
     disk.write(entries(2, 6), (1, 0, 6))
