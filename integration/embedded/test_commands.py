@@ -24,6 +24,7 @@ from integration.support.opened_folders import (
     other_release,
 )
 from metastore.cli.main import cli
+from metastore.testing.waiting import eventually
 
 
 @pytest.mark.smoke
@@ -125,6 +126,28 @@ def test_a_backup_is_restored_in_place_as_the_error_advises(programs: Programs) 
     (programs.folder / "node").rename(programs.folder / "node.old")
     assert programs.command("restore", "file").returncode == 0
     assert programs.open().get("key").text == "old"
+
+
+@pytest.mark.parametrize(("engine", "is_inspected"), [("rocksdb", False), ("memory", True)])
+def test_a_running_application_gives_its_settings_to_a_restored_folder(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch, engine: str, is_inspected: bool
+) -> None:
+    monkeypatch.setenv("METASTORE_QUOTA_BYTES", str(7 << 20))
+    store = programs.open(engine="rocksdb")
+    monkeypatch.delenv("METASTORE_QUOTA_BYTES")
+    store.put("key", "old")
+    assert programs.command("backup", "file").returncode == 0
+    store.put("key", "new")
+    restored = programs.command("restore", "file", "--engine", engine, name="copy")
+    assert f"engine {engine}" in restored.stdout
+    if is_inspected:
+        assert programs.command("get", "key", name="copy").stdout == "old\n"
+        assert programs.command("stop", name="copy").returncode == 0
+    programs.folder.rename(programs.root / "old")
+    (programs.root / "copy").rename(programs.folder)
+    eventually("it uses the restored store", lambda: store.get_text("key") == "old")
+    (status,) = store.admin.status().values()
+    assert (status.engine, status.quota_bytes) == (engine, 7 << 20)
 
 
 def restore_in_place(programs: Programs) -> None:

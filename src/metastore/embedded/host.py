@@ -48,6 +48,7 @@ from metastore.transport.local_socket import LocalClients
 _ADDRESSING = ("members", "address", "listen", "join")
 _PLACING = (*_ADDRESSING, "config")
 _OF_CLUSTER = ("members", "join", "config")
+_OF_DATA = {"cluster_id", "engine"}  # they must match the data, so `restore` records them
 
 
 class StillRefused(Exception):
@@ -209,6 +210,8 @@ def _merged(last: files.LastStart, start: Start) -> dict[str, str]:
     has_lost_list = _only(_OF_CLUSTER, start.known) and remembered.keys().isdisjoint(_OF_CLUSTER)
     if is_forgotten or has_lost_list or not Path(files.LAST_START).exists():
         remembered = remembered | start.known
+    elif remembered.keys() <= _OF_DATA:  # the folder was replaced by one without its own settings
+        remembered = remembered | {n: v for n, v in start.known.items() if n not in _OF_DATA}
     names = {"config", *(entry.name for entry in schema())} - {"data_dir"}
     return {name: value for name, value in (remembered | start.settings).items() if name in names}
 

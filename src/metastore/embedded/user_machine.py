@@ -107,6 +107,7 @@ class UserMachine:
         transitions = IN_ANY_STATE | TRANSITIONS[self.state]
         if self.state is State.DETACHED:
             # The folder has the settings by now, and another user may have changed them since.
+            # If the folder was replaced, the node takes them from `known`.
             self.start = Start({}, self.version if self.may_replace else "", self.start.known)
             self.attempts = 1
         elif transitions[event] is State.CONNECTING:

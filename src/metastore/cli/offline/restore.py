@@ -184,7 +184,7 @@ def restore(
         ctx.exit(ExitCode.FAILED if is_refused else ExitCode.UNAVAILABLE)
     _note(data_dir, "restore", backup=str(backup))
     member = f"node {target.node_id} of cluster '{target.cluster_id}'"
-    contents = f"{result.key_count} keys, revision {result.revision}"
+    contents = f"engine {target.engine}, {result.key_count} keys, revision {result.revision}"
     click.echo(f"{target.data_dir}: {member}, {contents}; {_prepare_start(inside, target)}")
     click.echo(_members_line([member.node_id for member in initial_members]))
     # A folder creates its own secret, and a store with tokens does not start without one.

@@ -33,7 +33,7 @@ def restore(backup: Path, path: Path, *more: object) -> Result:
 def test_a_restored_backup_can_be_verified_and_inspected(backup: Path, tmp_path: Path) -> None:
     made = restore(backup, tmp_path / "data", "--members", "1,2")
     assert made.exit_code == 0, made.output
-    assert "node 1 of cluster 'new', 2 keys, revision 3" in made.stdout
+    assert "node 1 of cluster 'new', engine memory, 2 keys, revision 3" in made.stdout
     assert "start it with --cluster-id new --engine memory" in made.stdout
     sound = run("inspect", "--verify", tmp_path / "data", "--cluster-id", "new", "--node-id", 1)
     assert sound.exit_code == 0, sound.output
