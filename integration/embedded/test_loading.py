@@ -135,7 +135,7 @@ def test_a_frozen_node_does_not_count_as_loading(
 ) -> None:
     monkeypatch.setattr(user_machine, "PROGRESS_S", 1.0)
     with closing(attachment.Attachment(programs.folder, {})) as attached:
-        assert not attached.is_loading()
+        eventually("its first start is over", lambda: not attached.is_loading())
         begin(programs, "reading")
         node_of(programs.folder).kill()
         eventually("it is loading", lambda: LOADING in attached.failure() and attached.is_loading())
@@ -146,6 +146,7 @@ def test_a_frozen_node_does_not_count_as_loading(
 
 def test_a_node_that_is_stopped_by_a_signal_counts_as_loading(programs: Programs) -> None:
     with closing(attachment.Attachment(programs.folder, {})) as attached:
+        eventually("its first start is over", lambda: not attached.is_loading())
         gate, node = begin(programs, "stopping"), node_of(programs.folder)
         node.terminate()
         try:

@@ -7,8 +7,8 @@ breaks the protection, no holder may lose its lock either.
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Coroutine
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, cast
 
 from integration.simulator.clients.environment import ClientEnvironment, DriverRunner
@@ -16,6 +16,7 @@ from integration.simulator.cluster import SimulatedNodes
 from integration.simulator.recipes.backend import SimulatedBackend, SimulatedLoop
 from integration.simulator.simulation import Event, Simulation, Violation
 from metastore.base.system import RecordLock
+from metastore.client import ops
 from metastore.client.client import TIMEOUT_S
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
@@ -24,6 +25,8 @@ from metastore.client.leases import protection
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.recipes.acquisition import AsyncAcquisition
 from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
+from metastore.embedded import user_machine
+from metastore.embedded.messages import Ready, Start
 
 PROCESSES = 3
 LIMITS = {"lock": 1, "other lock": 1, "semaphore": 2}
@@ -31,6 +34,8 @@ POLL_S = 0.1
 ROUNDS_S_MAX = 120.0  # after the faults, until each process has held each lock again
 STARVE, PAUSE_ALL, RESTART = HARMLESS = ("starve", "pause all", "slow restart")
 DROP, GROW, PAUSE_NODE = HARMFUL = ("drop marks", "grow", "pause node")
+LONG_TTL_S = 30  # one attempt to renew such a lease outlasts the grace period of doubt.py
+LONG_FAULT_CHANCE = 0.15  # for each of them, because they take much simulated time
 
 
 class SimulatedMarks:
@@ -101,7 +106,7 @@ class Process:
         environment = ClientEnvironment(simulation, cluster.networks.clients, f"process {number}")
         environment.lease_marks = self.marks = SimulatedMarks(folder.marks, number)
         environment.now = folder.node.clock  # they share a kernel
-        environment.is_loading = lambda: folder.is_loading  # type: ignore[method-assign]
+        environment.is_loading = folder.is_loading  # type: ignore[method-assign]
         self.driver = Driver(environment, Discovery(cluster.endpoints, False))
         turning = DriverRunner(simulation, self.driver)
 
@@ -141,7 +146,10 @@ class Folder:
         self.marks: dict[int, RecordLock] = {}
         self.node = self.cluster.nodes[1]
         self.node.lease_marks = SimulatedMarks(self.marks, 0)
-        self.is_loading = False
+        self._user = user_machine.UserMachine(
+            "the node", "", False, lambda *_: None, bool, int, Start({}, "", {})
+        )
+        self._report(user_machine.Event.DONE, Ready("", "", {}, {}))
         self.cluster.start()
         self.cluster.settle()
         self.processes = [Process(self, number + 1) for number in range(PROCESSES)]
@@ -153,14 +161,60 @@ class Folder:
         self._served: set[tuple[Process, str]] = set()
         self._may_lose = False
 
+    def is_loading(self) -> bool:
+        return self._user.is_loading(self.simulation.now)
+
+    def _report(self, *outcomes: user_machine.Outcome) -> None:
+        """Tells all processes what their links to the node would."""
+        for outcome in outcomes:
+            self._user.handle(outcome, self.simulation.now)
+
     def restart_node(self, seconds: float) -> None:
         def start() -> None:
             self.node.start()
-            self.is_loading = False
+            self._report(Ready("", "", {}, {}))
 
+        event = user_machine.Event
         self.node.kill()
-        self.is_loading = True
+        self._report(event.NO_NODE, event.DONE, event.DONE)
+        for second in range(1, int(seconds)):
+            self.simulation.after(second, lambda: self._report(event.PROGRESS), "the node loads")
         self.simulation.after(seconds, start, "the node has loaded")
+
+    def restart_until_a_deadline(self) -> None:
+        """The node is ready just before a lease ends, so its holder has not reconnected yet."""
+        with self._keeping_a_lock(self.processes[0], LONG_TTL_S) as held:
+            seconds = held._held.lease.ends_at - self.node.clock() - self._rng.uniform(0, 0.01)
+            self.restart_node(seconds)
+            self.simulation.run_for(seconds)
+
+    def starve_until_a_large_delete(self) -> None:
+        """A holder wakes up in doubt, while the node answers keep-alives but no reads."""
+        holder, perform = self.processes[0], self._observer.backend.perform
+        effects, processor = self.node.real.replication.effects, self.node._processor
+        self._finish(self._observer, perform([ops.put(f"log/{n}", "") for n in range(400)]))
+        with self._keeping_a_lock(holder, self._ttl_s):
+            holder.starve(self._ttl_s + 1)
+            self.simulation.run_for(self._ttl_s)
+            effects.applying_s_per_turn, effects.slice_keys = 0.0, 1
+            usual_s, processor.wake_s_max = processor.wake_s_max, self._rng.uniform(0.04, 0.08)
+            self._finish(self._observer, perform([ops.delete("log/", prefix=True)], ROUNDS_S_MAX))
+            processor.wake_s_max = usual_s
+
+    @contextmanager
+    def _keeping_a_lock(self, process: Process, ttl_s: int) -> Iterator[AsyncAcquisition]:
+        held = self._finish(process, AsyncLock(process.backend, "kept", ttl_s=ttl_s).acquire())
+        yield held
+        self.simulation.run_for(1.0)
+        if not held.is_held:
+            raise Violation("a live process has lost its lock during a long fault")
+        self._finish(process, held.release())
+
+    def _finish(self, process: Process, coroutine: Coroutine[Any, Any, Any]) -> Any:
+        task = process.start(coroutine)
+        if not self.simulation.run_until(task.done, ROUNDS_S_MAX):
+            raise Violation("a call on a folder has not ended")
+        return task.result()
 
     def pause_node(self, seconds: float) -> None:
         self.node.sleep()
@@ -192,6 +246,9 @@ class Folder:
             for process in self.processes:
                 for name in LIMITS:
                     process.start(self._repeat(process, name))
+            for long_fault in (self.restart_until_a_deadline, self.starve_until_a_large_delete):
+                if rng.random() < LONG_FAULT_CHANCE:
+                    long_fault()
             for _ in range(4):
                 simulation.run_for(rng.uniform(0.2, 2.0))
                 self._strike(rng.choice((STARVE, *HARMLESS, *harmful, *harmful)))

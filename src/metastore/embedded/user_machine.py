@@ -179,7 +179,9 @@ class UserMachine:
         if self.may_replace and (newer := self.judge(self.node, ready.release)):
             self.warning = str(newer)
         self.start = replace(self.start, known=ready.settings)
-        self._attached_at, self._progress_at, self.is_refused = now, None, False
+        self._attached_at, self.is_refused = now, False
+        # The end of a loading is its last progress, because the clients still have to reconnect.
+        self._progress_at = None if self._progress_at is None else now
         return Event.DONE
 
     def _on_outdated(self, outdated: Outdated) -> Event:

@@ -74,6 +74,14 @@ def test_random_starvations_leave_each_lock_with_one_holder(seed: int) -> None:
     Folder(Simulation(seed)).play()
 
 
+def test_a_holder_keeps_a_lock_whose_lease_ends_just_after_a_restart(scene: Scene) -> None:
+    scene.restart_until_a_deadline()
+
+
+def test_a_holder_in_doubt_keeps_its_lock_during_a_large_delete(scene: Scene) -> None:
+    scene.starve_until_a_large_delete()
+
+
 def test_a_starved_holder_keeps_its_lock_and_is_named_meanwhile(scene: Scene) -> None:
     held, waiter = scene.hold(scene.busy), scene.wait_for(scene.other)
     scene.busy.starve(LONG_S)
