@@ -13,6 +13,7 @@ from typing import Any
 import msgpack
 import zmq
 
+from metastore.base.decoding import unpack
 from metastore.transport import limits
 from metastore.transport.encryption.curve_keys import CurveServer, Keys
 from metastore.transport.errors import Malformed
@@ -124,22 +125,10 @@ def decode_method(body: list[bytes]) -> str:
     a valid request, and no other exception."""
     if len(body) != 1:
         raise Malformed("a request must be one frame")
-    try:
-        request = msgpack.unpackb(body[0], object_pairs_hook=_refuse_duplicates)
-    except Malformed:
-        raise
-    except Exception as error:  # the decoder's own errors have no common base
-        raise Malformed(f"not msgpack: {type(error).__name__}") from None
-    if not isinstance(request, dict) or set(request) != {"method"}:
-        raise Malformed('a request must be the map {"method": name}')
-    method = request["method"]
-    if type(method) is not str:
-        raise Malformed("the method must be a string")
-    return method
-
-
-def _refuse_duplicates(pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
-    result = dict(pairs)
-    if len(result) != len(pairs):
-        raise Malformed("a key appears twice in a map")
-    return result
+    # Only a map becomes a list. Unlike a dict, the list keeps duplicate keys.
+    match unpack(body[0], Malformed, object_pairs_hook=list):
+        case list([("method", str(method))]):
+            return method
+        case list([("method", _)]):
+            raise Malformed("the method must be a string")
+    raise Malformed('a request must be the map {"method": name}')

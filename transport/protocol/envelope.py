@@ -351,7 +351,7 @@ def _decode(data: bytes, classes: Mapping[int, type[_Frame]], bytes_max: int) ->
 
 def peek_request_id(data: bytes) -> int:
     """Returns the request id of a frame that is too large to be decoded, or 0 if it has none."""
-    unpacker = msgpack.Unpacker()
+    unpacker = msgpack.Unpacker(max_array_len=0, max_map_len=0)  # noqa: TID251 - builds no arrays
     unpacker.feed(data[:_HEADER_BYTES_MAX])
     try:
         unpacker.read_array_header()

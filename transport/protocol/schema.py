@@ -15,8 +15,8 @@ from contextlib import suppress
 from functools import cache, cached_property
 from typing import Annotated, Any, TypeAlias, cast, get_args
 
-import msgpack
 import msgspec
+from msgpack import Unpacker  # noqa: TID251 - `_reader_of` builds no arrays
 from msgspec import Meta, Raw, ValidationError
 from msgspec.msgpack import Decoder
 
@@ -245,14 +245,14 @@ def decode_client_request(
     return _MEMBER_REQUESTS.decode(data)
 
 
-def _reader_of(data: bytes) -> msgpack.Unpacker:
+def _reader_of(data: bytes) -> Unpacker:
     """Returns a reader that never builds arrays or maps, which can take seconds in hostile data."""
-    reader = msgpack.Unpacker(max_buffer_size=len(data), max_array_len=0, max_map_len=0)
+    reader = Unpacker(max_buffer_size=len(data), max_array_len=0, max_map_len=0)
     reader.feed(data)
     return reader
 
 
-def _skip(reader: msgpack.Unpacker, count: int) -> None:
+def _skip(reader: Unpacker, count: int) -> None:
     for _ in range(count):
         reader.skip()
 
@@ -409,7 +409,7 @@ def _field_at(kind: type[Operation], position: int) -> str:
     return kind.__struct_fields__[position - 1]  # the code comes before the fields
 
 
-def _read_head(reader: msgpack.Unpacker, position: int) -> tuple[int | None, int]:
+def _read_head(reader: Unpacker, position: int) -> tuple[int | None, int]:
     """Skips to the operation at this position of an array. Returns its code, or None if it has
     none, and the number of its fields."""
     _skip(reader, position)

@@ -65,6 +65,7 @@ def test_a_request_gets_its_answer(server: StatusServer, raw: Any) -> None:
         [method(5)],
         [method(b"raft_status")],
         [msgpack.packb(["raft_status"])],
+        [msgpack.packb([["method", "raft_status"]])],
         [msgpack.packb({"method": "raft_status", "more": 1})],
         [b"\x82" + (msgpack.packb("method") + msgpack.packb("raft_status")) * 2],
         [b"\x81" + msgpack.packb([1]) + msgpack.packb(1)],

@@ -8,6 +8,7 @@ client protocol is decoded far more often, and uses msgspec's decoders directly.
 
 import re
 from collections.abc import Callable
+from io import BytesIO
 from typing import Annotated, Any, NoReturn, TypeAlias, TypeVar
 
 import msgpack
@@ -47,9 +48,9 @@ def _as_base_type(value: object) -> bytes | str | int:
 # Encodes plain values and Structs. All threads can share msgspec's encoders and decoders.
 pack: Callable[[object], bytes] = msgspec.msgpack.Encoder(enc_hook=_as_base_type).encode
 
-# msgpack allocates an array as soon as it has read its length, which may be that of the whole data.
-# So a thousand nested array headers cost gigabytes, although their elements are missing. This
-# decoder only skips over the data, and allocates nothing.
+# msgpack allocates up to 10,000 elements as soon as it has read the length of an array. So a
+# thousand nested array headers cost 80 MB, although their elements are missing. This decoder only
+# skips over the data, and allocates nothing.
 _check_complete = msgspec.msgpack.Decoder(msgspec.Raw).decode
 _UNCHECKED_BYTES_MAX = 256
 
@@ -59,12 +60,20 @@ def decode(kind: type[_T], data: bytes, error: _ErrorType = ValueError) -> _T:
     return checked(kind, unpack(data, error), error)
 
 
-def unpack(data: bytes, error: _ErrorType = ValueError) -> Any:
-    """Returns whatever `data` encodes, with tuples for arrays."""
+def unpack(
+    data: bytes | memoryview,
+    error: _ErrorType = ValueError,
+    use_list: bool = False,
+    allow_deep: bool = False,
+    **options: Any,
+) -> Any:
+    """Returns whatever `data` encodes. `use_list` and `options` are passed to `msgpack.unpackb`."""
     try:
-        if len(data) > _UNCHECKED_BYTES_MAX:
+        if allow_deep:  # slower, but accepts 1,024 levels regardless of the caller's stack depth
+            msgpack.Unpacker(BytesIO(data), max_buffer_size=len(data)).skip()
+        elif len(data) > _UNCHECKED_BYTES_MAX:
             _check_complete(data)
-        return msgpack.unpackb(data, use_list=False, ext_hook=_refuse_extension)
+        return msgpack.unpackb(data, use_list=use_list, ext_hook=_refuse_extension, **options)
     except DECODE_ERRORS as cause:
         raise error(describe(cause)) from None
 

@@ -71,6 +71,6 @@ class ExternalSorter:
 
 def _read(file: BinaryIO) -> Iterator[Item]:
     # By default, the unpacker refuses more than 100 MB, even for a single value.
-    yield from msgpack.Unpacker(
+    yield from msgpack.Unpacker(  # noqa: TID251 - this process wrote the file
         file, use_list=False, read_size=_READ_BYTES, max_buffer_size=(1 << 31) - 1
     )

@@ -17,6 +17,7 @@ import msgpack
 import zmq
 from zmq.utils.monitor import recv_monitor_message
 
+from metastore.base.decoding import unpack
 from metastore.base.system import short_path
 from metastore.client.connections.client_keys import (
     TOO_SLOW,
@@ -245,9 +246,9 @@ class _Question:
 
 def _decode(data: bytes) -> dict[str, Any]:
     try:
-        reply = msgpack.unpackb(data, strict_map_key=False)
-    except Exception as error:
-        return _error("malformed", f"the reply is not msgpack: {type(error).__name__}")
+        reply = unpack(data, use_list=True, strict_map_key=False)
+    except ValueError as error:
+        return _error("malformed", f"the reply is {error}")
     if not isinstance(reply, dict):
         return _error("malformed", "the reply is not a map")
     return reply

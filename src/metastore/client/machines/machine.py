@@ -8,6 +8,7 @@ from typing import Any, Never, Protocol, TypeAlias, TypeVar
 
 import msgpack
 
+from metastore.base.decoding import unpack
 from metastore.client.errors import CommandRejected, InvalidRequest
 
 Command = TypeVar("Command", contravariant=True)
@@ -149,10 +150,10 @@ def encode(value: object, what: str, *, is_canonical: bool = False) -> bytes:
 
 
 def decode(data: bytes) -> Any:
-    def build(items: list[Any]) -> object:
+    def build(items: tuple[Any, ...]) -> object:
         return _BUILDERS[_TYPES[items[0]]](items[1:])
 
-    return msgpack.unpackb(data, list_hook=build, unicode_errors="surrogatepass")
+    return unpack(data, allow_deep=True, list_hook=build, unicode_errors="surrogatepass")
 
 
 def digest_of(state: object) -> bytes:

@@ -15,6 +15,7 @@ from typing import NamedTuple, Protocol
 
 import msgpack
 
+from metastore.base.decoding import unpack
 from metastore.base.etcd_options import TOKEN_TTL_S
 
 SIGNATURE_BYTES = 32
@@ -107,7 +108,7 @@ class SimpleTokens:
         if _text_of(sealed) != token:
             return None
         # The signature shows that `issue` has packed the data.
-        user, password_revision, issued_s, _ = msgpack.unpackb(data)
+        user, password_revision, issued_s, _ = unpack(data)
         return Claims(user, password_revision, True, issued_s + self.ttl_s)
 
 

@@ -68,3 +68,16 @@ def test_the_digest_does_not_depend_on_the_process() -> None:
     assert len(digests) == 1
     (other_nan,) = struct.unpack(">d", bytes.fromhex("fff8000000000001"))
     assert digest_of(other_nan) == digest_of(math.nan)
+
+
+def test_a_deeply_nested_value_is_decoded_regardless_of_the_stack_depth() -> None:
+    """Otherwise, a command could stop some replicas and not others."""
+    value: object = "\ud800" * 100_000
+    for _ in range(400):
+        value = [value]
+    data = encode(value, "a command")
+
+    def decode_below(frames: int) -> object:
+        return decode_below(frames - 1) if frames else decode(data)
+
+    assert decode_below(sys.getrecursionlimit() - 300) == value
