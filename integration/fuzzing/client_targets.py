@@ -1,5 +1,5 @@
-"""Fuzz targets for messages between clients and nodes, for requests to the status socket, and for
-the requests with which libzmq checks keys.
+"""Fuzz targets for messages between clients and nodes, for the status socket, for the values of
+state machines, and for the requests with which libzmq checks keys.
 """
 
 from collections.abc import Sequence
@@ -10,6 +10,8 @@ import msgpack
 
 from integration.fuzzing.mutation import Parts
 from integration.fuzzing.targets import Target, each, of_one
+from metastore.client.cluster import status_client
+from metastore.client.machines import machine
 from metastore.engines.contract import EntryUnreadable, LogRecord
 from metastore.engines.memory.store import empty_state
 from metastore.node.access.admission import operations_to_allow
@@ -196,6 +198,8 @@ _BACKUPS = (
 QUESTIONS = tuple(
     msgpack.packb({"method": name}) for name in ("status", "raft_status", "no such thing")
 )
+_STATUS = msgpack.packb({"node_id": 1, "state": "leader", "peers": {2: [7, 0.5, None]}})
+_COMMAND = machine.encode((1, b"id", {"a": [1 << 70, {0.5}], (None,): "\ud800"}), "a command")
 
 
 def _encoded(frame: envelope.Frame) -> Parts:
@@ -313,6 +317,9 @@ def targets() -> Sequence[Target]:
             lambda p: status_socket.decode_method([*p]),
             malformed,
         ),
+        Target("status reply", each(_STATUS), one(status_client._decode)),
+        Target("request id", each(*NODE_FRAMES), one(envelope.peek_request_id)),
+        Target("machine value", each(_COMMAND), one(machine.decode), (ValueError, IndexError)),
         Target(
             "key question",
             (key, (*key[:7], b"NULL"), (*key[:7], b"PLAIN", b"a", b"b")),

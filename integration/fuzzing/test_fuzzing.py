@@ -4,6 +4,7 @@ The fuzzer must find undocumented errors, inputs that need too much time or memo
 hangs.
 """
 
+import gc
 import os
 import signal
 import sys
@@ -57,22 +58,50 @@ def test_random_bytes_break_no_rule_of_any_decoder(name: str, parts: list[bytes]
     check(TARGETS[name], tuple(parts))
 
 
-FROM_SOCKETS = ("client frame", "request", "member request", "status question", "raft messages")
+# The decoders of msgpack from other processes, and the bytes that precede the msgpack.
+FROM_SOCKETS = {
+    "client frame": b"",
+    "request": b"",
+    "member request": b"",
+    "request id": b"",
+    "status question": b"",
+    "status reply": b"",
+    "machine value": b"",
+    "snapshot receiver": b"",
+    "raft messages": b"\x01",
+    "notices": b"\x06",
+}
+
+
+def traced_bytes(name: str, data: bytes) -> tuple[int, int]:
+    """Returns the memory that remains allocated after decoding `data`, and the peak."""
+    parts = (FROM_SOCKETS[name] + data,)
+    tracemalloc.start()
+    try:
+        check(TARGETS[name], parts)
+        gc.collect()
+        return tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize(("levels", "size"), [(50, 250), (500, 100_000), (1020, 100_000)])
+@pytest.mark.parametrize("name", FROM_SOCKETS)
+def test_array_lengths_without_their_elements_allocate_no_memory(
+    name: str, levels: int, size: int
+) -> None:
+    """Each nested array declares 99,999 elements, for which msgpack alone allocates 80 kB."""
+    _, peak = traced_bytes(name, (b"\xdd\x00\x01\x86\x9f" * levels).ljust(size, b"\xc0"))
+    assert peak < 2 << 20
 
 
 @pytest.mark.parametrize("name", FROM_SOCKETS)
-def test_array_lengths_without_their_elements_allocate_no_memory(name: str) -> None:
-    """Each of 500 nested arrays declares 100,000 elements. A decoder that allocates them needs 400
-    MB, as msgpack before 1.2.4 does.
+def test_refused_input_leaks_no_memory(name: str) -> None:
+    """The array is complete, so it passes the guard, but its last element is invalid UTF-8.
+    msgpack 1.0 and 1.1 never free such an array.
     """
-    bomb = (b"\xdd\x00\x01\x86\x9f" * 500).ljust(100_000, b"\xc0")
-    tracemalloc.start()
-    try:
-        check(TARGETS[name], (bomb,))
-        _, peak = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
-    assert peak < 64 << 20
+    leaked, _ = traced_bytes(name, b"\x91\xdc\xff\xff" + b"\x90" * 0xFFFE + b"\xa1\xff")
+    assert leaked < 64 << 10
 
 
 def test_the_decoder_accepts_some_of_the_modified_frames_and_refuses_most() -> None:
