@@ -1,14 +1,8 @@
 """Checks whether a user is allowed to perform each operation of a request.
 
 Each operation declares what it needs (`missing_permission` in protocol/operations.py), and this
-module decides what a user has. An operation that declares nothing needs the role root. The checks
-are stricter than in etcd 3.5, which does not check:
-
-* operations in nested transactions
-* the lease and the previous value of a put in a transaction
-* whether there is a user for Compact, ListLeases, the keys of a lease and changes of alarms
-
-In a cluster with a secret, the users of the etcd API need the same permissions as tokens.
+module decides what a user has. An operation that declares nothing needs the role root. Users of
+the etcd API need the same permissions as tokens, but are checked only while auth is enabled.
 
 A check returns what the user may not do, such as "write 'a/k'", or "" if the operation is allowed.
 """
@@ -115,8 +109,7 @@ def _end(key: bytes, range_end: bytes) -> bytes | None:
 
 class UserRights:
     """The permissions of a user without the root role, who has presented a token or logged in at
-    the gateway as in etcd. Without `is_strict`, the user may also do whatever etcd allows every
-    user to do. Implements Rights."""
+    the gateway as in etcd. Implements Rights."""
 
     def __init__(
         self,
@@ -126,11 +119,9 @@ class UserRights:
         sessions: SessionTable,
         *,
         has_token: bool,
-        is_strict: bool,
     ) -> None:
         self.name = name
         self.has_token = has_token
-        self.is_strict = is_strict
         self.leases = leases
         self.sessions = sessions
         self.is_known = name in tables.users
@@ -160,15 +151,15 @@ class UserRights:
         share the leases and sessions that have no owner."""
         return not self.has_token if owner is None else bool(owner) and owner == self.name
 
-    def use_lease(self, lease_id: int, *, is_renewal: bool = False) -> str:
+    def use_lease(self, lease_id: int) -> str:
         """Checks whether the user may renew the lease, or attach keys to it."""
+        if not (self.has_token or self.writes):
+            return "write any key, which is required to use a lease"
         lease = self.leases.get(lease_id)
         if lease is None:
             return ""  # the operation will fail, unless its own request grants the lease
-        if lease.owner is None and self.grant_lease():
-            return "write any key, which is required to use a lease"
         # Without an owner, the keys decide, because they are deleted with the lease.
-        needs_keys = lease.owner is None and not is_renewal
+        needs_keys = lease.owner is None
         if self.owns(lease.owner) and (not needs_keys or self._covers_lease(self.writes, lease_id)):
             return ""
         return f"use lease {lease_id:x}, which belongs to another user"
@@ -180,29 +171,21 @@ class UserRights:
         return self.use_lease(lease_id) or missing
 
     def grant_lease(self) -> str:
-        return (
-            ""
-            if self.writes or not self.is_strict
-            else "write any key, which is required to grant a lease"
-        )
+        return "" if self.writes else "write any key, which is required to grant a lease"
 
     def see_lease(self, lease_id: int, *, with_keys: bool) -> str:
         # The lease 0 never exists. The dashboard asks for it in order to check a login.
-        if lease_id and self.is_strict and not self.roles:
+        if not (self.roles if lease_id else self.is_known):
             return "view leases without a role"
-        if not with_keys:
-            return ""
-        may_see = self.is_known and self._covers_lease(self.reads, lease_id)
+        may_see = not with_keys or self._covers_lease(self.reads, lease_id)
         return "" if may_see else f"read all keys attached to lease {lease_id:x}"
 
     def list_leases(self) -> str:
-        may_list = self.reads.covers(b"\0", b"\0") if self.is_strict else self.is_known
+        may_list = self.reads.covers(b"\0", b"\0")
         return "" if may_list else "read all keys, which is required to list all leases"
 
-    def compact(self) -> str:
-        """Checks whether the user may compact. Compaction removes the history for all users, but
-        etcd allows any user to do it."""
-        return "" if self.is_known and not self.is_strict else _ONLY_ROOT
+    def list_alarms(self) -> str:
+        return "" if self.name else "list alarms without logging in"
 
     def use_session(self, session_id: int) -> str:
         session = self.sessions.get(session_id)
@@ -225,7 +208,7 @@ class Authorizer:
         self._tables = tables
         self._leases = leases
         self._sessions = sessions
-        self._callers: dict[tuple[str, bool, bool], UserRights] = {}  # valid for `_revision`
+        self._callers: dict[tuple[str, bool], UserRights] = {}  # valid for `_revision`
         self._revision = tables.revision
 
     def refusal_or_none(
@@ -237,7 +220,7 @@ class Authorizer:
             token = tables.tokens.get(header.key)
             if token is None:
                 return NO_TOKEN
-            caller = self._caller(token.user, has_token=True, is_strict=True)
+            caller = self._caller(token.user, has_token=True)
             lack = "" if ROOT in caller.roles else missing_permission(operations, caller)
             if lack:
                 return Reason.PERMISSION_DENIED.detailed(f"the user {token.user!r} may not {lack}")
@@ -249,7 +232,7 @@ class Authorizer:
             return OLD_REVISION
         if not tables.is_enabled:
             return OLD_REVISION if header.flags & UserFlag.AUTH_ON else None
-        caller = self._caller(name, has_token=False, is_strict=bool(header.flags & UserFlag.STRICT))
+        caller = self._caller(name, has_token=False)
         if ROOT in caller.roles:
             return None
         for operation in operations:
@@ -261,21 +244,16 @@ class Authorizer:
         """Returns the owner of the leases and sessions that an allowed request creates."""
         return self._tables.tokens[header.key].user if isinstance(header, TokenHeader) else None
 
-    def _caller(self, name: str, *, has_token: bool, is_strict: bool) -> UserRights:
+    def _caller(self, name: str, *, has_token: bool) -> UserRights:
         if self._revision != self._tables.revision or len(self._callers) >= CALLERS_MAX:
             self._callers.clear()
             self._revision = self._tables.revision
-        caller = self._callers.get((name, has_token, is_strict))
+        caller = self._callers.get((name, has_token))
         if caller is None:
             caller = UserRights(
-                name,
-                self._tables,
-                self._leases,
-                self._sessions,
-                has_token=has_token,
-                is_strict=is_strict,
+                name, self._tables, self._leases, self._sessions, has_token=has_token
             )
-            self._callers[name, has_token, is_strict] = caller
+            self._callers[name, has_token] = caller
         caller.checked_leases.clear()
         return caller
 

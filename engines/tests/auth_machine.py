@@ -95,7 +95,7 @@ def peopled() -> Machine:
     add_user(
         machine, "u", (READ, b"a", b"c"), (READ, b"c", b"e"), (BOTH, b"p", b"q"), (WRITE, b"w", b"")
     )
-    named(machine, "", LeaseGrant(OWN, 60), LeaseGrant(FOREIGN, 60))
+    named(machine, "root", LeaseGrant(OWN, 60), LeaseGrant(FOREIGN, 60))
     machine.run(SessionOpen(1))
     machine.run(put(b"p", b"1", lease=OWN), put(b"w", b"1", lease=OWN))
     machine.run(put(b"p1", b"1", lease=FOREIGN), put(b"z", b"1", lease=FOREIGN))

@@ -3,13 +3,17 @@
 import shutil
 import signal
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from pathlib import Path
+from queue import SimpleQueue
+from typing import Any
 
 import pytest
 
 from integration.etcd.etcd_starts import METASTORE, EtcdLike, members, post
+from integration.etcd.gateway_calls import Calls
 from integration.support.etcd_tools import run
 from metastore import Client
 from metastore.client.errors import PermissionDenied
@@ -48,6 +52,38 @@ def test_the_native_commands_show_the_status_but_no_keys(etcds: EtcdLike) -> Non
     shown = run("metastore", "--endpoints", etcds.sockets("a"), "status").stdout
     assert shown.count(" voter  127.0.0.1:") == 2
     assert "no_reply" not in shown
+
+
+def test_open_keep_alive_streams_follow_changes_of_auth(etcds: EtcdLike) -> None:
+    etcds.place("a")
+    etcds.start("a")
+    etcds.wait_healthy("a")
+    url, root = etcds.clients["a"], {"name": "root", "password": "pw"}
+    post(url, "/v3/lease/grant", {"ID": 7, "TTL": 600})
+    post(url, "/v3/auth/user/add", root)
+    post(url, "/v3/auth/user/grant", {"user": "root", "role": "root"})
+
+    def open_stream(token: str) -> Callable[[], Any]:
+        requests: SimpleQueue[Any] = SimpleQueue()
+        stack.callback(requests.put, None)
+        replies = calls.stream("etcdserverpb.Lease.LeaseKeepAlive", iter(requests.get, None), token)
+
+        def renew() -> Any:
+            requests.put({"ID": 7})
+            return next(replies)
+
+        assert renew()["TTL"] == "600"
+        return renew
+
+    with closing(Calls(url)) as calls, ExitStack() as stack:
+        anonymous, invalid = open_stream(""), open_stream("never issued")
+        post(url, "/v3/auth/enable", {})
+        assert anonymous()["message"] == "etcdserver: user name is empty"
+        assert invalid()["message"] == "etcdserver: invalid auth token"
+        token = post(url, "/v3/auth/authenticate", root)["token"]
+        logged_in = open_stream(token)
+        assert "header" in calls.call("etcdserverpb.Auth.AuthDisable", {}, token)
+        assert [logged_in()["TTL"], logged_in()["TTL"]] == ["600", "600"]
 
 
 def test_a_node_joins_only_after_member_add(etcds: EtcdLike) -> None:

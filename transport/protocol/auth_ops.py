@@ -26,7 +26,6 @@ class Need(IntEnum):
     READ = 1  # for the range
     WRITE = 2  # for the range
     ADMIN = 3  # the role root; key and range_end are ignored
-    LEASES = 4  # to grant leases; key and range_end are ignored
 
 
 class Permission(IntEnum):
@@ -66,7 +65,6 @@ class UserFlag:
     # The gateway has seen auth on. AuthEnable creates no auth revision, so only this flag shows
     # that a node has not applied it yet.
     AUTH_ON: Final = 1
-    STRICT: Final = 2  # the cluster has a secret, so the user needs the same permissions as a token
 
 
 class UserHeader(_NamesCaller, frozen=True, tag=17):
@@ -78,7 +76,7 @@ class UserHeader(_NamesCaller, frozen=True, tag=17):
 
     user: Name  # "" if the caller gave no name
     auth_revision: Int64
-    flags: Annotated[int, Meta(ge=0, lt=2 * UserFlag.STRICT)]
+    flags: Annotated[int, Meta(ge=0, lt=2 * UserFlag.AUTH_ON)]
 
 
 class TokenHeader(_NamesCaller, frozen=True, tag=25):
@@ -177,7 +175,7 @@ class PermissionCheck(AuthRead, frozen=True, tag=82):
             return rights.read(self.key, self.range_end)
         if self.need == Need.WRITE:
             return rights.write(self.key, self.range_end)
-        return rights.grant_lease() if self.need == Need.LEASES else rights.administer()
+        return rights.administer()
 
 
 # Users

@@ -121,22 +121,24 @@ ALLOWED: dict[str, Operation] = {
     "revoke a lease whose keys may be written": LeaseRevoke(OWN),
     "time to live": LeaseTimeToLive(FOREIGN, False),
     "keys of no lease": LeaseTimeToLive(99, True),
-    "leases": ListLeases(),
-    "compact": Compact(2, False),
+    "grant a lease": LeaseGrant(0, 60),
+    "grant a shared lease": SharedLeaseGrant(0, 60),
+    "renew a lease whose keys may be written": LeaseKeepAlive(OWN),
+    "renew no lease": LeaseKeepAlive(99),
+    "time to live of the lease 0": LeaseTimeToLive(0, False),
     "oneself": UserGet("u"),
     "an own role": RoleGet("u"),
     "check: read": PermissionCheck(int(Need.READ), b"a", b"e"),
     "check: write": PermissionCheck(int(Need.WRITE), b"w", b""),
 }
 FOR_ANYBODY: dict[str, Operation] = {
-    "grant a lease": LeaseGrant(0, 60),
-    "grant a shared lease": SharedLeaseGrant(0, 60),
-    "keep a lease": LeaseKeepAlive(FOREIGN),
-    "alarms": ListAlarms(),
     "open a session": SessionOpen(9),
     "close a session": SessionClose(9),
 }
 DENIED_TO_U: dict[str, Operation] = {
+    "leases": ListLeases(),
+    "compact": Compact(2, False),
+    "renew a lease with foreign keys": LeaseKeepAlive(FOREIGN),
     "put with a TTL what may be read": ExtendedPut(b"a", b"", 0, 0, 5),
     "put if absent what may not be read": ExtendedPut(b"w", b"", 0, Flag.IF_ABSENT, 0),
     "put next beyond a single key": ExtendedPut(b"w", b"", 0, Flag.SEQUENTIAL, 0),
@@ -224,7 +226,7 @@ def test_operations_that_need_a_permission_are_refused_without_a_user_name(
     machine: Machine, name: str
 ) -> None:
     operation = (ALLOWED | DENIED_TO_U)[name]
-    is_open = name in ("empty transaction", "time to live")
+    is_open = name == "empty transaction"
     result = one_named(machine, "", operation)
     assert done(result) if is_open else result == NO_NAME
 
@@ -234,22 +236,20 @@ def test_operations_that_need_a_permission_are_denied_to_an_unknown_user(
     machine: Machine, name: str
 ) -> None:
     operation = (ALLOWED | DENIED_TO_U)[name]
-    is_open = name in ("empty transaction", "time to live")
+    is_open = name == "empty transaction"
     result = one_named(machine, "gone", operation)
     assert done(result) if is_open else result == DENIED
 
 
 @pytest.mark.parametrize("name", FOR_ANYBODY)
-def test_granting_and_renewing_leases_and_using_sessions_need_no_user_name(
-    machine: Machine, name: str
-) -> None:
+def test_using_sessions_needs_no_user_name(machine: Machine, name: str) -> None:
     assert done(one_named(machine, "", FOR_ANYBODY[name]))
 
 
-@pytest.mark.parametrize("user", ["", "u", "gone"])
-def test_revoking_a_lease_without_keys_needs_no_permission(machine: Machine, user: str) -> None:
-    one_named(machine, "root", LeaseGrant(9, 60))
-    assert done(one_named(machine, user, LeaseRevoke(9)))
+def test_listing_alarms_needs_a_user_but_no_role(machine: Machine) -> None:
+    machine.run(UserAdd("guest", b"hash"))
+    assert done(one_named(machine, "guest", ListAlarms()))
+    assert one_named(machine, "", ListAlarms()) == NO_NAME
 
 
 def test_a_user_with_read_permission_for_all_keys_of_a_lease_can_list_the_keys(
@@ -311,21 +311,19 @@ def test_a_node_that_has_not_applied_the_start_of_auth_refuses_the_users_of_it(
         (LeaseTimeToLive(9, True), True),
         (LeaseKeepAlive(9), True),
         (LeaseRevoke(9), True),
-        (PermissionCheck(Need.LEASES, b"", b""), True),
     ],
 )
-def test_with_a_secret_a_user_without_a_role_loses_what_etcd_allows_to_each_user(
+def test_a_user_without_a_role_can_neither_compact_nor_use_leases(
     machine: Machine, operation: Operation, is_for_writers: bool
 ) -> None:
-    def is_denied(user: str, flags: int) -> bool:
+    def is_denied(user: str) -> bool:
         one_named(machine, "root", LeaseGrant(9, 60))
-        header = UserHeader(user, revision_of(machine), flags)
+        header = UserHeader(user, revision_of(machine), UserFlag.AUTH_ON)
         return bool(machine.run(header, operation) == (DENIED,))
 
     machine.run(UserAdd("nobody", b"hash"))
-    assert is_denied("nobody", UserFlag.STRICT)
-    assert is_denied("u", UserFlag.STRICT) != is_for_writers
-    assert not is_denied("nobody", 0)
+    assert is_denied("nobody")
+    assert is_denied("u") != is_for_writers
 
 
 # A request as a whole

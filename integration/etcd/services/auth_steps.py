@@ -235,8 +235,9 @@ def _keys(who: str) -> Iterator[Step]:
         rpc.TxnRequest(compare=[comparing], success=[reading], failure=[writing]),
     ):
         yield who, "txn", txn
-    yield who, "lease_grant", rpc.LeaseGrantRequest(ID=8, TTL=60)
-    yield who, "lease_revoke", rpc.LeaseRevokeRequest(ID=8)
+    if who != NOBODY:  # etcd 3.5.1 still serves these calls without a login
+        yield who, "lease_grant", rpc.LeaseGrantRequest(ID=8, TTL=60)
+        yield who, "lease_revoke", rpc.LeaseRevokeRequest(ID=8)
 
 
 def _changes() -> Iterator[Step]:

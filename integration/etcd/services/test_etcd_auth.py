@@ -110,6 +110,17 @@ OURS: Sequence[tuple[str, str, Any, tuple[int, str]]] = (
     (NOBODY, "LeaseLeases", rpc.LeaseLeasesRequest(), EMPTY),
     ("ann", *KEYS_OF_A_LEASE, DENIED),
 )
+# The errors for methods that etcd 3.5.1 serves to these callers.
+_LEASES = ("LeaseGrant", "LeaseKeepAlive", "LeaseRevoke")
+_NEED_LOGIN = (*_LEASES, "Alarm")
+_PRIVILEGED = ("Compact", "LeaseLeases")
+REFUSED = {
+    NOBODY: dict.fromkeys(_NEED_LOGIN, EMPTY),
+    LIAR: dict.fromkeys(_NEED_LOGIN, (16, INVALID_TOKEN)),
+    "ben": dict.fromkeys((*_PRIVILEGED, *_LEASES, "LeaseTimeToLive"), DENIED),
+    "ann": dict.fromkeys(_PRIVILEGED, DENIED),
+    "root": {},
+}
 REASONS = {
     NOBODY: "rpc error: code = InvalidArgument desc = etcdserver: user name is empty",
     LIAR: f"rpc error: code = Unauthenticated desc = {INVALID_TOKEN}",
@@ -144,7 +155,7 @@ def test_users_have_the_same_permissions_as_in_etcd(tmp_path: Path) -> None:
             if who == "root":
                 questions = [KEYS_OF_A_LEASE, ("Watch", watching(b"a", b"\0")), *questions, *ALARMS]
             for question in questions:
-                expected = plain(etcd.ask(*question, who))
+                expected = REFUSED[who].get(question[0]) or plain(etcd.ask(*question, who))
                 assert plain(ours.ask(*question, who)) == expected, (who, question)
             if who == "ann":  # before root revokes the lease
                 for name, *question, answer in OURS:

@@ -27,15 +27,16 @@ from metastore.etcd.calls import NOBODY, Access, ApiError, Caller, Refused, Stat
 from metastore.etcd.failures import TIMED_OUT, TOO_LARGE, translated
 from metastore.etcd.followed_watch import FollowedWatch
 from metastore.etcd.own_node import LocalReads, OwnNode
-from metastore.etcd.shared_requests import SharedRequests
+from metastore.etcd.shared_requests import TOGETHER_MAX, SharedRequests
 from metastore.transport.limits import DEFAULT_LIMITS, RequestLimits
 from metastore.transport.protocol import auth_ops
-from metastore.transport.protocol.auth_ops import PermissionCheck, UserHeader
+from metastore.transport.protocol.auth_ops import PermissionCheck
 from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel, TimelineId
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     Compact,
     DeleteRange,
+    LeaseKeepAlive,
     LeaseRevoke,
     Operation,
     Returning,
@@ -54,11 +55,11 @@ LISTED_S = 5.0  # the time limit of `wait_until_listed`, as in etcd
 LISTED_POLL_S = 0.05
 CATCH_UP_S = 1.0  # the time limit of `current_status`
 CATCH_UP_POLL_S = 0.02
+RENEWALS_TOGETHER_MAX = 1000  # keep-alives in one request
 SHARED_MAX = 100  # users whose idle SharedRequests are kept
 POLL_INTERVAL_S = 1.0  # between two checks whether the own node is back
 _log = logging.getLogger("metastore.etcd")
 _PROBE = range_(b"\0")  # a read of one key, which normally does not exist
-_ANONYMOUS = UserHeader("", 1 << 62, 0)  # no user was looked up, so no revision is too new
 _OUTDATED = (Reason.AUTH_OLD_REVISION, Reason.UNKNOWN_TOKEN)
 
 
@@ -97,8 +98,8 @@ class NodeClient:
         self._header_values: tuple[int, ...] = ()  # the values in _header
         self._header: Any = None  # a ResponseHeader for all responses, without the revision
         self._next_look_at = 0.0  # clock.now() of the next check for the own node
-        # By user, read level, and whether the operations write.
-        self._shared: dict[tuple[UserIdentity, ReadLevel, bool], SharedRequests] = {}
+        # By user, read level, and operation, so that a keep-alive never queues behind puts.
+        self._shared: dict[tuple[UserIdentity, ReadLevel, type], SharedRequests] = {}
 
     @property
     def limits(self) -> RequestLimits:
@@ -243,7 +244,6 @@ class NodeClient:
         is_dropped: Callable[[], bool],
         *,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
-        writes: bool = False,
     ) -> bool:
         """Performs a small operation as the caller's user, batched with other calls' operations.
 
@@ -254,12 +254,12 @@ class NodeClient:
         identity = NOBODY if self.access is None else self.access.known_or_none(caller)
         if identity is None:
             return False
-        key = (identity, level, writes)
+        key = (identity, level, type(operation))
         shared = self._shared.get(key) or self._share(*key)
         shared.add(operation, caller, take, is_dropped)
         return True
 
-    def _share(self, identity: UserIdentity, level: ReadLevel, writes: bool) -> SharedRequests:
+    def _share(self, identity: UserIdentity, level: ReadLevel, kind: type) -> SharedRequests:
         header = () if self.access is None else (identity.header,)
 
         async def ask(operations: Sequence[Operation]) -> Sequence[Result]:
@@ -270,7 +270,8 @@ class NodeClient:
 
         if len(self._shared) >= SHARED_MAX:
             self._shared = {key: one for key, one in self._shared.items() if not one.is_idle}
-        shared = self._shared[identity, level, writes] = SharedRequests(ask, ask_alone)
+        size = RENEWALS_TOGETHER_MAX if kind is LeaseKeepAlive else TOGETHER_MAX
+        shared = self._shared[identity, level, kind] = SharedRequests(ask, ask_alone, size)
         return shared
 
     async def ask_as_gateway(
@@ -296,18 +297,6 @@ class NodeClient:
         """Updates `revision` and `term` from the local node, if it replies."""
         with suppress(ApiError):
             await self.ask_as_gateway(_PROBE, level=ReadLevel.LOCAL)
-
-    async def ask_together(
-        self, operations: Sequence[Operation], *, timeout_s: float | None = None
-    ) -> Sequence[Result]:
-        """Performs operations in one request of an anonymous caller, and returns their results.
-        Each result can be an error. Raises ApiError if the request failed as a whole."""
-        header = () if self.access is None else (_ANONYMOUS,)
-        results = await self._perform((*header, *operations), ReadLevel.LINEARIZABLE, timeout_s)
-        if len(results) != len(operations):
-            _checked(results[0], Ok)
-            raise ApiError(Status.INTERNAL, "the node returned too few results")
-        return results
 
     async def check(
         self,

@@ -106,7 +106,7 @@ def _services(
     return (
         ("etcdserverpb.KV", KvService(link)),
         ("etcdserverpb.Watch", WatchStreamService(link, watches)),
-        ("etcdserverpb.Lease", LeaseService(link, checks_renewals=settings.needs_credential)),
+        ("etcdserverpb.Lease", LeaseService(link)),
         ("etcdserverpb.Cluster", cluster),
         ("etcdserverpb.Maintenance", maintenance),
         ("etcdserverpb.Auth", AuthService(link, authenticator)),

@@ -137,7 +137,7 @@ class KvService:
             self._link.fill_header(reply.header, outcome.revision)
             call.answer(reply)
 
-        return self._link.ask_shared(caller, operation, take, call.has_ended, writes=True)
+        return self._link.ask_shared(caller, operation, take, call.has_ended)
 
     async def put(self, request: Any, caller: Caller) -> Any:
         result = await self._link.ask(caller, to_put(request, self._link.limits))

@@ -1,6 +1,6 @@
 """etcd's Lease service: grants, renews, reads and revokes leases.
 
-A keep-alive is a write in the cluster. Keep-alives from all streams are batched
+A keep-alive is a write in the cluster. Keep-alives from all streams of a user are batched
 (shared_requests.py), so that a thousand clients with one lease each do not cause a thousand
 requests.
 """
@@ -8,15 +8,13 @@ requests.
 import asyncio
 import secrets
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import Any, TypeAlias
 
-from metastore.etcd.calls import ApiError, Caller
+from metastore.etcd.calls import ApiError, Caller, Refused, Status
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.shared_requests import SharedRequests
 from metastore.transport.encryption.tokens import token_or_none
-from metastore.transport.protocol.auth_ops import Need
-from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     LeaseGrant,
@@ -24,12 +22,10 @@ from metastore.transport.protocol.operations import (
     LeaseRevoke,
     LeaseTimeToLive,
     ListLeases,
-    Operation,
 )
-from metastore.transport.protocol.results import GrantOk, KeepAliveOk, Ok
+from metastore.transport.protocol.results import GrantOk, KeepAliveOk
 
 PENDING_MAX = 1024  # keep-alives of one stream; the stream reads no more until some are answered
-RENEWALS_TOGETHER_MAX = 1000  # in one request
 # As large as etcd's, so JSON must store them as text.
 CHOSEN_MIN, CHOSEN_MAX = 1 << 53, (1 << 63) - 1
 
@@ -39,18 +35,12 @@ Outcome: TypeAlias = KeepAliveOk | Exception
 class LeaseService:
     """Implements `etcdserverpb.Lease`."""
 
-    def __init__(self, link: NodeClient, *, checks_renewals: bool = False) -> None:
-        """`checks_renewals` is for a cluster with a secret. A stream of keep-alives then needs a
-        user that may grant leases."""
-        self._checks_renewals = checks_renewals
+    def __init__(self, link: NodeClient) -> None:
         self._link = link
-        # etcd accepts a keep-alive with any token from any client. So these requests are
-        # anonymous, and renew only leases without an owner.
-        self._renewals = SharedRequests(link.ask_together, self._renew_alone, RENEWALS_TOGETHER_MAX)
 
     async def lease_grant(self, request: Any, caller: Caller) -> Any:
         """Grants a lease. If the request has the id 0, the gateway chooses a random id. The id must
-        not be guessable, because every client that has it can keep the lease alive."""
+        not be guessable, because a lease without keys is open to every user who may write."""
         result = await self._grant(request.ID, request.TTL, caller)
         return rpc.LeaseGrantResponse(
             header=self._link.header(result.revision), ID=result.lease, TTL=result.ttl_s
@@ -67,11 +57,6 @@ class LeaseService:
                 if error.reason is not Reason.LEASE_EXISTS:
                     raise
 
-    async def _renew_alone(self, caller: Caller, renewal: Operation) -> Ok:
-        """Names the user only if the lease has an owner, because the login may have expired."""
-        (result,) = await self._link.ask_together([renewal])
-        return result if isinstance(result, Ok) else await self._link.ask(caller, renewal)
-
     async def lease_revoke(self, request: Any, caller: Caller) -> Any:
         result = await self._link.ask(caller, LeaseRevoke(request.ID))
         return rpc.LeaseRevokeResponse(header=self._link.header(result.revision))
@@ -81,14 +66,10 @@ class LeaseService:
     ) -> AsyncIterator[Any]:
         """Sends one response for each request, in the same order. The TTL is 0 if the lease does
         not exist. Ends with the first keep-alive that fails, as in etcd."""
-        if self._checks_renewals:
-            await self._link.check(caller, Need.LEASES, level=ReadLevel.LOCAL)
-        renewing = _Renewing(self._link, self._renewals, caller)
+        renewing = _Renewing(self._link, caller)
         reading = asyncio.create_task(renewing.read(requests))
         try:
             async for lease, outcome in renewing.outcomes():
-                if isinstance(outcome, Exception):
-                    raise outcome
                 reply = rpc.LeaseKeepAliveResponse(ID=lease, TTL=outcome.ttl_s)
                 self._link.fill_header(reply.header, outcome.revision)
                 yield reply
@@ -123,11 +104,9 @@ class _Renewing:
     """One stream of keep-alives, which reads new requests while earlier ones are running. The
     replies are in the order of the requests."""
 
-    def __init__(self, link: NodeClient, renewals: SharedRequests, caller: Caller) -> None:
+    def __init__(self, link: NodeClient, caller: Caller) -> None:
         self._link = link
-        self._renewals = renewals
         self._caller = caller
-        self._has_cluster_token = token_or_none(caller.token) is not None
         self._capacity = asyncio.Semaphore(PENDING_MAX)
         # None or an error marks the end.
         self._under_way: asyncio.Queue[Any] = asyncio.Queue()
@@ -153,19 +132,31 @@ class _Renewing:
                 future.set_result(outcome)
 
         caller, renewal = self._caller, LeaseKeepAlive(lease)
-        if not self._has_cluster_token:
-            self._renewals.add(renewal, caller, take, future.done)
-        elif not self._link.ask_shared(caller, renewal, take, future.done, writes=True):
-            take(await self._link.ask(caller, renewal))
+        if not self._link.ask_shared(caller, renewal, take, future.done):
+            try:
+                take(await self._link.ask(caller, renewal))
+            except ApiError as error:
+                take(error)
         return future
 
-    async def outcomes(self) -> AsyncIterator[tuple[int, Outcome]]:
+    async def _retry_without_login(self, lease: int, error: Exception) -> KeepAliveOk:
+        """Renews the lease anonymously if the login has ended, so that a stream survives
+        `auth disable` as in etcd. Raises `error` if anonymous callers are refused."""
+        is_login = token_or_none(self._caller.token) is None
+        if is_login and isinstance(error, ApiError) and error.code == Status.UNAUTHENTICATED:
+            with suppress(Refused):
+                return await self._link.ask(Caller(), LeaseKeepAlive(lease))
+        raise error
+
+    async def outcomes(self) -> AsyncIterator[tuple[int, KeepAliveOk]]:
         while True:
             renewal = await self._under_way.get()
             if not isinstance(renewal, tuple):
                 break
             lease, future = renewal
-            yield lease, await future
+            if isinstance(outcome := await future, Exception):
+                outcome = await self._retry_without_login(lease, outcome)
+            yield lease, outcome
             self._capacity.release()
         if renewal is not None:
             raise renewal

@@ -17,7 +17,6 @@ from metastore.etcd.tests.scripted_link import CALLER, PLAY_S, PUT, READ, linked
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.failures import Reason
-from metastore.transport.protocol.operations import LeaseKeepAlive
 from metastore.transport.protocol.results import PutOk, StoreOk
 
 
@@ -223,16 +222,6 @@ async def test_a_too_large_request_is_refused_without_being_sent(
     largest = link.limits.encoded_bytes - 100
     assert isinstance(await link.ask(CALLER, schema.put(b"k", bytes(largest))), StoreOk)
     assert len(cluster[1].requests) == 1
-
-
-async def test_a_refused_request_with_several_operations_raises_one_error(
-    cluster: FakeCluster, link: NodeClient
-) -> None:
-    refusal = schema.encode_results([(3, "no request")])
-    cluster.apply = lambda request: refusal  # type: ignore[method-assign]
-    with pytest.raises(ApiError) as caught:
-        await link.ask_together([LeaseKeepAlive(1), LeaseKeepAlive(2)])
-    assert (caught.value.code, caught.value.message) == (3, "no request")
 
 
 async def test_calls_after_close_fail_with_server_stopped(link: NodeClient) -> None:

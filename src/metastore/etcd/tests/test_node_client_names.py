@@ -77,7 +77,7 @@ async def test_small_operations_of_one_user_share_a_request(
     outcomes: list[Any] = []
     for operation in (READ, READ):
         assert link.ask_shared(CALLER, operation, outcomes.append, bool)
-    assert link.ask_shared(CALLER, PUT, outcomes.append, bool, writes=True)
+    assert link.ask_shared(CALLER, PUT, outcomes.append, bool)
     await eventually(lambda: len(outcomes) == 3)
     assert [isinstance(outcome, StoreOk) for outcome in outcomes] == [True] * 3
     asked = [[type(operation) for operation in operations] for _, operations in cluster[1].requests]

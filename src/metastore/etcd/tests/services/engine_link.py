@@ -14,12 +14,14 @@ from metastore.engines.state import State
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import ResultTooLarge
 from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.shared_requests import SharedRequests
 from metastore.etcd.tests.services.watch_link import LinkedWatch
 from metastore.transport.limits import DEFAULT_LIMITS
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel, WatchFlag
 from metastore.transport.protocol.operations import (
     LeaseGrant,
+    LeaseKeepAlive,
     LeaseRevoke,
     Operation,
     Txn,
@@ -47,6 +49,7 @@ class EngineLink:
         self.watches: list[LinkedWatch] = []
         self.state.keys.events = []
         self._index = 0
+        self.renewals = SharedRequests(self.ask_together, self.ask)
 
     async def ask(
         self, caller: Caller, operation: Operation, *, level: ReadLevel = ReadLevel.LINEARIZABLE
@@ -73,8 +76,10 @@ class EngineLink:
         is_dropped: Callable[[], bool],
         *,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
-        writes: bool = False,
     ) -> bool:
+        if isinstance(operation, LeaseKeepAlive):
+            self.renewals.add(operation, caller, take, is_dropped)
+            return True
         self.asked.append((caller, operation, level))
         (result,) = self.apply(operation)
         take(

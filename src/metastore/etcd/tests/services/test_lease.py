@@ -123,10 +123,9 @@ async def test_a_stream_reads_only_a_limited_number_of_unanswered_keep_alives(
 
 
 async def test_waiting_keep_alives_of_a_closed_stream_are_not_sent(
-    link: EngineLink, monkeypatch: pytest.MonkeyPatch
+    link: EngineLink, service: LeaseService
 ) -> None:
-    monkeypatch.setattr(lease_module, "RENEWALS_TOGETHER_MAX", 1)
-    service = LeaseService(link)
+    link.renewals = shared_requests.SharedRequests(link.ask_together, link.ask, 1)
     link.together_gate = asyncio.Event()
     replies = service.lease_keep_alive(requests_of(1, 2, 3, 4, 5), CALLER)
     first = asyncio.ensure_future(anext(replies))
