@@ -54,16 +54,12 @@ KEY, NAME = b64("a/hidden-key"), b64("a/line")
 # The impostor has a token of the right form, which the cluster does not know.
 ALL = {"stranger", "impostor", "reader", "tenant"}
 USERS, READER, NOBODY = {"reader", "tenant"}, {"reader"}, set[str]()
-AS_IN_ETCD = ALL - {"impostor"}
 DENIALS = ("permission denied", "user name is empty", "requires a token", "invalid auth token")
 
 
 class Rule(NamedTuple):
-    """`without_secret` are the callers if they differ for `metastore etcd` without a secret."""
-
     request: dict[str, Any]
     allowed: set[str] = NOBODY
-    without_secret: set[str] | None = None
 
 
 _LEADER = {"leader": {"name": NAME, "key": KEY, "rev": "1", "lease": LEASE}}
@@ -80,19 +76,19 @@ METHODS = {
     "Lease.LeaseKeepAlive": Rule({"ID": LEASE}),
     "Lease.LeaseTimeToLive": Rule({"ID": LEASE, "keys": True}, READER),
     "Lease.LeaseLeases": Rule({}),
-    "Cluster.MemberList": Rule({}, USERS, AS_IN_ETCD),
+    "Cluster.MemberList": Rule({}, USERS),
     "Cluster.MemberAdd": Rule({"peerURLs": ["http://192.0.2.1:1"]}),
     "Cluster.MemberRemove": Rule({"ID": "9"}),
     "Cluster.MemberUpdate": Rule({"ID": "9"}),
     "Cluster.MemberPromote": Rule({"ID": "9"}),
-    "Maintenance.Status": Rule({}, USERS, AS_IN_ETCD),
+    "Maintenance.Status": Rule({}, USERS),
     "Maintenance.Alarm": Rule({"action": "ACTIVATE", "alarm": "CORRUPT"}),
     "Maintenance.Defragment": Rule({}),
     "Maintenance.Hash": Rule({}),
     "Maintenance.HashKV": Rule({}),
     "Maintenance.Snapshot": Rule({}),
-    "Maintenance.MoveLeader": Rule({"targetID": "1"}, NOBODY, AS_IN_ETCD),
-    "Maintenance.Downgrade": Rule({}, USERS, AS_IN_ETCD),  # never changes anything
+    "Maintenance.MoveLeader": Rule({"targetID": "1"}),
+    "Maintenance.Downgrade": Rule({}, USERS),  # never changes anything
     "Auth.Authenticate": Rule({"name": "owner", "password": "wrong"}, ALL),
     "Auth.AuthEnable": Rule({}),
     "Auth.AuthDisable": Rule({}),
@@ -166,10 +162,9 @@ class Started:
 
     def check(self, what: str, rule: Rule, ask: Callable[[str], object]) -> None:
         """Checks that exactly the callers of the rule are served. `ask` takes a token."""
-        has_other_rule = self.secret_file is None and rule.without_secret is not None
         replies = {caller: str(ask(self.tokens.get(caller, ""))) for caller in ALL}
         served = {c for c, reply in replies.items() if not any(d in reply for d in DENIALS)}
-        assert served == (rule.without_secret if has_other_rule else rule.allowed), (what, replies)
+        assert served == rule.allowed, (what, replies)
 
 
 def _urls(count: int) -> list[str]:
@@ -362,7 +357,8 @@ def test_every_http_route_serves_only_the_callers_of_its_rule(node: Started, cal
     routes |= {f"{prefix}/kv/put": METHODS["KV.Put"] for prefix in PREFIXES}
     for path, rule in routes.items():
         node.check(path, rule, partial(calls.fetch, path, rule.request))
-    node.check("metrics", Rule({}, USERS, AS_IN_ETCD), partial(calls.fetch, "/metrics", None))
+    scrapers = USERS if node.secret_file else USERS | {"stranger"}
+    node.check("metrics", Rule({}, scrapers), partial(calls.fetch, "/metrics", None))
     assert {calls.fetch(path)[0] for path in (*PROBES, "/dashboard/")} == {200}
     (found,) = calls.call("etcdserverpb.KV.Range", {"key": KEY}, node.tokens["owner"])["kvs"]
     assert (found["value"], found["version"]) == (b64(HIDDEN), "1")

@@ -145,10 +145,9 @@ ACCESS = {
         auth disable
         user list
         --user=ann:word member list
-        member list
         member add x --peer-urls=http://127.0.0.1:45999
         --user=ann:word member add x --peer-urls=http://127.0.0.1:45999
-        @all endpoint status
+        @all --user=ann:word endpoint status
         @all endpoint health
         @all --user=ann:word endpoint health
         @all --user=root:secret endpoint health

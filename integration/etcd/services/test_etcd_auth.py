@@ -112,8 +112,8 @@ OURS: Sequence[tuple[str, str, Any, tuple[int, str]]] = (
 )
 # The errors for methods that etcd 3.5.1 serves to these callers.
 _LEASES = ("LeaseGrant", "LeaseKeepAlive", "LeaseRevoke")
-_NEED_LOGIN = (*_LEASES, "Alarm")
-_PRIVILEGED = ("Compact", "LeaseLeases")
+_NEED_LOGIN = (*_LEASES, "Alarm", "Status", "MemberList", "MoveLeader", "Downgrade")
+_PRIVILEGED = ("Compact", "LeaseLeases", "MoveLeader")
 REFUSED = {
     NOBODY: dict.fromkeys(_NEED_LOGIN, EMPTY),
     LIAR: dict.fromkeys(_NEED_LOGIN, (16, INVALID_TOKEN)),

@@ -31,6 +31,7 @@ from metastore.etcd.web.app import WebApp
 from metastore.etcd.web.browsers import BrowserRules
 from metastore.gateway.settings import GatewaySettings
 from metastore.transport.addresses import parse_node_address
+from metastore.transport.protocol.envelope import ReadLevel
 
 GRACE_S = 1.0  # for running calls when the gateway stops
 REACH_S = 3600.0  # a node may take long to recover, and its gateway waits for it
@@ -78,7 +79,8 @@ async def start_gateway(settings: GatewaySettings, stack: AsyncExitStack) -> Seq
     await link.start(REACH_S)
     if settings.etcd_advertise:
         await link.wait_until_listed(",".join(settings.etcd_advertise))
-    await link.read_own_revision()  # so that the first header has a term
+    with suppress(ApiError):  # so that the term and the auth state are known for the first call
+        await authenticator.refresh(ReadLevel.LOCAL)
     with suppress(ApiError):  # so that the first requests of a dashboard can fail over
         rules.learn((await link.status(LEADER_REPLY_S)).get("members", ()))
     options = {"tls": _tls_of(settings), "connections_max": settings.connections_max}
@@ -96,9 +98,7 @@ async def start_gateway(settings: GatewaySettings, stack: AsyncExitStack) -> Seq
 def _services(
     link: NodeClient, authenticator: Authenticator, settings: GatewaySettings
 ) -> Sequence[tuple[str, object]]:
-    maintenance = MaintenanceService(
-        link, moves_need_root=settings.needs_credential, version=settings.etcd_version
-    )
+    maintenance = MaintenanceService(link, version=settings.etcd_version)
     cluster = ClusterService(
         link, settings.etcd_learners_max, is_forced=settings.etcd_force_member_changes
     )

@@ -7,15 +7,16 @@ so that a new method cannot serve an unauthenticated client by mistake.
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
 from metastore.etcd.access.authenticator import Authenticator
-from metastore.etcd.calls import ApiError, Caller, Method, Status
+from metastore.etcd.calls import ApiError, Caller, Method, Refused, Status
 from metastore.etcd.protocol.messages import rpc
-from metastore.transport.protocol.auth_ops import ROOT
+from metastore.transport.protocol.auth_ops import ROOT, UserFlag
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Reason
 
 POLL_INTERVAL_S = 0.5  # between two checks of the streams that send nothing
 # The code is UNAVAILABLE, so clients open the stream again, and keep the watches that are allowed.
@@ -23,6 +24,9 @@ RIGHTS_CHANGED = "metastore: the permissions of this token have changed; reopen 
 _LOGIN = "/etcdserverpb.Auth/Authenticate"
 # Each of its calls is an operation with the caller's header. A second check would only cost time.
 _KV = "etcdserverpb.KV"
+# These methods are not operations of their caller, so the guard checks the login.
+_NEED_LOGIN = ("Status", "MemberList", "MoveLeader", "Downgrade")
+STATUS_WAIT_S = 0.5  # for the current auth state, before Status uses the cached state
 
 
 @dataclass(eq=False, slots=True)
@@ -63,7 +67,25 @@ class Guard:
 
     async def _serve_once(self, method: Method, request: Any, caller: Caller) -> Any:
         await self.admit(caller)
+        if method.name in _NEED_LOGIN and not self._authenticator.is_cluster_token(caller.token):
+            caller = await self._logged_in(method, caller)
         return await method.handler(request, caller)
+
+    async def _logged_in(self, method: Method, caller: Caller) -> Caller:
+        """Returns the caller, or raises ApiError if auth is enabled and the caller has not logged
+        in. While auth is disabled, a login token is dropped unchecked, as in etcd."""
+        access = self._authenticator
+        if method.name == "Status":  # must also describe a node that serves no reads
+            with suppress(ApiError, TimeoutError):
+                await asyncio.wait_for(access.refresh(ReadLevel.LOCAL), STATUS_WAIT_S)
+        else:
+            await access.refresh(ReadLevel.LOCAL)
+        if (state := access.known_users.state) and not state.is_enabled:
+            return replace(caller, token="")
+        identity = await access.identity_of(caller, ReadLevel.LOCAL)
+        if identity.flags & UserFlag.AUTH_ON and not identity.user:
+            raise Refused(Status.INVALID_ARGUMENT, Reason.USER_EMPTY.message)
+        return caller
 
     def _serve_stream(self, method: Method, request: Any, caller: Caller) -> Any:
         if self._authenticator.is_cluster_token(caller.token):

@@ -166,7 +166,7 @@ class ClusterService:
         self._link = link
 
     async def member_list(self, request: Any, caller: Caller) -> Any:
-        """Lists the members. The caller needs no permission. If the request is not linearizable,
+        """Lists the members. The caller needs no role. If the request is not linearizable,
         the list comes from the local node."""
         level = ReadLevel.LINEARIZABLE if request.linearizable else ReadLevel.LOCAL
         reply = await self._link.ask_as_gateway(ListMembers(), level=level)

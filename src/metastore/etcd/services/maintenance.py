@@ -46,21 +46,16 @@ _VERSION = re.compile(r"(0|[1-9]\d{0,18})(\.(0|[1-9]\d{0,18})){1,2}")
 
 
 class MaintenanceService:
-    """Implements `etcdserverpb.Maintenance`. `moves_need_root` is set for a cluster with a secret;
-    etcd itself lets anyone move the leader."""
+    """Implements `etcdserverpb.Maintenance`."""
 
-    def __init__(
-        self, link: NodeClient, *, moves_need_root: bool = False, version: str = ETCD_VERSION
-    ) -> None:
+    def __init__(self, link: NodeClient, *, version: str = ETCD_VERSION) -> None:
         self._version = version
         self._cluster_version = cluster_version_of(version)
-        self._moves_need_root = moves_need_root
         self._link = link
         self._snapshots = SnapshotFiles(link)
 
     async def status(self, request: Any, caller: Caller) -> Any:
-        """Returns the status of this node, with or without a leader. The caller needs no
-        permission."""
+        """Returns the status of this node, with or without a leader. The caller needs no role."""
         status = await self._link.current_status()
         store = status["store"]
         return rpc.StatusResponse(
@@ -139,8 +134,7 @@ class MaintenanceService:
     async def move_leader(self, request: Any, caller: Caller) -> Any:
         """Moves the leadership to another node. As in etcd, only the leader's own gateway can do
         this."""
-        if self._moves_need_root:
-            await self._check_admin(caller)
+        await self._link.check(caller, Need.ADMIN, level=ReadLevel.LOCAL)
         status = await self._link.status()
         if not status["leader_id"]:
             raise ApiError(Status.UNAVAILABLE, NO_LEADER)
