@@ -277,7 +277,6 @@ class WatchService:
         if not self.count:
             self._start_collecting()
         start = frame.start_revision or self._store.revision + 1
-        self._reported_revision = min(self._reported_revision, start)
         owned = OwnedWatch(client, request_id, needs_current)
         credit = min(CREDIT_MAX, frame.credit)
         owned.watch = self.table.add(owned, watched, _view(frame.flags), start, credit)
@@ -287,6 +286,7 @@ class WatchService:
         if start < self._store.compacted_revision:
             self._cancel(owned, self._store.compacted_revision)
         else:
+            self._reported_revision = min(self._reported_revision, start)
             self._settle(owned, Position(start))
 
     def _is_full(self, client: WatchClient, watched: Range) -> bool:
@@ -298,7 +298,7 @@ class WatchService:
 
     def _start_collecting(self) -> None:
         self._store.collect_events(True)
-        self.table.published = self._store.revision
+        self.table.published = self._reported_revision = self._store.revision
         self._on_first_watch()
 
     # Events
@@ -316,6 +316,7 @@ class WatchService:
         """Sends events to watches that are behind, up to a limit. Called once per turn. Returns
         whether there is more to send at once."""
         self.publish()
+        self.report_past(self._store.compacted_revision)
         budget = SendBudget()
         events_left = FLUSH_EVENTS_MAX
         ready = self.table.ready
@@ -382,9 +383,9 @@ class WatchService:
             for client in self._clients:
                 self._send_progress(client)
 
-    def before_compaction(self, revision: int) -> None:
+    def report_past(self, revision: int) -> None:
         """Sends progress notifications if clients may know only a position before `revision`. They
-        could not resume their watches there after the compaction."""
+        could not resume their watches there once it is compacted."""
         if revision > self._reported_revision:
             self._reported_revision = self._store.revision
             self.publish()

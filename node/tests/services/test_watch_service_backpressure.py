@@ -186,15 +186,25 @@ def test_watches_learn_their_position_before_a_compaction_passes_it(bench: Bench
     bench.watch(2, b"quiet")
     bench.commit(put(b"busy", b""), put(b"x", b""), put(b"x", b""))
     bench.take()
-    bench.watching.before_compaction(3)
+    bench.watching.report_past(3)
     assert bench.take() == [("progress", 1, 4), ("progress", 2, 4)]
     bench.commit(put(b"x", b""))
-    bench.watching.before_compaction(4)
+    bench.watching.report_past(4)
     assert bench.take() == []
     bench.watch(3, b"quiet", start=3, client=b"B")
     bench.flush()
-    bench.watching.before_compaction(4)
+    bench.watching.report_past(4)
     assert bench.take(b"B") == [("watched", 3, 5), ("progress", 3, 5)]
+
+
+def test_a_quiet_watch_learns_its_position_after_any_compaction(bench: Bench) -> None:
+    bench.watch(1, b"quiet")
+    bench.commit(put(b"x", b""), put(b"x", b""), put(b"x", b""))
+    bench.take()
+    bench.compact(4)
+    bench.flush()
+    bench.flush()
+    assert bench.take() == [("progress", 1, 4)]
 
 
 def test_a_requested_progress_notification_follows_all_earlier_events(bench: Bench) -> None:
