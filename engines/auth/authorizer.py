@@ -109,7 +109,10 @@ def _end(key: bytes, range_end: bytes) -> bytes | None:
 
 class UserRights:
     """The permissions of a user without the root role, who has presented a token or logged in at
-    the gateway as in etcd. Implements Rights."""
+    the gateway as in etcd. Implements Rights.
+
+    Without `is_strict`, a login is enough to have a lease, as in etcd, whose clients open a session
+    even to observe an election."""
 
     def __init__(
         self,
@@ -119,9 +122,11 @@ class UserRights:
         sessions: SessionTable,
         *,
         has_token: bool,
+        is_strict: bool,
     ) -> None:
         self.name = name
         self.has_token = has_token
+        self.is_strict = is_strict
         self.leases = leases
         self.sessions = sessions
         self.is_known = name in tables.users
@@ -153,7 +158,7 @@ class UserRights:
 
     def use_lease(self, lease_id: int) -> str:
         """Checks whether the user may renew the lease, or attach keys to it."""
-        if not (self.has_token or self.writes):
+        if not self.has_token and self.grant_lease():
             return "write any key, which is required to use a lease"
         lease = self.leases.get(lease_id)
         if lease is None:
@@ -171,11 +176,12 @@ class UserRights:
         return self.use_lease(lease_id) or missing
 
     def grant_lease(self) -> str:
-        return "" if self.writes else "write any key, which is required to grant a lease"
+        may_grant = self.writes if self.is_strict else self.is_known
+        return "" if may_grant else "write any key, which is required to grant a lease"
 
     def see_lease(self, lease_id: int, *, with_keys: bool) -> str:
         # The lease 0 never exists. The dashboard asks for it in order to check a login.
-        if not (self.roles if lease_id else self.is_known):
+        if not (self.roles if lease_id and self.is_strict else self.is_known):
             return "view leases without a role"
         may_see = not with_keys or self._covers_lease(self.reads, lease_id)
         return "" if may_see else f"read all keys attached to lease {lease_id:x}"
@@ -208,7 +214,7 @@ class Authorizer:
         self._tables = tables
         self._leases = leases
         self._sessions = sessions
-        self._callers: dict[tuple[str, bool], UserRights] = {}  # valid for `_revision`
+        self._callers: dict[tuple[str, bool, bool], UserRights] = {}  # valid for `_revision`
         self._revision = tables.revision
 
     def refusal_or_none(
@@ -220,7 +226,7 @@ class Authorizer:
             token = tables.tokens.get(header.key)
             if token is None:
                 return NO_TOKEN
-            caller = self._caller(token.user, has_token=True)
+            caller = self._caller(token.user, has_token=True, is_strict=True)
             lack = "" if ROOT in caller.roles else missing_permission(operations, caller)
             if lack:
                 return Reason.PERMISSION_DENIED.detailed(f"the user {token.user!r} may not {lack}")
@@ -232,7 +238,7 @@ class Authorizer:
             return OLD_REVISION
         if not tables.is_enabled:
             return OLD_REVISION if header.flags & UserFlag.AUTH_ON else None
-        caller = self._caller(name, has_token=False)
+        caller = self._caller(name, has_token=False, is_strict=bool(header.flags & UserFlag.STRICT))
         if ROOT in caller.roles:
             return None
         for operation in operations:
@@ -244,16 +250,21 @@ class Authorizer:
         """Returns the owner of the leases and sessions that an allowed request creates."""
         return self._tables.tokens[header.key].user if isinstance(header, TokenHeader) else None
 
-    def _caller(self, name: str, *, has_token: bool) -> UserRights:
+    def _caller(self, name: str, *, has_token: bool, is_strict: bool) -> UserRights:
         if self._revision != self._tables.revision or len(self._callers) >= CALLERS_MAX:
             self._callers.clear()
             self._revision = self._tables.revision
-        caller = self._callers.get((name, has_token))
+        caller = self._callers.get((name, has_token, is_strict))
         if caller is None:
             caller = UserRights(
-                name, self._tables, self._leases, self._sessions, has_token=has_token
+                name,
+                self._tables,
+                self._leases,
+                self._sessions,
+                has_token=has_token,
+                is_strict=is_strict,
             )
-            self._callers[name, has_token] = caller
+            self._callers[name, has_token, is_strict] = caller
         caller.checked_leases.clear()
         return caller
 

@@ -241,7 +241,7 @@ def _auth() -> Entries:
     )
     callers = (
         *(auth.TokenHeader(key), auth.TokenHeader("u" * 40), auth.UserHeader("ann", 1, 0)),
-        *(auth.UserHeader(user, 99, 1) for user in ("ann", "")),
+        *(auth.UserHeader(user, 99, flags) for user in ("ann", "") for flags in (1, 3)),
     )
     for number, attempt in enumerate(attempts, 1):
         yield _request(auth.TokenHeader(key), op.SessionHeader(2, number, 0), attempt)

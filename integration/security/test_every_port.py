@@ -58,8 +58,11 @@ DENIALS = ("permission denied", "user name is empty", "requires a token", "inval
 
 
 class Rule(NamedTuple):
+    """`without_secret` are the callers if they differ for `metastore etcd` without a secret."""
+
     request: dict[str, Any]
     allowed: set[str] = NOBODY
+    without_secret: set[str] | None = None
 
 
 _LEADER = {"leader": {"name": NAME, "key": KEY, "rev": "1", "lease": LEASE}}
@@ -71,7 +74,7 @@ METHODS = {
     "KV.Txn": Rule({"success": [{"request_put": {"key": KEY}}]}),
     "KV.Compact": Rule({"revision": "1"}),
     "Watch.Watch": Rule({"create_request": {"key": KEY}}, READER),
-    "Lease.LeaseGrant": Rule({"TTL": "60"}, {"tenant"}),
+    "Lease.LeaseGrant": Rule({"TTL": "60"}, {"tenant"}, USERS),
     "Lease.LeaseRevoke": Rule({"ID": LEASE}),
     "Lease.LeaseKeepAlive": Rule({"ID": LEASE}),
     "Lease.LeaseTimeToLive": Rule({"ID": LEASE, "keys": True}, READER),
@@ -162,9 +165,10 @@ class Started:
 
     def check(self, what: str, rule: Rule, ask: Callable[[str], object]) -> None:
         """Checks that exactly the callers of the rule are served. `ask` takes a token."""
+        has_other_rule = self.secret_file is None and rule.without_secret is not None
         replies = {caller: str(ask(self.tokens.get(caller, ""))) for caller in ALL}
         served = {c for c, reply in replies.items() if not any(d in reply for d in DENIALS)}
-        assert served == rule.allowed, (what, replies)
+        assert served == (rule.without_secret if has_other_rule else rule.allowed), (what, replies)
 
 
 def _urls(count: int) -> list[str]:

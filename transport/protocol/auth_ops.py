@@ -65,6 +65,7 @@ class UserFlag:
     # The gateway has seen auth on. AuthEnable creates no auth revision, so only this flag shows
     # that a node has not applied it yet.
     AUTH_ON: Final = 1
+    STRICT: Final = 2  # the cluster has a secret, so a login alone does not allow leases
 
 
 class UserHeader(_NamesCaller, frozen=True, tag=17):
@@ -76,7 +77,7 @@ class UserHeader(_NamesCaller, frozen=True, tag=17):
 
     user: Name  # "" if the caller gave no name
     auth_revision: Int64
-    flags: Annotated[int, Meta(ge=0, lt=2 * UserFlag.AUTH_ON)]
+    flags: Annotated[int, Meta(ge=0, lt=2 * UserFlag.STRICT)]
 
 
 class TokenHeader(_NamesCaller, frozen=True, tag=25):

@@ -313,17 +313,18 @@ def test_a_node_that_has_not_applied_the_start_of_auth_refuses_the_users_of_it(
         (LeaseRevoke(9), True),
     ],
 )
-def test_a_user_without_a_role_can_neither_compact_nor_use_leases(
+def test_a_user_without_a_role_cannot_compact_and_with_a_secret_has_no_leases(
     machine: Machine, operation: Operation, is_for_writers: bool
 ) -> None:
-    def is_denied(user: str) -> bool:
+    def is_denied(user: str, flags: int) -> bool:
         one_named(machine, "root", LeaseGrant(9, 60))
-        header = UserHeader(user, revision_of(machine), UserFlag.AUTH_ON)
+        header = UserHeader(user, revision_of(machine), flags)
         return bool(machine.run(header, operation) == (DENIED,))
 
     machine.run(UserAdd("nobody", b"hash"))
-    assert is_denied("nobody")
-    assert is_denied("u") != is_for_writers
+    assert is_denied("nobody", UserFlag.STRICT)
+    assert is_denied("u", UserFlag.STRICT) != is_for_writers
+    assert is_denied("nobody", 0) != is_for_writers
 
 
 # A request as a whole

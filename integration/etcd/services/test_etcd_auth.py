@@ -117,7 +117,7 @@ _PRIVILEGED = ("Compact", "LeaseLeases", "MoveLeader")
 REFUSED = {
     NOBODY: dict.fromkeys(_NEED_LOGIN, EMPTY),
     LIAR: dict.fromkeys(_NEED_LOGIN, (16, INVALID_TOKEN)),
-    "ben": dict.fromkeys((*_PRIVILEGED, *_LEASES, "LeaseTimeToLive"), DENIED),
+    "ben": dict.fromkeys(_PRIVILEGED, DENIED),
     "ann": dict.fromkeys(_PRIVILEGED, DENIED),
     "root": {},
 }

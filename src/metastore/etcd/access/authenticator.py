@@ -118,7 +118,7 @@ class Authenticator:
         self._link = link
         self._clock = clock
         self._timer = timer
-        self.known_users = KnownUsers(link)
+        self.known_users = KnownUsers(link, is_strict=needs_credential)
         self._cluster_tokens = ClusterTokens(link, self.known_users)
         # The most recently used token is last.
         self._bearers: OrderedDict[str, _Bearer] = OrderedDict()

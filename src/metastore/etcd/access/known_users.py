@@ -49,7 +49,9 @@ class KnownUsers:
     """The user cache of one event loop. `state` is None until the first reply. `nobody` is the
     identity of anonymous callers in that state."""
 
-    def __init__(self, link: NodeClient) -> None:
+    def __init__(self, link: NodeClient, *, is_strict: bool = False) -> None:
+        """With `is_strict`, users need the same permissions for leases as tokens."""
+        self._flags = UserFlag.STRICT if is_strict else 0
         self.state: AuthState | None = None
         self.nobody = UserIdentity("", 0)
         self._link = link
@@ -63,7 +65,7 @@ class KnownUsers:
         return self._users.get(name)
 
     def identity_in(self, state: AuthState, name: str) -> UserIdentity:
-        flags = UserFlag.AUTH_ON if state.is_enabled else 0
+        flags = self._flags | (UserFlag.AUTH_ON if state.is_enabled else 0)
         return UserIdentity(name, state.auth_revision, flags=flags)
 
     async def ask(self, name: str = "", level: ReadLevel = ReadLevel.LINEARIZABLE) -> Credentials:
