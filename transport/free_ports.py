@@ -13,14 +13,18 @@ _PORT_LOW, _PORT_HIGH = 10_300, 16_000
 _PICK_ATTEMPTS_MAX = 10_000
 
 
-def is_free(port: int) -> bool:
+def bind_error_or_none(port: int) -> OSError | None:
     with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as libzmq does
         try:
             probe.bind((HOST, port))
-        except OSError:
-            return False
-    return True
+        except OSError as error:
+            return error
+    return None
+
+
+def is_free(port: int) -> bool:
+    return bind_error_or_none(port) is None
 
 
 def random_ports(count: int, free: Callable[[int], bool] = is_free) -> list[int]:

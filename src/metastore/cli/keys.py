@@ -200,10 +200,17 @@ def scan_one_revision(client: Client, key: bytes, end: bytes, **options: Any) ->
 @prefix_option
 @range_end_option
 @previous_option
+@click.option("--yes", is_flag=True, help="Delete all keys without asking if the prefix is empty.")
 @output_option
 @click.pass_context
 def delete(
-    ctx: click.Context, key: str, is_prefix: bool, range_end: str | None, prev: bool, output: str
+    ctx: click.Context,
+    key: str,
+    is_prefix: bool,
+    range_end: str | None,
+    prev: bool,
+    yes: bool,
+    output: str,
 ) -> None:
     """Delete KEY and print how many keys were deleted.
 
@@ -211,6 +218,10 @@ def delete(
     metastore del jobs/ --prefix --prev
     """
     start, end = range_of(ctx, key, is_prefix, range_end)
+    if is_prefix and not key and not yes:  # often a shell variable that is not set
+        if not sys.stdin.isatty():
+            ctx.fail("an empty prefix deletes all keys; pass --yes if you intend that")
+        click.confirm("The prefix is empty. Delete all keys?", abort=True, err=True)
     with open_client(ctx) as client:
         result = client.delete_range(start, end, prev_kv=prev)
     write_result(output, result_fields(result), result_lines(result))

@@ -9,6 +9,7 @@ import logging
 import math
 import os
 import sys
+from difflib import get_close_matches
 from importlib import import_module
 from pathlib import Path
 from typing import Any, TextIO
@@ -97,6 +98,13 @@ class LazyGroup(click.Group):
         module, function = SUBCOMMANDS[cmd_name][0].split(":")
         command: click.Command = getattr(import_module(f"metastore.cli.{module}"), function)
         return command
+
+    def resolve_command(self, ctx: click.Context, args: list[str]) -> tuple[Any, Any, list[str]]:
+        """Suggests a similar name, because click knows only the commands that are imported."""
+        is_unknown = args[0] not in SUBCOMMANDS and not ctx.resilient_parsing
+        if is_unknown and (similar := get_close_matches(args[0], SUBCOMMANDS, n=1)):
+            ctx.fail(f"No such command {args[0]!r}. Did you mean {similar[0]!r}?")
+        return super().resolve_command(ctx, args)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Completes names without importing the subcommands, because the shell is waiting."""

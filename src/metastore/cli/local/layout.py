@@ -17,7 +17,7 @@ from metastore.base import file_locks
 from metastore.base.private_files import keep_mode
 from metastore.base.trusted_paths import open_path, read_bytes
 from metastore.transport.addresses import NodeAddress, parse_node_address
-from metastore.transport.free_ports import HOST, PORTS_PER_NODE, is_free
+from metastore.transport.free_ports import HOST, PORTS_PER_NODE, bind_error_or_none
 
 NODES_MAX = 64
 
@@ -98,20 +98,24 @@ def ports_of(layout: ClusterLayout) -> Sequence[int]:
     return ports + [int(node.etcd.rpartition(":")[2]) for node in layout.nodes if node.etcd]
 
 
-def consecutive_ports(base: int, count: int, free: Callable[[int], bool] = is_free) -> list[int]:
-    """Returns `count` ports from `base` on. Raises LayoutFailed naming the first port that is in
-    use.
+def consecutive_ports(
+    base: int, count: int, probe: Callable[[int], OSError | None] = bind_error_or_none
+) -> list[int]:
+    """Returns `count` ports from `base` on. Raises LayoutFailed naming the first port that cannot
+    be used.
     """
     if not 1 <= base <= 65_536 - count:
         raise LayoutFailed(
             f"--base-port {base} is too high: {count} ports are needed, all below 65536"
         )
     ports = list(range(base, base + count))
-    taken = next((port for port in ports if not free(port)), None)
-    if taken is not None:
-        raise LayoutFailed(
-            f"port {taken} is already in use; free it, or choose another --base-port"
-        )
+    for port in ports:
+        if isinstance(error := probe(port), PermissionError):
+            raise LayoutFailed(f"no permission to use port {port}; choose a --base-port above 1023")
+        if error:
+            raise LayoutFailed(
+                f"port {port} is already in use; free it, or choose another --base-port"
+            )
     return ports
 
 

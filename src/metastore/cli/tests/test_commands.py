@@ -40,7 +40,8 @@ def test_put_get_and_del(run: Run) -> None:
     }
     assert run("get", "", "--prefix", "--keys-only").stdout == "a\nb\n"
     assert run("get", "a", "--range-end", "b").stdout == "a\t1\n"
-    assert run("del", "", "--prefix").stdout == "deleted 2\n"
+    assert "--yes" in run("del", "", "--prefix").stderr
+    assert run("del", "", "--prefix", "--yes").stdout == "deleted 2\n"
 
 
 def test_get_and_del_exit_with_1_if_the_key_does_not_exist(run: Run) -> None:

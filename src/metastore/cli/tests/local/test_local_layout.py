@@ -43,7 +43,12 @@ def test_random_ports_are_free_ones() -> None:
 
 
 def test_a_base_port_gives_consecutive_ports() -> None:
-    assert layout.consecutive_ports(20_000, 3, free=lambda port: True) == [20_000, 20_001, 20_002]
+    assert layout.consecutive_ports(20_000, 3, lambda port: None) == [20_000, 20_001, 20_002]
+
+
+def test_a_privileged_port_is_not_reported_as_in_use() -> None:
+    with pytest.raises(LayoutFailed, match="no permission to use port 80"):
+        layout.consecutive_ports(80, 1, lambda port: PermissionError())
 
 
 def test_a_base_port_in_use_is_refused_with_its_number() -> None:
