@@ -201,6 +201,11 @@ class Admin(BaseAdmin):
             force: If True, applies the change even if the voters that are currently responding
                 would not form a quorum afterwards.
             timeout_s: The timeout in seconds. Defaults to the client's timeout, but at least 15.
+
+        Raises:
+            RequestRefused: The member does not exist (`code` 5), or the change is not currently
+                possible (`code` 9), for example because the learner has not caught up yet.
+            OutcomeUnknown: The learner may have been promoted. It is safe to repeat the call.
         """
         changes = [members.promote(node_id)]
         return self.member_change(changes, force=force, timeout_s=timeout_s)

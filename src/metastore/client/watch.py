@@ -224,6 +224,13 @@ class Watch(BaseWatch):
 
         Args:
             timeout_s: How many seconds to wait, or None to wait indefinitely.
+
+        Raises:
+            Compacted: The next changes were compacted before they were delivered. Read the keys
+                again, and start a new watch after that revision.
+            InvalidRequest: The node has refused the watch.
+            PermissionDenied: The token may not read the watched keys.
+            Unavailable: The client was closed during the wait.
         """
         return run(self._next_event_or_none(timeout_s))
 

@@ -44,7 +44,10 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         self, store: Client, name: str = "apscheduler", *, ttl_s: int | timedelta = TTL_S
     ) -> None:
         if not isinstance(store, Client):
-            raise InvalidRequest(f"store must be the result of metastore.open(), not {store!r}")
+            raise InvalidRequest(
+                f"store must be the result of metastore.open(), not {store!r}; "
+                "an asyncio application can call that too, in addition to metastore.aio.open()"
+            )
         super().__init__()
         self._store, self._name, self._ttl_s = store, name, to_ttl(ttl_s)
         self._leader: Leader | None = None

@@ -145,7 +145,10 @@ class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
 
 def _check_arguments(store: Client, prefix: str) -> None:
     if not isinstance(store, Client):
-        raise InvalidRequest(f"store must be the result of metastore.open(), not {store!r}")
+        raise InvalidRequest(
+            f"store must be the result of metastore.open(), not {store!r}; "
+            "an asyncio application can call that too, in addition to metastore.aio.open()"
+        )
     if not isinstance(prefix, str):
         raise InvalidRequest(f'prefix must be a str, such as "config/", not {prefix!r}')
 
