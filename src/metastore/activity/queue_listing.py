@@ -32,6 +32,7 @@ from metastore.transport.protocol.operations import Range, prefix_end
 from metastore.transport.protocol.queue_keys import (
     BODIES,
     DEAD,
+    DELAYS,
     DUE,
     INDEX_KINDS,
     RANK_DIGITS,
@@ -136,7 +137,8 @@ class QueueInfo:
         dead_letter_count: The number of dead letters.
         waiting_since: When the oldest ready message started waiting, or None.
         oldest_claim: The claim that a consumer has held the longest, or None.
-        most_attempts: The highest number of attempts among the messages at the front.
+        most_attempts: The highest number of attempts among the messages at the front and the
+            oldest delayed messages.
         most_postponements: The highest number of postponements among the same messages.
         retry_reason: Why one of the messages at the front is waiting for a retry, or "". This
             includes a crash of its worker.
@@ -210,6 +212,7 @@ async def read_queues(
             for keys in counted_ranges(prefix, now_ms)
         )
     pages, queues = await reader.read(ranges), []
+    delayed = await _oldest_delayed(reader, prefixes)
     oldest_ms = await _waiting_since_ms(reader, dict(zip(prefixes, claims, strict=True)), now_ms)
     for position, (name, prefix, taken) in enumerate(zip(names, prefixes, claims, strict=True)):
         await reader.pause()
@@ -221,11 +224,28 @@ async def read_queues(
         leases = {one.lease for one in found}
         consumed = [item for item in taken.items if item.lease in leases]
         oldest = next(iter(_oldest_claims(prefix, consumed, found, 1).values()), None)
-        front = (*due.items, *ready.items, *timed.items)
+        front = (*due.items, *ready.items, *timed.items, *delayed[prefix])
         retries = await _retry_summary(reader, prefix, front, taken)
         streak = streak_or_none(next(iter(reports[position].items), None))
         queues.append(QueueInfo(namespace, name, *counts, since, found, oldest, *retries, streak))
     return queues
+
+
+async def _oldest_delayed(reader: Reader, prefixes: Sequence[bytes]) -> dict[bytes, list[Item]]:
+    """Returns the index keys of each queue's delayed messages with the lowest IDs. A message that
+    never gets through ends up among them, even if long delays keep it away from the front."""
+    pages = await reader.read([_first(one + DELAYS, FIRST_INDEX_KEYS) for one in prefixes])
+    prefix_of = {
+        prefix + item.value: prefix
+        for prefix, page in zip(prefixes, pages, strict=True)
+        for item in page.items
+        if parse_index_key(item.value)
+    }
+    found: dict[bytes, list[Item]] = {prefix: [] for prefix in prefixes}
+    for page in await reader.read([schema.range_(key) for key in prefix_of]):
+        for item in page.items:
+            found[prefix_of[item.key]].append(item)
+    return found
 
 
 async def _waiting_since_ms(
@@ -275,7 +295,9 @@ async def with_messages(reader: Reader, queue: QueueInfo, messages_max: int) -> 
     taken, dead, timed, due, ready = await reader.read(
         [_first(prefix + TAKEN, CLAIMS_MAX), *(_first(prefix + one, messages_max) for one in kinds)]
     )
-    retried = await _retried(reader, prefix, (*timed.items, *due.items, *ready.items), taken)
+    oldest = (await _oldest_delayed(reader, [prefix]))[prefix]
+    unique = {item.key: item for item in (*oldest, *timed.items, *due.items, *ready.items)}
+    retried = await _retried(reader, prefix, list(unique.values()), taken)
     claims = _oldest_claims(prefix, taken.items, queue.consumers, messages_max)
     index_keys = await reader.read([schema.range_(key) for key in claims])
     return replace(

@@ -116,8 +116,8 @@ class AttemptRecord(Stored, frozen=True, kw_only=True):
         )
 
     def with_postponement(self, reason: str) -> Self:
-        count = self.postponements + 1
-        return replace(self, postponements=count, postponed_reason=reason[:REASON_CHARACTERS_MAX])
+        count, reason = self.postponements + 1, reason[:REASON_CHARACTERS_MAX]
+        return replace(self, postponements=count, postponed_reason=reason, no_result=False)
 
     def shortened(self) -> "AttemptRecord":
         """Returns the attempt record for a full store, with one failure and short reasons."""

@@ -68,7 +68,7 @@ class Failure(NamedTuple):
 
     @property
     def is_postponement(self) -> bool:
-        return self.is_expected and not self.is_final
+        return self.is_expected and self.delay_s is not None
 
     @classmethod
     def of(cls, cause: object) -> "Failure":
@@ -87,8 +87,10 @@ class Failure(NamedTuple):
         if not retries:
             return cls(reason_of(cause), traceback_of(cause))
         longest = max(retries, key=lambda one: one._delay_s or 0)
-        traceback = "" if is_expected else traceback_of(cause)
-        return cls(_reason(longest), traceback, False, longest._delay_s, is_expected)
+        if is_expected:
+            return cls(_reason(longest), delay_s=longest._delay_s, is_expected=True)
+        other = next(one for one in errors if not isinstance(one, RetryAfter))
+        return cls(reason_of(other), traceback_of(cause), delay_s=longest._delay_s)
 
 
 def _leaves(error: BaseException) -> Iterator[BaseException]:

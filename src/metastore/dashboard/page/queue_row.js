@@ -60,7 +60,7 @@ function messageOf(message, buttons) {
     return failure(one.reason, `attempt ${one.attempt}${when}${where}`, one.traceback, false);
   };
   const holder = claim ? `, taken ${age(claim.since)} ago by ${processOf(claim)}` : "";
-  const postponed = `${counted(message.postponements, "postponement")}; last: ${message.reason}`;
+  const postponed = `${counted(message.postponements, "postponement")}; now: ${message.reason}`;
   const summary = taskId ? `${name} ${taskId}` : keyText(body);
   const text = el("span", { class: "text", title: summary }, summary);
   return el(

@@ -10,6 +10,7 @@ import pytest
 from integration.simulator.simulated import SimulatedCluster
 from metastore import DoNotRetry, InvalidRequest, RetryAfter
 from metastore.activity.queue_listing import read_queues
+from metastore.activity.queues import AttemptRecord
 from metastore.activity.reader import Page
 from metastore.client.activity.reading import RequestReader
 from metastore.client.coroutine_runner import run
@@ -30,7 +31,7 @@ def test_retry_after_counts_towards_neither_the_attempts_nor_the_backoff(
         message.fail(cause)
     assert seen == [(0, 1, 0), (30, 1, 1), (31, 1, 2), (41, 2, 2), (46, 2, 3)]
     (dead,) = queue.dead_letters()
-    assert (dead.reason, [one.attempt for one in dead.failures]) == ("RetryAfter: 1 s", [1, 2])
+    assert (dead.reason, [one.attempt for one in dead.failures]) == ("KeyError", [1, 2])
 
 
 def test_a_message_that_never_gets_through_is_a_finding(simulated: SimulatedCluster) -> None:
@@ -40,9 +41,12 @@ def test_a_message_that_never_gets_through_is_a_finding(simulated: SimulatedClus
     for _ in range(12):
         assert "postponed" not in str(client.activity().findings)
         queue.take(timeout_s=5).fail(RetryAfter(1, "HTTP 429"))
+    queue.take(timeout_s=5).fail(RetryAfter(3600, "HTTP 429"))
+    for _ in range(10):  # they are due earlier, and must not hide it
+        queue.put("reminder", delay_s=600)
     activity = client.activity()
-    assert "postponed 12 times" in str(activity.findings)
-    assert activity.queues[0].retry_reason == "RetryAfter: 1 s: HTTP 429"
+    assert "postponed 13 times" in str(activity.findings)
+    assert activity.queues[0].retry_reason == "RetryAfter: 3600 s: HTTP 429"
 
 
 @pytest.mark.parametrize("delay_s", [0, -0.5, timedelta(hours=-1)])
@@ -90,6 +94,10 @@ def test_the_class_do_not_retry_works_like_an_instance(simulated: SimulatedClust
     assert [dead.reason for dead in queue.dead_letters()] == ["DoNotRetry"]
 
 
+def test_a_postponement_ends_the_suspicion_of_a_poison_message() -> None:
+    assert not AttemptRecord().with_interruptions(2, 0).with_postponement("HTTP 429").no_result
+
+
 def test_the_strongest_exception_of_a_group_decides() -> None:
     def decision(*errors: Exception) -> tuple[object, ...]:
         failure = Failure.of(ExceptionGroup("outer", [ExceptionGroup("inner", errors)]))
@@ -110,7 +118,7 @@ def test_a_message_that_is_taken_during_a_listing_is_not_shown_as_crashed(
     class RacingReader(RequestReader):
         async def read(self, ranges: Sequence[Range]) -> list[Page]:
             pages = await super().read(ranges)
-            if ranges[0].key.endswith(b"#taken/"):
+            if ranges and ranges[0].key.endswith(b"#taken/"):
                 taken.append(queue.take())
             elif taken and taken[0].is_held and is_done_meanwhile:
                 taken[0].done()
