@@ -23,6 +23,8 @@ from metastore.testing.redirection import Redirection
 
 TICKS_MAX = 100  # of one job that `advance` visits one by one
 SILENCE_S_MAX = 60.0  # without the end of a run
+# After so many exceptions, the first one is raised even if work is left, as with RetryAfter(0).
+FAILURES_MAX = 100
 POLL_INTERVAL_S = 0.002
 
 
@@ -113,9 +115,10 @@ class Clock:
         start_ms, end_ms = self._now_ms, self._now_ms + round(seconds * 1000)
         first_visit_ms = cache(partial(_first_visit_ms, start_ms=start_ms, end_ms=end_ms))
         with self._running():
-            self._settle()
+            self._settle(raises)
             while self._now_ms < end_ms and not (raises and self._failures):
                 self._step(int(min([end_ms, *self._due_ticks(first_visit_ms)])))
+                self._settle(raises)
         failures, self._failures = self._failures, []
         if raises and failures:
             raise failures[0]
@@ -168,20 +171,24 @@ class Clock:
         step_ms = min([next_ms - self._now_ms, *delays_ms])
         self._set(self._now_ms + step_ms)
         run(advance_messages(self._backend, step_ms / 1000, messages))
-        self._settle()
 
-    def _settle(self) -> None:
+    def _settle(self, raises: bool) -> None:
         """Waits for a round without runs, because any run can make work for the others."""
         count, self._progress_at = -1, time.monotonic()
-        while count != self._runs_count:
+        while count != self._runs_count and not self._gives_up(raises):
             count = self._runs_count
             found = self._application.dispatchers()
             for one in found:
                 one.refresh()
-            self._wait_until_idle(found)
+            self._wait_until_idle(found, raises)
 
-    def _wait_until_idle(self, found: list[Dispatcher]) -> None:
+    def _gives_up(self, raises: bool) -> bool:
+        return raises and len(self._failures) >= FAILURES_MAX
+
+    def _wait_until_idle(self, found: list[Dispatcher], raises: bool) -> None:
         while busy := [f"the {one.kind} {one.name!r}" for one in found if not one.is_idle]:
+            if self._gives_up(raises):
+                return
             if time.monotonic() > self._progress_at + SILENCE_S_MAX:
                 raise TimeoutError(f"{', '.join(busy)} did not finish within {SILENCE_S_MAX:g} s")
             time.sleep(POLL_INTERVAL_S)

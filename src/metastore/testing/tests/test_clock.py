@@ -142,11 +142,15 @@ def test_a_message_that_is_postponed_forever_does_not_hang_the_test(
     def postpone(_: object) -> None:
         raise RetryAfter(0)
 
-    monkeypatch.setattr("metastore.testing.clock.SILENCE_S_MAX", 0.3)
     calls = metastore_store.queue("calls")
-    calls.put("")
-    with calls.consume(postpone), pytest.raises((TimeoutError, RetryAfter)):
-        clock.drain()
+    for text in "abc":
+        calls.put(text)
+    with calls.consume(postpone):
+        with pytest.raises(RetryAfter):
+            clock.drain()
+        monkeypatch.setattr("metastore.testing.clock.SILENCE_S_MAX", 0.1)
+        with pytest.raises(TimeoutError):
+            clock.advance(3600, raises=False)
 
 
 @pytest.mark.extended
