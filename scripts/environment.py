@@ -86,16 +86,12 @@ def prepare(extras: Sequence[str]) -> None:
         started = time.monotonic()
         _print_progress("Preparing .venv (installs the packages) ... ")
         try:
-            if fresh:
+            if fresh:  # otherwise the stamp stays, so that a failure leaves .venv usable
                 _stamp_path().unlink(missing_ok=True)
                 _create()
-            wanted = {"base": _base(), "extras": all_extras}
-            _write_stamp(wanted)  # not current, so that an interrupted installation is repeated
             _install(all_extras)
-            _write_stamp(wanted | {"dependencies": _dependencies()})
+            _write_stamp(all_extras)
         except PreparationFailed:
-            if VENV.is_dir():  # pip downloads everything before it changes the packages
-                _write_stamp({} if fresh else stamp)
             _print_progress("failed\n")
             raise
         _print_progress(f"done in {time.monotonic() - started:.0f} s\n")
@@ -172,7 +168,12 @@ def _read_stamp() -> dict[str, Any]:
     return stamp if isinstance(stamp, dict) else {}
 
 
-def _write_stamp(stamp: dict[str, Any]) -> None:
+def _write_stamp(extras: Sequence[str]) -> None:
+    stamp = {
+        "base": _base(),
+        "dependencies": _dependencies(),
+        "extras": list(extras),
+    }
     temporary = _stamp_path().with_suffix(".new")
     temporary.write_text(json.dumps(stamp))
     temporary.rename(_stamp_path())

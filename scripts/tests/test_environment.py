@@ -8,11 +8,9 @@ import pytest
 from scripts import environment
 
 
-@pytest.mark.parametrize(
-    ("error", "is_repeated"), [(environment.PreparationFailed, False), (KeyboardInterrupt, True)]
-)
+@pytest.mark.parametrize("error", [environment.PreparationFailed, KeyboardInterrupt])
 def test_the_environment_survives_a_failed_installation(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: type[BaseException], is_repeated: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: type[BaseException]
 ) -> None:
     monkeypatch.setattr(environment, "VENV", tmp_path)
     monkeypatch.setattr(environment, "_create", create := Mock())
@@ -21,4 +19,4 @@ def test_the_environment_survives_a_failed_installation(
     with pytest.raises(error):
         environment.prepare(["docs"])
     environment.prepare([])
-    assert (create.call_count, install.call_count) == (1, 2 + is_repeated)
+    assert (create.call_count, install.call_count) == (1, 2)
