@@ -102,8 +102,9 @@ class LazyGroup(click.Group):
     def resolve_command(self, ctx: click.Context, args: list[str]) -> tuple[Any, Any, list[str]]:
         """Suggests a similar name, because click knows only the commands that are imported."""
         is_unknown = args[0] not in SUBCOMMANDS and not ctx.resilient_parsing
-        if is_unknown and (similar := get_close_matches(args[0], SUBCOMMANDS, n=1)):
-            ctx.fail(f"No such command {args[0]!r}. Did you mean {similar[0]!r}?")
+        if is_unknown and (similar := get_close_matches(args[0], SUBCOMMANDS)):
+            names = " or ".join(map(repr, sorted(similar)))
+            ctx.fail(f"No such command {args[0]!r}. Did you mean {names}?")
         return super().resolve_command(ctx, args)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:

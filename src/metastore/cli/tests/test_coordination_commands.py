@@ -68,7 +68,7 @@ def errors_of(process: "subprocess.Popen[bytes]") -> bytes:
         (("del", "a", "--prefix", "--range-end", "b"), "mutually exclusive"),
         (("txn", "--if", "value a = 1"), "is empty"),
         (("txn", "--then", "jump"), "'jump' is not an operation"),
-        (("stauts",), "Did you mean 'status'?"),
+        (("stauts",), "Did you mean 'status'"),
         (("elect", "chief"), "specify a VALUE"),
         (("elect", "chief", "a", "--listen"), "specify a VALUE"),
         (("lease", "ttl", "x"), "is not a lease ID"),
