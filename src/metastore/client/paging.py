@@ -61,9 +61,9 @@ async def scan_pages(
                 revision = 0
                 continue
             raise Compacted(
-                f"revision {revision} was compacted before all keys were read; keep a longer "
-                "history with the setting auto_compact_revisions, or use scan() without a "
-                "revision if the keys may come from several revisions",
+                f"revision {revision} was compacted; keep a longer history with the setting "
+                "auto_compact_revisions. In Python, scan() without a revision continues at the "
+                "newest one",
                 error.revision,
             ) from None
         revision = revision or page.revision
@@ -72,8 +72,8 @@ async def scan_pages(
             revision = first_revision
             continue
         # The node's own filter would read the whole range for every page.
-        items = tuple(item for item in page.items if item.create_revision <= first_revision)
-        yield replace(page, items=items)
+        older = (item for item in page.items if item.create_revision <= first_revision)
+        yield page if revision == first_revision else replace(page, items=tuple(older))
         if not page.more or not page.items:
             return
         key = key_after(page.items[-1].key)

@@ -89,12 +89,14 @@ class HasValue:
 
         Raises:
             ValueError: The value is not valid JSON, or is not of type `kind`.
+            TypeError: `kind` is not supported, such as a union of dataclasses.
+            NameError: The type of a dataclass field is not imported at run time.
         """
         try:
             found = json.loads(self.value)
         except RecursionError:
             raise ValueError("the value is nested too deeply") from None
-        if _has_model(kind):
+        if any(hasattr(one, "model_validate") or is_dataclass(one) for one in _classes_in(kind)):
             return _to_model(kind, found)
         kind = get_origin(kind) or kind
         if kind is float and type(found) is int:  # JSON has only one kind of number
@@ -104,9 +106,10 @@ class HasValue:
         return found
 
 
-def _has_model(kind: object) -> bool:
-    is_model = hasattr(kind, "model_validate") or is_dataclass(get_origin(kind) or kind)
-    return is_model or any(map(_has_model, get_args(kind)))
+def _classes_in(kind: object) -> Iterator[object]:
+    yield get_origin(kind) or kind
+    for argument in get_args(kind):
+        yield from _classes_in(argument)
 
 
 def _to_model(kind: Any, plain: object) -> object:
@@ -117,6 +120,10 @@ def _to_model(kind: Any, plain: object) -> object:
 
     if hasattr(kind, "model_validate"):  # msgspec would replace pydantic's ValidationError
         return validate(kind, plain)
+    if any(hasattr(one, "__pydantic_validator__") for one in _classes_in(kind)):
+        from pydantic import TypeAdapter  # msgspec would skip the checks of pydantic's dataclasses
+
+        return TypeAdapter(kind).validate_python(plain)
     return msgspec.convert(plain, kind, str_keys=True, dec_hook=validate)
 
 

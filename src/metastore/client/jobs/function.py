@@ -13,7 +13,7 @@ if sys.version_info >= (3, 14):
     from annotationlib import Format
 
     # An annotation can name a type that is imported only under TYPE_CHECKING.
-    _signature = partial(inspect.signature, annotation_format=Format.STRING)
+    _signature = partial(inspect.signature, annotation_format=Format.FORWARDREF)
 else:
     _signature = inspect.signature
 

@@ -43,7 +43,7 @@ def test_a_scan_of_one_revision_raises_if_it_is_compacted_meanwhile(cluster: Any
             next(scan)
         client.put("0039", "new")  # the fake cluster compacts old revisions at once
         for scan in scans:
-            with pytest.raises(Compacted, match=r"41 was compacted .* auto_compact_revisions"):
+            with pytest.raises(Compacted, match=r"41 was compacted.* auto_compact_revisions"):
                 list(scan)
 
 

@@ -9,7 +9,7 @@ import pydantic
 import pytest
 
 from integration.simulator.simulated import SimulatedCluster
-from metastore import InvalidRequest, PutResult, RaftStatus, RangeResult, ops, version
+from metastore import InvalidRequest, KeyValue, PutResult, RaftStatus, RangeResult, ops, version
 from metastore.client.cluster.node_status import MemberReply, StatusReply, decode_status
 
 
@@ -109,6 +109,15 @@ def test_json_reads_back_models_and_dataclasses(simulated: SimulatedCluster) -> 
         assert client.get_json("a", kind=kind) == value
         with pytest.raises(pydantic.ValidationError if kind is Order else ValueError):
             client.get("wrong").json(kind)
+
+
+def test_json_applies_the_constraints_of_a_pydantic_dataclass() -> None:
+    @pydantic.dataclasses.dataclass
+    class Stock:
+        count: pydantic.PositiveInt
+
+    with pytest.raises(ValueError, match="greater than 0"):
+        KeyValue(b"a", b'[{"count": -1}]', 1, 1, 1, 0).json(list[Stock])
 
 
 def test_a_range_can_be_iterated_indexed_and_counted(simulated: SimulatedCluster) -> None:
