@@ -133,7 +133,9 @@ def test_a_running_application_gives_its_settings_to_a_restored_folder(
     programs: Programs, monkeypatch: pytest.MonkeyPatch, engine: str, is_inspected: bool
 ) -> None:
     monkeypatch.setenv("METASTORE_QUOTA_BYTES", str(7 << 20))
+    monkeypatch.setenv("METASTORE_NODE_ID", "5")
     store = programs.open(engine="rocksdb")
+    monkeypatch.delenv("METASTORE_NODE_ID")
     monkeypatch.delenv("METASTORE_QUOTA_BYTES")
     store.put("key", "old")
     assert programs.command("backup", "file").returncode == 0

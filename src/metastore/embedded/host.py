@@ -48,7 +48,7 @@ from metastore.transport.local_socket import LocalClients
 _ADDRESSING = ("members", "address", "listen", "join")
 _PLACING = (*_ADDRESSING, "config")
 _OF_CLUSTER = ("members", "join", "config")
-_OF_DATA = {"cluster_id", "engine"}  # they must match the data, so `restore` records them
+_OF_DATA = {"cluster_id", "engine", "node_id"}  # they must match the data, which `restore` creates
 
 
 class StillRefused(Exception):
