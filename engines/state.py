@@ -34,7 +34,7 @@ from metastore.engines.reading.ranges import encode_read_results
 from metastore.engines.records import Records, Sliced, at_once
 from metastore.engines.sessions import REPLY_ROW, SESSION_ROW, SessionTable
 from metastore.transport.protocol import rules
-from metastore.transport.protocol.auth_ops import CallerHeader, TokenHeader
+from metastore.transport.protocol.auth_ops import CallerHeader, CredentialsGet, TokenHeader
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     Add,
@@ -191,6 +191,10 @@ class State:
         """Does the same as `begin_read`, at once and without a budget."""
         reply = self.begin_read(request, Meter())
         return reply if isinstance(reply, bytes) else at_once(reply)
+
+    def credentials(self, operation: CredentialsGet) -> Result:
+        result: Result = self._read_table[CredentialsGet](operation)
+        return result
 
     def begin_read(
         self, request: bytes | Sequence[Operation], meter: Meter

@@ -9,6 +9,8 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
+from msgspec.structs import replace
+
 from metastore.engines.contract import (
     Applied,
     Event,
@@ -31,9 +33,10 @@ from metastore.engines.snapshots.directory import SnapshotDirectory
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader
 from metastore.engines.state import State
 from metastore.engines.timeline import Timeline
-from metastore.transport.protocol.auth_ops import CallerHeader
+from metastore.transport.protocol.auth_ops import CallerHeader, CredentialsGet
 from metastore.transport.protocol.operations import Operation, Range, Stamp, with_nested
 from metastore.transport.protocol.results import Failure
+from metastore.transport.protocol.schema import encode_results
 
 WRITER, HASHER, DIGESTER = "snapshot-writer", "hasher", "digester"  # names of background work
 # Small requests can replace or return large values. After so many bytes, the store frees the events
@@ -374,6 +377,10 @@ class Store(ABC):
         """Returns the error that the operations would get now because of the user in the header
         (auth_ops.py), or None if they are allowed. Also works while the store is busy."""
         return self._state.authorizer.refusal_or_none(header, operations)
+
+    def read_credentials(self, operation: CredentialsGet) -> bytes:
+        """Returns the reply to the operation. Also works while the store is busy."""
+        return encode_results([replace(self._state.credentials(operation), revision=self.revision)])
 
     def history(self, first: int, last: int, skipped: int = 0) -> Iterator[Event]:
         """Yields the events with first <= revision <= last, without the first `skipped` events of

@@ -14,7 +14,16 @@ from metastore.node.storage.snapshots import Saved, SnapshotReceived
 from metastore.node.tests.driven_node import ELECTION_TICKS, Runtime, ask, get, put, results
 from metastore.node.tests.leader_messages import append, normal
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import TokenAdd, TokenHeader, TokenRevoke
+from metastore.transport.protocol.auth_ops import (
+    AuthEnable,
+    CredentialsGet,
+    TokenAdd,
+    TokenHeader,
+    TokenRevoke,
+    UserAdd,
+    UserGrant,
+    UserHeader,
+)
 from metastore.transport.protocol.envelope import ReadLevel, WatchFlag, WatchRequest
 from metastore.transport.protocol.operations import (
     LeaseExpire,
@@ -24,6 +33,7 @@ from metastore.transport.protocol.operations import (
     LeaseRevoke,
     LeaseStamp,
 )
+from metastore.transport.protocol.results import Code
 
 KEYS = 3 * ELECTION_TICKS
 FILL = schema.encode_request([schema.put(b"k%d" % number, b"") for number in range(KEYS)])
@@ -185,6 +195,37 @@ def test_only_the_keep_alive_of_a_token_that_will_be_allowed_gets_an_early_reply
         ask(node, request_id, schema.encode_request(operations))
     commit(node)
     assert results(node) == [3]
+
+
+def test_a_login_is_checked_without_waiting_for_a_delete(leader: Runtime) -> None:
+    node = one_key_per_turn(leader)
+    users = [TokenAdd("app", "a" * 40, ((2, b"a", b"b"),), ()), UserAdd("root", b"hash")]
+    setup = [*users, UserGrant("root", "root"), AuthEnable(bytes(32))]
+    ask(node, 0, schema.encode_request(setup))
+    ask(node, 0, schema.encode_request([UserHeader("app", 99, 1), LeaseGrant(7, 10)]))
+    ask(node, 0, FILL)
+    node.settle()
+    node.acknowledge()
+    node.answers()
+    ask(node, 1, DELETE)
+    commit(node)
+    app, lookup, renewal = UserHeader("app", 99, 1), CredentialsGet("app"), LeaseKeepAlive(7)
+    ask(node, 2, schema.encode_request([lookup]), ReadLevel.LOCAL)
+    assert results(node) == [2]
+    requests = [
+        [UserHeader("app", 0, 1), renewal],  # from a gateway with an outdated cache
+        [app, schema.put(b"a", b"", lease=7)],
+        [app, renewal],
+        [schema.put(b"foreign", b"", lease=7)],
+        [app, renewal],
+    ]
+    for request_id, operations in enumerate(requests, 4):
+        ask(node, request_id, schema.encode_request(operations))
+    commit(node)
+    replies: Any = node.answers()
+    codes = {one.request_id: unpack(one.results)[0][0] for one in replies}
+    assert codes == {4: Code.INVALID_ARGUMENT, 6: 0}
+    assert {one.log_index for one in replies} == {node.store.last_applied}
 
 
 def test_leases_lose_no_time_during_a_delete(deleting: Runtime) -> None:

@@ -141,6 +141,11 @@ class Access(Protocol):
         needed. Raises ApiError if the token is invalid."""
         ...
 
+    def without_unneeded_login(self, caller: Caller) -> Caller:
+        """Drops a login token unchecked if the cache says that auth is disabled. etcd does this for
+        keep-alives, the status and the member list."""
+        ...
+
     def known_or_none(self, caller: Caller) -> UserIdentity | None:
         """Returns the caller's identity, or None if `identity_of` has to query the cluster."""
         ...

@@ -219,8 +219,15 @@ class NodeClient:
             results = await self._perform(operations, level, timeout_s)
             _checked(results[-1], Ok)
             return results
+        # A keep-alive must not wait for a large delete, as a linearizable lookup of its user would.
+        is_renewal = isinstance(operations[-1], LeaseKeepAlive)
+        lookup_level = ReadLevel.LOCAL if is_renewal else level
         for attempt in range(STALE_ATTEMPTS_MAX):
-            identity = await self.access.identity_of(caller, level)
+            sender = caller
+            if is_renewal:
+                await self.access.refresh(ReadLevel.LOCAL)
+                sender = self.access.without_unneeded_login(caller)
+            identity = await self.access.identity_of(sender, lookup_level)
             results = await self._perform((identity.header, *operations), level, timeout_s)
             if isinstance(last := results[-1], Ok):
                 return results
@@ -228,8 +235,8 @@ class NodeClient:
             if failure.reason not in _OUTDATED:
                 break
             if attempt:  # the node that replied has newer users and roles than the own node
-                level = ReadLevel.LINEARIZABLE
-            await self.access.refresh(level)
+                level = lookup_level = ReadLevel.LINEARIZABLE
+            await self.access.refresh(lookup_level)
         if failure.code == Status.PERMISSION_DENIED:  # clients of etcd compare the text
             raise Refused(Status.PERMISSION_DENIED, Reason.PERMISSION_DENIED.message, identity.user)
         if failure.reason is Reason.USER_EMPTY and not identity.user:

@@ -9,7 +9,7 @@ import secrets
 import time
 from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from metastore.base.etcd_options import TOKEN_TTL_S
@@ -154,6 +154,12 @@ class Authenticator:
         if self.known_users.state is None or self._is_unauthenticated(caller):
             return None
         return self._without_token(caller)
+
+    def without_unneeded_login(self, caller: Caller) -> Caller:
+        state = self.known_users.state
+        if state is None or state.is_enabled or self.is_cluster_token(caller.token):
+            return caller
+        return replace(caller, token="")
 
     def _is_unauthenticated(self, caller: Caller) -> bool:
         return self.needs_credential and not caller.has_certificate

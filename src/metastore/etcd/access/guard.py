@@ -7,7 +7,7 @@ so that a new method cannot serve an unauthenticated client by mistake.
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -80,8 +80,7 @@ class Guard:
                 await asyncio.wait_for(access.refresh(ReadLevel.LOCAL), STATUS_WAIT_S)
         else:
             await access.refresh(ReadLevel.LOCAL)
-        if (state := access.known_users.state) and not state.is_enabled:
-            return replace(caller, token="")
+        caller = access.without_unneeded_login(caller)
         identity = await access.identity_of(caller, ReadLevel.LOCAL)
         if identity.flags & UserFlag.AUTH_ON and not identity.user:
             raise Refused(Status.INVALID_ARGUMENT, Reason.USER_EMPTY.message)

@@ -8,13 +8,11 @@ requests.
 import asyncio
 import secrets
 from collections.abc import AsyncIterator
-from contextlib import suppress
 from typing import Any, TypeAlias
 
-from metastore.etcd.calls import ApiError, Caller, Refused, Status
+from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
-from metastore.transport.encryption.tokens import token_or_none
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     LeaseGrant,
@@ -139,15 +137,6 @@ class _Renewing:
                 take(error)
         return future
 
-    async def _retry_without_login(self, lease: int, error: Exception) -> KeepAliveOk:
-        """Renews the lease anonymously if the login has ended, so that a stream survives
-        `auth disable` as in etcd. Raises `error` if anonymous callers are refused."""
-        is_login = token_or_none(self._caller.token) is None
-        if is_login and isinstance(error, ApiError) and error.code == Status.UNAUTHENTICATED:
-            with suppress(Refused):
-                return await self._link.ask(Caller(), LeaseKeepAlive(lease))
-        raise error
-
     async def outcomes(self) -> AsyncIterator[tuple[int, KeepAliveOk]]:
         while True:
             renewal = await self._under_way.get()
@@ -155,7 +144,7 @@ class _Renewing:
                 break
             lease, future = renewal
             if isinstance(outcome := await future, Exception):
-                outcome = await self._retry_without_login(lease, outcome)
+                raise outcome
             yield lease, outcome
             self._capacity.release()
         if renewal is not None:
