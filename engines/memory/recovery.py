@@ -3,13 +3,13 @@
 Only the end of the newest segment is repaired. The repair can be interrupted and repeated at any
 point. Any other damage raises StorageDamaged and leaves the segments unchanged.
 
-A directory that was copied over an earlier copy also has segments that the original has removed.
-The log therefore consists of the segments after the last gap, which must continue the snapshot.
+The log begins at the segment that the file FIRST_SEGMENT names, and has no gap from there on.
+Earlier segments are obsolete. They appear if a directory is copied over an earlier copy.
 """
 
 import re
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
@@ -36,12 +36,11 @@ from metastore.engines.memory.segments import (
     encode_record,
     encode_segment_start,
     is_torn,
-    record_or_none,
     records,
 )
 
+FIRST_SEGMENT = "first-segment"
 _NAME = re.compile(r"log-([0-9]{16})\.segment")
-_START_BYTES_MAX = 1 << 20  # far more than a segment header with its member list
 
 
 class InvalidLog(Exception):
@@ -59,7 +58,6 @@ class Replay:
         self.snapshot = SnapshotMeta()
         self.entries: list[LogRecord] = []
         self.first_index = 1
-        self.gap = ""  # describes the last gap between segments
         self.sequence = 0  # of the current segment; 0 before the first segment
         self.highest_index = 0  # of all entries in the current segment, overwritten ones included
         self._base_term = 0  # term of the entry before first_index; 0 if unknown
@@ -126,12 +124,15 @@ class Replay:
     def _take_segment(self, start: SegmentStart, position: int) -> None:
         if position != 0:
             raise InvalidLog("unexpected segment header inside a segment")
-        end = (self.hard_state, self.snapshot, self.last_index, self.last_term)
-        if start != SegmentStart(start.sequence, *end, start.log_id):
-            if self.sequence:  # the previous segment may have been copied before it was complete
-                self.gap = f"segment {start.sequence} does not start where the previous one ends"
-            self.hard_state, self.snapshot, self.entries = start.hard_state, start.snapshot, []
+        if self.sequence == 0:
+            self.hard_state, self.snapshot = start.hard_state, start.snapshot
             self.first_index, self._base_term = start.last_index + 1, start.last_term
+        else:
+            ours = SegmentStart(
+                start.sequence, self.hard_state, self.snapshot, self.last_index, self.last_term
+            )
+            if start != ours:
+                raise InvalidLog("the segment does not start where the previous segment ends")
         self.sequence = start.sequence
         self.highest_index = 0
 
@@ -140,10 +141,7 @@ class Replay:
         if entries between the snapshot and the log are missing."""
         if self.first_index > self.snapshot.index + 1:
             missing = f"{self.snapshot.index + 1} to {self.first_index - 1}"
-            text = f"entries {missing} are missing from both the log and the snapshot"
-            raise InvalidLog(f"{self.gap}, so {text}" if self.gap else text)
-        if self.gap:
-            warnings = [*warnings, f"ignored obsolete log segments before a gap: {self.gap}"]
+            raise InvalidLog(f"entries {missing} are missing from both the log and the snapshot")
         return recovered_log(self.hard_state, self.snapshot, self.entries, *warnings)
 
 
@@ -166,6 +164,11 @@ def create_segment(directory: Path, files: Files, start: SegmentStart) -> Segmen
     return Segment(path, start.sequence, len(record))
 
 
+def write_first_sequence(directory: Path, files: Files, sequence: int) -> None:
+    """Durably declares all earlier segments obsolete. Raises OSError."""
+    files.write_atomically(directory / FIRST_SEGMENT, [b"%d\n" % sequence])
+
+
 class RecoveredSegments(Struct, frozen=True):
     """A recovered log and its segments. `hard_state` is the last one in the segments. The commit
     index in `hard_state` can be past the end of the log; the one in `log` is corrected."""
@@ -173,29 +176,18 @@ class RecoveredSegments(Struct, frozen=True):
     log: RecoveredLog
     segments: list[Segment]
     hard_state: tuple[int, int, int]
-    log_id: int
+    obsolete: list[Path]
 
 
-def read_segments(directory: Path, files: Files, new_id: int = 0) -> RecoveredSegments:
+def read_segments(directory: Path, files: Files) -> RecoveredSegments:
     """Reads the log in `directory`, repairs a torn tail and makes the result durable. Creates the
-    first segment with `new_id` if there is none. Raises OSError, and StorageDamaged if the log is
-    damaged."""
+    first segment if there is none. Raises OSError, and StorageDamaged if the log is damaged."""
     files.make_directory(directory)
-    found = _find(directory, files)
-    log_id, *other_ids = set(_log_ids(found, files)) or {new_id}
-    if other_ids:  # their numbers do not tell which log is the newer one
-        raise StorageDamaged(
-            f"{directory}: the segments belong to different stores, as after copying one data "
-            "directory over another; copy it into an empty directory instead"
-        )
+    obsolete, found = _find(directory, files)
     replay = Replay()
     warnings: list[str] = []
-    obsolete_count = 0
-    for count, ((_, sequence), (_, following)) in enumerate(pairwise(found), 1):
-        if following != sequence + 1:
-            obsolete_count, replay.gap = count, f"segment {following - 1} is missing"
-    segments = [Segment(path, sequence, 0) for path, sequence in found[:obsolete_count]]
-    for path, sequence in found[obsolete_count:]:
+    segments = []
+    for path, sequence in found:
         is_last = path == found[-1][0]
         segments.append(_read_segment(path, sequence, files, replay, warnings, is_last))
     try:
@@ -203,27 +195,31 @@ def read_segments(directory: Path, files: Files, new_id: int = 0) -> RecoveredSe
     except InvalidLog as problem:
         raise StorageDamaged(f"{directory}: {problem}") from None
     if not segments:
-        start = SegmentStart(1, (0, 0, 0), recovered.snapshot, 0, 0, log_id)
+        start = SegmentStart(1, (0, 0, 0), recovered.snapshot, 0, 0)
         segments.append(create_segment(directory, files, start))
-    return RecoveredSegments(recovered, segments, replay.hard_state, log_id)
+        write_first_sequence(directory, files, start.sequence)
+    return RecoveredSegments(recovered, segments, replay.hard_state, obsolete)
 
 
-def _find(directory: Path, files: Files) -> list[tuple[Path, int]]:
-    found = []
+def _find(directory: Path, files: Files) -> tuple[list[Path], list[tuple[Path, int]]]:
+    """Returns the obsolete segments, and the segments of the log with their sequence numbers."""
+    found, first = [], 0
     for name in files.names(directory):
-        if name.endswith(UNFINISHED) and _NAME.match(name):
+        if name.endswith(UNFINISHED) and (_NAME.match(name) or name.startswith(FIRST_SEGMENT)):
             files.remove(directory / name)  # contains no acknowledged data
         elif match := _NAME.fullmatch(name):
             found.append((directory / name, int(match[1])))
-    return found
-
-
-def _log_ids(found: Sequence[tuple[Path, int]], files: Files) -> Iterator[int]:
-    """Skips damaged headers, which the replay reports unless their segment is obsolete."""
-    for path, sequence in found:
-        with files.open_read(path) as stream, suppress(ValueError, struct.error):
-            if header := record_or_none(stream.read(_START_BYTES_MAX), 0, sequence):
-                yield decode_segment_start(header.payload).log_id
+        elif name == FIRST_SEGMENT:  # if it is damaged, no segment counts as obsolete
+            with files.open_read(directory / name) as stream, suppress(ValueError):
+                first = int(stream.read())
+    obsolete = [path for path, sequence in found if sequence < first]
+    del found[: len(obsolete)]
+    if first and not found:
+        raise StorageDamaged(f"{directory}: the log's first segment {first} is missing")
+    for (_, sequence), (path, following) in pairwise(found):
+        if following != sequence + 1:
+            raise StorageDamaged(f"{path}: the preceding segment {sequence + 1} is missing")
+    return obsolete, found
 
 
 def _read_segment(

@@ -26,7 +26,7 @@ from msgspec import Struct
 
 from metastore.engines.contract import SnapshotMeta, check_format
 
-FORMAT_VERSION = 2
+FORMAT_VERSION = 1
 RECORD_BYTES_MAX = 256 << 20  # of the payload of one record
 MAGIC = b"\xa9MSL"
 SEGMENT_MAGIC = b"metastore-log\x00"
@@ -38,7 +38,7 @@ _ENTRY = struct.Struct("<QQB")
 _HARD_STATE = struct.Struct("<QQQ")
 _SNAPSHOT = struct.Struct("<QQB")
 _SEGMENT_FORMAT = struct.Struct(f"<{len(SEGMENT_MAGIC)}sH")  # the same in every format version
-_SEGMENT = struct.Struct(_SEGMENT_FORMAT.format + "QQQQQQQQQ")
+_SEGMENT = struct.Struct(_SEGMENT_FORMAT.format + "QQQQQQQQ")
 HEADER_BYTES = _HEADER.size
 
 
@@ -62,15 +62,13 @@ class SegmentRecord(NamedTuple):
 
 class SegmentStart(Struct, frozen=True):
     """The state of the log before the first record of a segment. Earlier segments can be removed
-    because this state is stored in the segment. `log_id` is a random number that all segments of
-    one log share."""
+    because this state is stored in the segment."""
 
     sequence: int
     hard_state: tuple[int, int, int]
     snapshot: SnapshotMeta
     last_index: int
     last_term: int
-    log_id: int = 0
 
 
 def encode_record(kind: int, payload: bytes, *, sequence: int, start: int, synced: int) -> bytes:
@@ -126,7 +124,6 @@ def encode_segment_start(start: SegmentStart) -> bytes:
         snapshot.term,
         start.last_index,
         start.last_term,
-        start.log_id,
     )
     return head + snapshot.configuration
 
@@ -138,11 +135,11 @@ def decode_segment_start(payload: bytes) -> SegmentStart:
     if magic != SEGMENT_MAGIC:
         raise ValueError("not a log segment")
     check_format("the log", version, FORMAT_VERSION)
-    _, _, sequence, term, voted_for, commit, index, snapshot_term, last, last_term, log_id = (
+    _, _, sequence, term, voted_for, commit, index, snapshot_term, last, last_term = (
         _SEGMENT.unpack_from(payload)
     )
     snapshot = SnapshotMeta(index, snapshot_term, payload[_SEGMENT.size :])
-    return SegmentStart(sequence, (term, voted_for, commit), snapshot, last, last_term, log_id)
+    return SegmentStart(sequence, (term, voted_for, commit), snapshot, last, last_term)
 
 
 def record_or_none(data: bytes, start: int, sequence: int) -> SegmentRecord | None:

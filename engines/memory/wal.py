@@ -4,14 +4,18 @@ segments.py defines the bytes, and recovery.py reads them at startup. This modul
 byte, and never removes data that recovery still needs.
 """
 
-import secrets
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from metastore.engines.contract import LogEntry, RecoveredLog, SnapshotMeta, StorageFailed
 from metastore.engines.durable_log import DurableLog, TermRuns
 from metastore.engines.files import Files
-from metastore.engines.memory.recovery import Segment, create_segment, read_segments
+from metastore.engines.memory.recovery import (
+    Segment,
+    create_segment,
+    read_segments,
+    write_first_sequence,
+)
 from metastore.engines.memory.segments import (
     RecordKind,
     SegmentStart,
@@ -31,8 +35,7 @@ class WriteAheadLog(DurableLog):
 
     A new segment begins at each compaction, and when the newest one has `segment_bytes_max` bytes.
     `sync` makes a file descriptor durable; a caller can replace the real function, for example by
-    one that does nothing. Creating and removing segments always syncs, through `files`. A new
-    log gets `log_id`, which is random by default."""
+    one that does nothing. Creating and removing segments always syncs, through `files`."""
 
     def __init__(
         self,
@@ -41,7 +44,6 @@ class WriteAheadLog(DurableLog):
         segment_bytes_max: int = SEGMENT_BYTES_MAX,
         sync: Callable[[int], None] | None = None,
         files: Files | None = None,
-        log_id: int | None = None,
     ) -> None:
         super().__init__()
         self._directory = Path(directory)
@@ -49,16 +51,16 @@ class WriteAheadLog(DurableLog):
         self._files = files if files is not None else Files()
         self._sync_file = sync or self._files.sync
         self._segments: list[Segment] = []
-        self._log_id = secrets.randbits(64) if log_id is None else log_id
+        self._obsolete: list[Path] = []
         self._descriptor = -1
         self._synced = 0  # durable bytes of the newest segment
         self._hard_state = (0, 0, 0)
 
     def recover(self) -> RecoveredLog:
         try:
-            found = read_segments(self._directory, self._files, self._log_id)
+            found = read_segments(self._directory, self._files)
             recovered, segments = found.log, found.segments
-            self._segments, self._log_id = segments, found.log_id
+            self._segments, self._obsolete = segments, found.obsolete
             self._hard_state = found.hard_state
             self._snapshot = recovered.snapshot
             self._terms = TermRuns(recovered.snapshot.index, recovered.snapshot.term)
@@ -73,7 +75,9 @@ class WriteAheadLog(DurableLog):
 
     def remove_obsolete(self) -> None:
         try:
-            self._remove_covered()
+            while self._obsolete:
+                self._files.remove(self._obsolete.pop(0))
+                self._files.sync_directory(self._directory)
         except OSError as error:
             raise self._failed("removing the segments before", error) from error
 
@@ -181,7 +185,6 @@ class WriteAheadLog(DurableLog):
             self._snapshot,
             last_index,
             self._terms.term_or_none(last_index) or 0,
-            self._log_id,
         )
         segment = create_segment(self._directory, self._files, start)
         old, self._descriptor = self._descriptor, self._files.open_append(segment.path)
@@ -190,12 +193,12 @@ class WriteAheadLog(DurableLog):
         self._synced = segment.size_bytes
 
     def _remove_covered(self) -> None:
-        """Removes the segments that the snapshot covers. Each removal is made durable, beginning
-        with the oldest segment, so that a power loss never leaves a gap between segments."""
+        """Removes the segments that the snapshot covers."""
         while len(self._segments) > 1 and self._segments[0].highest_index <= self._snapshot.index:
-            self._files.remove(self._segments[0].path)
-            self._files.sync_directory(self._directory)
-            del self._segments[0]
+            self._obsolete.append(self._segments.pop(0).path)
+        if self._obsolete:
+            write_first_sequence(self._directory, self._files, self._segments[0].sequence)
+            self.remove_obsolete()
 
 
 class _RecordBatch:

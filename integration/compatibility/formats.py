@@ -176,7 +176,7 @@ def _write_log(log: Any) -> None:
 
 
 def _log_segment(folder: Path) -> Examples:
-    with closing(WriteAheadLog(folder, log_id=7)) as log:
+    with closing(WriteAheadLog(folder)) as log:
         _write_log(log)
     for file in folder.iterdir():
         yield Example(file.name, file.read_bytes())

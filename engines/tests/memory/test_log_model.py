@@ -107,7 +107,7 @@ class MemoryLogIsAList(LogIsAList):
         return WriteAheadLog(Path(self.directory.name), segment_bytes_max=250)
 
     def wanted_size_bytes(self) -> int:
-        return sum(path.stat().st_size for path in Path(self.directory.name).iterdir())
+        return sum(path.stat().st_size for path in Path(self.directory.name).glob("*.segment"))
 
 
 class RocksLogIsAList(LogIsAList):

@@ -241,7 +241,7 @@ def test_a_missing_segment_is_refused(tmp_path: Path) -> None:
     paths = sorted(tmp_path.glob("*.segment"))
     middle = paths[2].read_bytes()
     paths[2].unlink()
-    with pytest.raises(StorageDamaged, match="segment 3 is missing"):
+    with pytest.raises(StorageDamaged, match="preceding segment"):
         reopen(tmp_path)
     paths[2].write_bytes(middle)
     for path in paths[:3]:
@@ -252,7 +252,7 @@ def test_a_missing_segment_is_refused(tmp_path: Path) -> None:
 
 def test_a_segment_of_another_log_is_refused(tmp_path: Path) -> None:
     for name, term in (("ours", 1), ("theirs", 2)):
-        log = WriteAheadLog(tmp_path / name, segment_bytes_max=1, log_id=1)
+        log = WriteAheadLog(tmp_path / name, segment_bytes_max=1)
         log.recover()
         for index in (1, 2, 3):
             log.append([LogRecord(term, index, 0, b"")], None, None)

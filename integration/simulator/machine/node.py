@@ -77,7 +77,7 @@ def open_engine(node: "SimulatedNode", process: SimulatedProcess) -> tuple[Store
         )
         return rocks, rocks.raft_log
     store = MemoryStore(path / "snapshots", node_id=node.node_id, files=disk.files, work=work)
-    return store, WriteAheadLog(path / "wal", files=disk.files, log_id=1)
+    return store, WriteAheadLog(path / "wal", files=disk.files)
 
 
 SLOW_STORES = 0.3  # the share of starts after which a node applies its backlog in many turns

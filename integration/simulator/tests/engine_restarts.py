@@ -104,9 +104,7 @@ class Machine:
             rocks = RocksStore(DATA / "rocksdb", node_id=1, binding=binding, files=files, work=work)
             return rocks, rocks.raft_log
         store = MemoryStore(DATA / "snapshots", node_id=1, files=files, work=work)
-        log = WriteAheadLog(
-            DATA / "wal", files=files, segment_bytes_max=SEGMENT_BYTES_MAX, log_id=1
-        )
+        log = WriteAheadLog(DATA / "wal", files=files, segment_bytes_max=SEGMENT_BYTES_MAX)
         return store, log
 
     def _run(self) -> None:

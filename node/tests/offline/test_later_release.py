@@ -164,7 +164,7 @@ def change_identity(path: Path, **fields: object) -> None:
 
 
 def append_record(path: Path, kind: int, payload: bytes) -> None:
-    (segment,) = (path / "wal").iterdir()
+    (segment,) = (path / "wal").glob("*.segment")
     data = segment.read_bytes()
     record = segments.encode_record(kind, payload, sequence=1, start=len(data), synced=0)
     segment.write_bytes(data + record)

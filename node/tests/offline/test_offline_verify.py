@@ -39,7 +39,7 @@ engines = pytest.mark.parametrize("engine", ENGINES)
 
 
 def segment_of(path: Path) -> Path:
-    (segment,) = (path / "wal").iterdir()
+    (segment,) = (path / "wal").glob("*.segment")
     return segment
 
 
@@ -212,6 +212,8 @@ def test_a_wrong_identity_file_is_found(tmp_path: Path, text: str | None, messag
 def test_a_missing_log_is_reported(tmp_path: Path) -> None:
     path = make_directory(tmp_path / "data", "memory")
     segment_of(path).unlink()
+    assert "first segment 1 is missing" in str(damages(path))
+    (path / "wal" / "first-segment").unlink()
     ((part, sentence),) = damages(path)
     assert part == "identity"
     assert "is missing or empty" in sentence

@@ -193,7 +193,7 @@ def test_a_copy_over_an_earlier_copy_starts_once_it_is_complete(
     original, copy = Disk(tmp_path / "original"), Disk(tmp_path / "copy")
     original.start()
     shutil.copytree(original.wal, copy.wal)
-    (obsolete,) = copy.wal.iterdir()
+    (obsolete,) = copy.wal.glob("*.segment")
     write_and_compact(original, rounds)
     shutil.copytree(original.wal, copy.wal, dirs_exist_ok=True)
     with pytest.raises(StorageDamaged, match="a snapshot file is missing"):
@@ -205,19 +205,29 @@ def test_a_copy_over_an_earlier_copy_starts_once_it_is_complete(
     found = copy.start()
     assert (found.last_applied, indexes(found)) == (1 + rounds, [2 + rounds])
     assert found.mirror.initial_state()[0] == HardState(1, 2, 1 + rounds)
-    assert "obsolete" in found.warnings[0]
     assert not obsolete.exists()
 
 
-def test_a_copy_over_a_copy_of_another_store_is_refused(tmp_path: Path) -> None:
-    """A restored store numbers its segments from 1 again, so they would look obsolete."""
-    old, restored = Disk(tmp_path / "old"), Disk(tmp_path / "restored")
-    old.start()
-    write_and_compact(old, 3)
-    restored.start()
-    shutil.copytree(restored.wal, old.wal, dirs_exist_ok=True)
-    with pytest.raises(StorageDamaged, match="different stores"):
-        old.start()
+@pytest.mark.parametrize("rounds", [1, 3])
+def test_a_copy_over_a_directory_with_later_segments_is_refused(
+    tmp_path: Path, rounds: int
+) -> None:
+    """The earlier copy was used, or the original was restored. The highest numbers are stale."""
+    copy, original = Disk(tmp_path / "copy"), Disk(tmp_path / "original")
+    copy.start()
+    write_and_compact(copy, rounds)
+    original.start()
+    shutil.copytree(original.wal, copy.wal, dirs_exist_ok=True)
+    with pytest.raises(StorageDamaged, match="segment"):
+        copy.start()
+
+
+def test_a_start_never_falls_back_to_obsolete_segments(disk: Disk) -> None:
+    disk.start()
+    disk.crash()
+    (disk.wal / "first-segment").write_text("5")
+    with pytest.raises(StorageDamaged, match="segment 5 is missing"):
+        disk.start()
 
 
 def test_a_start_without_the_snapshot_at_which_the_log_begins_is_refused(disk: Disk) -> None:

@@ -24,7 +24,7 @@ def segment(tmp_path: Path) -> Path:
     log.close()
     directory.note_log()
     directory.close()
-    (file,) = (tmp_path / "wal").iterdir()
+    (file,) = (tmp_path / "wal").glob("*.segment")
     return file
 
 
