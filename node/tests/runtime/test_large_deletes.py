@@ -228,6 +228,16 @@ def test_a_login_is_checked_without_waiting_for_a_delete(leader: Runtime) -> Non
     assert {one.log_index for one in replies} == {node.store.last_applied}
 
 
+def test_a_reply_does_not_carry_the_index_of_a_later_delete(leader: Runtime) -> None:
+    """The gateway's lookups of users would wait until that index is applied."""
+    for request in (put(1), DELETE):
+        ask(leader, 1, request)
+        leader.settle()
+    leader.acknowledge()
+    replies: Any = leader.answers()
+    assert [leader.core.commit_index - one.log_index for one in replies] == [1, 0]
+
+
 def test_leases_lose_no_time_during_a_delete(deleting: Runtime) -> None:
     node: Any = deleting
     node.environment.now_s += 60
