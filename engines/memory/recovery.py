@@ -15,6 +15,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from metastore.engines.contract import (
     FromLaterRelease,
@@ -191,7 +192,7 @@ def read_segments(directory: Path, files: Files) -> RecoveredSegments:
         is_last = path == found[-1][0]
         segments.append(_read_segment(path, sequence, files, replay, warnings, is_last))
     try:
-        recovered = replay.finish(warnings)
+        recovered = replace(replay.finish(warnings), has_obsolete_files=bool(obsolete))
     except InvalidLog as problem:
         raise StorageDamaged(f"{directory}: {problem}") from None
     if not segments:

@@ -193,12 +193,14 @@ class WriteAheadLog(DurableLog):
         self._synced = segment.size_bytes
 
     def _remove_covered(self) -> None:
-        """Removes the segments that the snapshot covers."""
+        """Removes the segments that the snapshot covers. Each removal is made durable, beginning
+        with the oldest segment, so that a power loss leaves neither a gap nor an obsolete segment.
+        """
         while len(self._segments) > 1 and self._segments[0].highest_index <= self._snapshot.index:
             self._obsolete.append(self._segments.pop(0).path)
         if self._obsolete:
-            write_first_sequence(self._directory, self._files, self._segments[0].sequence)
             self.remove_obsolete()
+            write_first_sequence(self._directory, self._files, self._segments[0].sequence)
 
 
 class _RecordBatch:

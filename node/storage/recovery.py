@@ -166,6 +166,11 @@ def _resolve_start(log: RecoveredLog, store: Store) -> tuple[SnapshotMeta, list[
     base = log.snapshot
     entries = list(map(_to_entry, log.entries))
     snapshot, applied = store.latest_snapshot(), store.applied
+    if log.has_obsolete_files and applied.index > base.index and not _contains(entries, applied):
+        raise StorageDamaged(
+            f"the snapshot at index {applied.index} does not belong to the log, because the "
+            "directory was copied over another store; copy it into an empty directory instead"
+        )
     if snapshot is not None and base.index < snapshot.index <= applied.index:
         base, entries = snapshot, _entries_after(entries, snapshot)
     if applied.index > base.index and not _contains(entries, applied):

@@ -222,6 +222,16 @@ def test_a_copy_over_a_directory_with_later_segments_is_refused(
         copy.start()
 
 
+def test_a_copy_does_not_adopt_a_later_snapshot_of_another_store(tmp_path: Path) -> None:
+    copy, original = Disk(tmp_path / "copy"), Disk(tmp_path / "original")
+    snapshot_ahead_of_the_log(copy, entries(2, 9), entries(2, 9))
+    original.start()
+    write_and_compact(original, 3)
+    shutil.copytree(tmp_path / "original", tmp_path / "copy", dirs_exist_ok=True)
+    with pytest.raises(StorageDamaged, match="copied over another store"):
+        copy.start()
+
+
 def test_a_start_never_falls_back_to_obsolete_segments(disk: Disk) -> None:
     disk.start()
     disk.crash()
