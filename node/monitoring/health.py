@@ -328,7 +328,8 @@ class HealthMonitor:
         store = self._store
         alarms = frozenset(store.alarms)
         if alarms != self._alarms:
-            numbers = {"used_bytes": self._quota.used_bytes, "quota_bytes": self._quota.quota_bytes}
+            quota = self._quota
+            numbers = {"used_bytes": quota.used_bytes, "quota_bytes": quota.capacity.quota_bytes}
             for alarm in sorted(alarms - self._alarms):
                 self._log.error("alarm raised", alarm=alarm_name(alarm), **numbers)
             for alarm in sorted(self._alarms - alarms):

@@ -245,7 +245,7 @@ def _symptoms(node: Node, need_snapshot: Container[int]) -> Symptoms:
         listed_count=listed_count if listed_count < len(membership.configuration.voters) else 0,
         refuses_clients=bool(node.cluster.split_brain_guard.waits_for),
         has_no_data=not membership.index,
-        keeps_history=not node.services.quota.is_compacted_automatically,
+        keeps_history=node.services.quota.counts_history,
         replaces_etcd=bool(node.settings.etcd_peer_urls) or node.settings.serves_only_gateway,
         crowded_counters=node.store.crowded_counters(),
         snapshot_error=health.snapshot_error,

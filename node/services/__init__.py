@@ -5,6 +5,7 @@ staleness          detects that this node no longer gets the changes of its clus
 protected_leases   delays the expiry of leases whose process is alive and working
 lease_clock        measures the remaining time of each lease
 capacity           derives the quota from the memory that the node may use
-quota              decides when the history is compacted, and when the store is full
+quota              decides which writes a full store admits
+retention          decides when the history is compacted
 leader_tasks       proposes lease expiry, the quota alarm and compaction
 """

@@ -11,7 +11,6 @@ from metastore.engines.store import Store
 from metastore.node.settings.schema import Settings
 
 QUOTA_BYTES_MIN, QUOTA_BYTES_MAX = 8 << 20, 2 << 30
-HEADROOM_BYTES_MAX = 64 << 20
 LOG_BYTES_MAX = 64 << 20
 # The minimum fits the 8 MiB that a pipeline has in flight. A refusal could reorder its writes.
 WAITING_BYTES_MIN, WAITING_BYTES_MAX = 10 << 20, 64 << 20
@@ -20,9 +19,9 @@ UNCOMMITTED_BYTES_MAX = 256 << 20
 # the threads, and for RLIMIT_AS the libraries and the arenas of malloc.
 FIXED_BYTES = 64 << 20
 RESERVED_BYTES = {"RLIMIT_DATA": 64 << 20, "RLIMIT_AS": 768 << 20}
-# With its headroom, history and log, a full store takes up to twice its quota. The other half is
+# With its history and log, a full store takes up to twice its quota. The other half is
 # for the application, or for the second copy of the state while a follower installs a snapshot.
-# Follow-up tasks can use much of that half; see `follow_ups_end_bytes` and `has_room_for`.
+# Accepted work can use much of that half; see `ceiling_bytes` and `has_room_for`.
 MEMORY_PER_QUOTA_BYTE = 4
 # The Python objects of a key and of a lease, in addition to the bytes that the store counts.
 KEY_BYTES = 300
@@ -43,14 +42,8 @@ class Capacity(NamedTuple):
         return self.source not in ("setting", "default")
 
     @property
-    def headroom_bytes(self) -> int:
-        """The space beyond the quota for the results of accepted tasks."""
-        return self._fitted(HEADROOM_BYTES_MAX, 4)
-
-    @property
-    def follow_ups_end_bytes(self) -> int:
-        """The size up to which running tasks may send follow-up tasks. A delayed retry takes half
-        as much again as its task, and a refused one is lost."""
+    def ceiling_bytes(self) -> int:
+        """The size at which accepted work waits for space, or 0 without a quota."""
         return self.quota_bytes + self._fitted(self.quota_bytes, 1)
 
     @property
@@ -64,7 +57,7 @@ class Capacity(NamedTuple):
         if not self.supported_bytes:
             return True
         own_bytes = store.size_bytes + overhead_bytes(store)
-        full_bytes = self.supported_bytes + self.headroom_bytes
+        full_bytes = self.supported_bytes + self.log_bytes
         return own_bytes + max(own_bytes, file_bytes) <= 2 * full_bytes
 
     def _fitted(self, bytes_max: int, divisor: int) -> int:

@@ -1,8 +1,8 @@
 """Proposes the leader's own operations: lease expiry, the quota alarm and compaction.
 
-On every node, this module also deletes compacted revisions physically. Read lease_clock.py and
-quota.py first. If another leader was elected in the meantime, the store
-refuses the entry.
+On every node, this module also deletes compacted revisions physically. Read lease_clock.py,
+quota.py and retention.py first. If another leader was elected in the meantime, the store refuses
+the entry.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,6 +13,7 @@ from metastore.node.raft.node import RaftCore
 from metastore.node.services.lease_clock import LeaseClock
 from metastore.node.services.protected_leases import DELAY_S, ProtectedLeases
 from metastore.node.services.quota import Quota
+from metastore.node.services.retention import Retention
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import (
     Alarm,
@@ -79,6 +80,7 @@ class LeaderTasks:
         store: Store,
         leases: LeaseClock,
         quota: Quota,
+        retention: Retention,
         *,
         protected: ProtectedLeases,
         propose_waiting: Callable[[], None],
@@ -92,6 +94,7 @@ class LeaderTasks:
         self._leases = leases
         self._protected = protected
         self._quota = quota
+        self._retention = retention
         self._stamp = stamp
         self._propose_waiting = propose_waiting
         self._compacted_to = -1  # up to this revision, old versions are physically deleted
@@ -112,7 +115,7 @@ class LeaderTasks:
         # up even if the writes never pause.
         self._budget = COMPACT_SLICE_CHANGES + 2 * new_revisions
         self._idle_slices = IDLE_SLICES_MAX
-        self._quota.on_tick(is_current=self._store.applied.term == self._core.term)
+        self._retention.on_tick(is_current=self._store.applied.term == self._core.term)
         if not is_stopping and self._proposals.may_propose():
             self._maybe_propose()
 
@@ -120,7 +123,7 @@ class LeaderTasks:
         if self._store.timeline.is_pending:
             self._proposals.propose([NewTimeline(self._stamp().wall_ms)])
             return
-        compaction = self._quota.compaction(is_deleting=self.is_behind)
+        compaction = self._retention.compaction(is_deleting=self.is_behind)
         operations = [*self._lease_operations(), *self._quota.alarm(), *compaction]
         if not operations:
             return
@@ -149,7 +152,7 @@ class LeaderTasks:
 
     def is_overflowing(self) -> bool:
         """Returns whether large writes must wait until the history is compacted."""
-        return self._quota.is_overflowing(is_deleting=self.is_behind)
+        return self._retention.is_overflowing(is_deleting=self.is_behind)
 
     @property
     def has_more(self) -> bool:

@@ -240,7 +240,7 @@ class SimulatedNode:
         policy, scale = loop.node.replication.snapshots.policy, self._processor.floors_scale
         policy.replay_s_min *= scale
         policy.stop_gain_s_min *= scale
-        loop.node.services.quota.limit_bytes_min *= scale
+        loop.node.services.retention.limit_bytes_min *= scale
         self.identity = structs.replace(self.identity, has_log=not loop.node.is_enrolling)
         self.loop = loop
         loop.begin()

@@ -329,7 +329,7 @@ def test_only_copies_of_large_values_are_refused_while_the_history_is_too_large(
     ask(node, 1, schema.encode_request([schema.put(b"k0", bytes(size_bytes))]))
     node.settle()
     assert results(node) == [1]
-    node.services.quota.is_overflowing = lambda is_deleting: True
+    node.services.retention.is_overflowing = lambda is_deleting: True
     ask(node, 2, schema.encode_request([schema.txn((), [KEEP])]))
     node.settle()
     [reply] = node.answers()

@@ -44,12 +44,12 @@ def test_a_small_node_lets_fewer_writes_wait(settings: Settings) -> None:
     assert capacity.uncommitted_bytes == capacity.quota_bytes // 2
 
 
-def test_the_headroom_and_the_log_follow_the_memory_with_any_quota(settings: Settings) -> None:
+def test_the_log_follows_the_memory_with_any_quota(settings: Settings) -> None:
     for changed, size_bytes in (
         (settings, 28 * MIB),
         (replace(settings, quota_bytes=100 * MIB), 28 * MIB),
         (replace(settings, engine="rocksdb"), 64 * MIB),
     ):
         capacity = capacity_of(changed, [CONTAINER])
-        assert capacity.headroom_bytes == capacity.log_bytes == size_bytes
+        assert capacity.log_bytes == size_bytes
         assert capacity.waiting_bytes == (64 * MIB if changed.engine == "rocksdb" else 14 * MIB)

@@ -17,7 +17,13 @@ from metastore.node.services.leader_tasks import (
     LeaderTasks,
 )
 from metastore.node.services.protected_leases import ProtectedLeases
-from metastore.node.services.quota import AGE_MIN_S, LIMIT_AGE_MIN_CLUSTER_S, LIMIT_AGE_MIN_S, Quota
+from metastore.node.services.quota import Quota
+from metastore.node.services.retention import (
+    AGE_MIN_S,
+    LIMIT_AGE_MIN_CLUSTER_S,
+    LIMIT_AGE_MIN_S,
+    Retention,
+)
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import (
     Alarm,
@@ -91,13 +97,15 @@ class Bench:
         self.core, self.store, self.leases = Core(), Store(), Leases()
         self.is_stopping = False
         self.propose_waiting: Callable[[], object] = bool
+        quota = Quota(self.store, Capacity(quota_bytes), counts_history=kept_revisions == 0)  # type: ignore[arg-type]
         self.keeping = LeaderTasks(
             self.core,  # type: ignore[arg-type]
             self.store,  # type: ignore[arg-type]
             self.leases,  # type: ignore[arg-type]
-            Quota(
+            quota,
+            Retention(
                 self.store,  # type: ignore[arg-type]
-                capacity=Capacity(quota_bytes),
+                quota,
                 auto_compact_revisions=kept_revisions,
                 tick_ms=1000,
                 auto_compact_ms=age_ms,

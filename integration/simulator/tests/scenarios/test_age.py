@@ -4,7 +4,7 @@ import pytest
 
 from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, ops
-from metastore.node.services.quota import LIMIT_AGE_MIN_CLUSTER_S, LIMIT_BYTES_MIN
+from metastore.node.services.retention import LIMIT_AGE_MIN_CLUSTER_S, LIMIT_BYTES_MIN
 from metastore.testing.nodes import Engine
 
 KB = bytes(1000)

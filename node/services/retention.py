@@ -1,0 +1,164 @@
+"""Decides when the history is compacted. leader_tasks.py proposes the compaction.
+
+With automatic compaction, the history may use the part of the quota that the live data leaves, its
+*capacity*, and is compacted before it exceeds it. Unless the user has chosen a length, the history
+also has a *limit* that follows the live data, so that finished work does not stay in memory.
+"""
+
+from collections import deque
+from collections.abc import Callable
+
+from metastore.engines.store import Store
+from metastore.node.services.quota import Quota
+from metastore.transport.protocol.operations import Alarm, Compact, Operation
+
+# A full store needs some history, too. Otherwise, each write would cause a compaction, and no watch
+# could resume.
+HISTORY_CAPACITY_SHARE_MIN = 0.1  # of the quota
+OLD_HISTORY_SHARE = 1 / 8  # of the capacity; a larger history loses everything older than AGE_MIN_S
+HISTORY_SHARE = 1 / 2  # of the capacity; a larger history loses newer revisions, too
+AGE_MIN_S = 300
+AGE_STEPS = 20  # the age of a revision is known to this part of the limit
+DEFAULT_REVISIONS = 100_000
+LIMIT_BYTES_MIN = 16 << 20
+LIMIT_SHARE = 1 / 4  # of the live data
+LIMIT_KEPT_SHARE = 3 / 4  # of the limit; what a compaction aims to leave
+# The limit spares younger revisions, so that a burst of large values does not break every watch and
+# scan that is in progress, and so that watches can resume after a restart.
+LIMIT_AGE_MIN_S = 2
+# With several nodes, the writes continue while a watch is still waiting for a node that has failed.
+LIMIT_AGE_MIN_CLUSTER_S = 12
+
+
+class _Aging:
+    """Finds the revision that the store had `age_ms` ago, by one sample in each step of time."""
+
+    def __init__(self, age_ms: int, tick_ms: int) -> None:
+        age_ticks = -(-age_ms // tick_ms)
+        self._ticks = 0
+        self._ticks_per_step = -(-age_ticks // AGE_STEPS)
+        count = -(-age_ticks // self._ticks_per_step) + 2
+        self._revisions = deque([0] * count, maxlen=count)
+
+    def on_tick(self, revision: int) -> None:
+        if self._ticks % self._ticks_per_step == 0:
+            self._revisions.append(revision)
+        self._ticks += 1
+
+    @property
+    def revision(self) -> int:
+        """A revision that is at least as old as the limit, or 0."""
+        return self._revisions[0]
+
+
+class Retention:
+    """Every node calls `on_tick`, so that a new leader knows the age of the history."""
+
+    def __init__(
+        self,
+        store: Store,
+        quota: Quota,
+        *,
+        auto_compact_revisions: int | None,
+        tick_ms: int,
+        auto_compact_ms: int = 0,
+        auto_compact_interval_ms: int = 0,
+        has_peers: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._store = store
+        self._has_peers = has_peers
+        self._quota = quota
+        self._has_limit = auto_compact_revisions is None and not auto_compact_interval_ms
+        self.limit_bytes_min: float = LIMIT_BYTES_MIN  # the simulator lowers it
+        if auto_compact_revisions is None:
+            auto_compact_revisions = DEFAULT_REVISIONS
+        self._kept_revisions = auto_compact_revisions
+        self._old = _Aging(AGE_MIN_S * 1000, tick_ms)
+        self._settled = _Aging(LIMIT_AGE_MIN_S * 1000, tick_ms)
+        self._settled_in_cluster = _Aging(LIMIT_AGE_MIN_CLUSTER_S * 1000, tick_ms)
+        self._expired = _Aging(auto_compact_ms, tick_ms) if auto_compact_ms else None
+        self._ticks = 0
+        self._interval_ticks = -(-auto_compact_interval_ms // tick_ms)
+        self._interval_revision = 0  # of the store at the end of the last interval
+
+    def on_tick(self, *, is_current: bool) -> None:
+        """`is_current` is False during an election and the replay of the log, when no watch can
+        resume. That time does not count for the limit."""
+        self._ticks += 1
+        if self._interval_ticks and self._ticks % self._interval_ticks == 0:
+            self._interval_revision = self._store.revision
+        self._old.on_tick(self._store.revision)
+        if is_current:
+            self._settled.on_tick(self._store.revision)
+            self._settled_in_cluster.on_tick(self._store.revision)
+        if self._expired is not None:
+            self._expired.on_tick(self._store.revision)
+
+    def compaction(self, *, is_deleting: bool) -> list[Operation]:
+        """Returns the compaction that is due, if any. `is_deleting` states that the size still
+        includes versions of the last compaction."""
+        store, keep = self._store, self._kept_revisions
+        if Alarm.CORRUPT in store.alarms:
+            return []
+        compacted = max(0, store.compacted_revision)
+        revision = 0
+        if not is_deleting:
+            revision = max(self._revision_by_bytes(compacted), self.revision_by_limit())
+        if self._expired is not None:
+            revision = max(revision, self._expired.revision)
+        if keep and self._interval_ticks:
+            revision = max(revision, self._interval_revision - keep)
+        elif keep and store.revision - compacted > 2 * keep:
+            revision = max(revision, store.revision - keep)
+        return [Compact(revision, False)] if revision > compacted else []
+
+    def is_overflowing(self, *, is_deleting: bool) -> bool:
+        """Returns whether the history has outgrown its capacity, and a compaction will shrink
+        it."""
+        store = self._store
+        if self._history_share() <= 1 or store.alarms:
+            return False
+        # The deletions of the newest revision remain until the next write, which must be possible.
+        return is_deleting or store.compacted_revision < store.revision
+
+    def is_history_excessive(self) -> bool:
+        """Returns whether the history is so large that no snapshot should delay its compaction."""
+        return self._history_share() > 1 or self._limit_share() > 2
+
+    def revision_by_limit(self) -> int:
+        """Returns the revision up to which the limit demands a compaction, or 0."""
+        share, newest = self._limit_share(), self._store.revision
+        if share <= 1:
+            return 0
+        # Assumes revisions of equal size. If too much is left, the next compaction follows.
+        kept = int((newest - max(0, self._store.compacted_revision)) * LIMIT_KEPT_SHARE / share)
+        settled = self._settled_in_cluster if self._has_peers() else self._settled
+        return min(newest - kept, settled.revision)
+
+    def _limit_share(self) -> float:
+        """Returns the share of its limit that the history uses, or 0 if it has no limit."""
+        if not self._has_limit:
+            return 0.0
+        live = self._store.live_bytes
+        return (self._store.size_bytes - live) / max(self.limit_bytes_min, live * LIMIT_SHARE)
+
+    def _revision_by_bytes(self, compacted: int) -> int:
+        share, newest = self._history_share(), self._store.revision
+        if share > 1:
+            return newest
+        old = self._old.revision if share > OLD_HISTORY_SHARE else 0
+        if share > HISTORY_SHARE and old <= compacted:
+            # The bytes of each revision are unknown. So halve the history until it is small enough.
+            return (compacted + newest + 1) // 2
+        return old
+
+    def _history_share(self) -> float:
+        """Returns the share of its capacity that the history uses, or 0 if its size has no
+        limit."""
+        quota = self._quota.capacity.quota_bytes
+        if not quota or self._quota.counts_history:
+            return 0.0
+        live = self._store.live_bytes
+        return (self._store.size_bytes - live) / max(
+            quota - self._quota.used_bytes, quota * HISTORY_CAPACITY_SHARE_MIN
+        )
