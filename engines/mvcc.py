@@ -280,7 +280,7 @@ class KeySpace:
     def atomic(self, operation: AtomicOperation) -> Sliced[Result]:
         if (
             isinstance(operation, ExtendedPut)
-            and operation.flags == Flag.HEADROOM
+            and operation.flags == Flag.EXEMPT
             and not operation.ttl_s
         ):
             # The put of a lock is the most frequent case, and needs no transaction.

@@ -64,7 +64,7 @@ def machine() -> Timed:
 
 
 def add(body: bytes = b"", delay_ms: int = 0, at_ms: int = 0, priority: int = 0) -> Enqueue:
-    return Enqueue(QUEUE, body, delay_ms, at_ms, priority, False)
+    return Enqueue(QUEUE, body, delay_ms, at_ms, priority, 0)
 
 
 def ending(claimed: Any, kind: Ending, delay_ms: int = 0, note: bytes = b"") -> Settle:
@@ -194,7 +194,7 @@ def test_no_content_of_the_queues_gets_a_claim_or_a_release_refused(
     monkeypatch.setattr(rules, "READ_BYTES_MAX", 3_000_000)
     names = [b"q%d/" % number for number in range(5)]
     for name in names:
-        run(store, Enqueue(name, bytes(900_000), 0, 0, 0, False))
+        run(store, Enqueue(name, bytes(900_000), 0, 0, 0, 0))
     claims = [Claim(name, 1, 0, None) for name in names]
     results = run(store, *claims)
     assert [len(result[4]) for result in results] == [1, 1, 1, 0, 0]
@@ -290,7 +290,7 @@ def test_small_cursors_do_not_displace_a_large_one(
 ) -> None:
     monkeypatch.setattr(rules, "CURSORS_MAX", 2)
     others = [b"other%d/" % number for number in range(3)]
-    machine.run(*[add()] * 100, *[Enqueue(name, b"", 0, 0, 0, False) for name in others] * 10)
+    machine.run(*[add()] * 100, *[Enqueue(name, b"", 0, 0, 0, 0) for name in others] * 10)
     machine.run(Claim(QUEUE, 100, LEASE, None), *(Claim(name, 10, LEASE, None) for name in others))
     assert sorted(one.skipped for one in machine.state.cursors._cursors.values()) == [10, 100]
 

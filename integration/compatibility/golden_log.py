@@ -63,7 +63,7 @@ def _exists(key: bytes, range_end: bytes = b"") -> op.Compare:
 
 
 def _enqueue(value: bytes = b"m", delay_ms: int = 0, priority: int = 0) -> op.Operation:
-    return op.Enqueue(_QUEUE, value, delay_ms, 0, priority, False)
+    return op.Enqueue(_QUEUE, value, delay_ms, 0, priority, 0)
 
 
 def _settle(revision: int, ending: op.Ending, delay_ms: int = 0, note: bytes = b"n") -> op.Settle:
@@ -133,7 +133,7 @@ def _refusals() -> Entries:
         yield _request(
             op.SessionHeader(1, sequence, 0),
             *(put(b"b", b""), _enqueue(), op.LeaseGrant(0, 9), op.SharedLeaseGrant(0, 9)),
-            *(op.Add(b"b", 1, Flag.HEADROOM), op.Claim(_QUEUE, 1, 1, None), delete_range(b"a")),
+            *(op.Add(b"b", 1, Flag.EXEMPT), op.Claim(_QUEUE, 1, 1, None), delete_range(b"a")),
             *(op.LeaseKeepAlive(1), op.ListAlarms()),
         )
 
@@ -144,7 +144,7 @@ def _long_keys() -> Entries:
         yield _request(
             *(put(key, b"1"), txn([], [put(b"a", b"")], [put(key, b"")]), op.Add(key, 1, 0)),
             op.ExtendedPut(key[:-20], b"", 0, Flag.SEQUENTIAL, 0),
-            *(op.Enqueue(key[:-52], b"", 0, 0, 0, False), op.Claim(key[:-52], 1, 0, None)),
+            *(op.Enqueue(key[:-52], b"", 0, 0, 0, 0), op.Claim(key[:-52], 1, 0, None)),
             *(range_(key), delete_range(key)),
         )
 

@@ -27,7 +27,7 @@ def _leader(*operations: op.Operation) -> bytes:
 
 
 def _enqueue(value: bytes, delay_ms: int = 0, priority: int = 0) -> op.Operation:
-    return op.Enqueue(b"queue/", value, delay_ms, 0, priority, False)
+    return op.Enqueue(b"queue/", value, delay_ms, 0, priority, 0)
 
 
 def _settle(revision: int, ending: op.Ending, delay_ms: int = 0) -> op.Operation:

@@ -11,8 +11,7 @@ from typing import Any
 
 import kombu
 import pytest
-from celery import Celery, chord, group, signals, states, uuid
-from celery.app.task import Context
+from celery import Celery, chord, group, signals, states
 from celery.beat import Service
 from celery.exceptions import TaskRevokedError
 from celery.exceptions import TimeoutError as CeleryTimeoutError
@@ -23,9 +22,7 @@ from integration.support.celery_workers import Workers, running_workers
 from integration.support.opened_folders import Programs
 from integration.support.tenants import add_token, url_of
 from metastore import Client, InvalidRequest, RequestRefused, SettingsInvalid, ops
-from metastore.client.recipes.holder import with_headroom
 from metastore.integrations.celery import sending
-from metastore.node.services.capacity import HEADROOM_BYTES_MAX
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -422,45 +419,6 @@ def test_a_worker_stops_during_an_outage(tmp_path: Path) -> None:
             workers.wait_for_log(worker, "cannot send events")
             worker.terminate()
             worker.wait(WAIT_S)
-
-
-def test_a_worker_runs_tasks_and_their_successors_in_a_full_store(tmp_path: Path) -> None:
-    with LocalCluster(1, settings={"quota_bytes": 1 << 20}) as cluster:
-        store, options = cluster.client(timeout_s=WAIT_S), {"secret_url": cluster.endpoints[0]}
-        settings = {"broker_transport_options": options, "task_track_started": True}
-        with application(tmp_path, **settings) as (app, workers):
-            app.send_task("unknown")
-            app.send_task("add", expires=0.001)
-            summed = chord([app.tasks["add"].s(n, n) for n in (1, 2)])(app.tasks["total"].s())
-            (app.tasks["stubborn"].si() | app.tasks["hold"].si()).delay()
-            store.put("large", bytes(1_200_000))
-            eventually("the store is full", lambda: store.batch([ops.alarms()])[0].alarms)
-            with pytest.raises(RequestRefused, match="space"):
-                app.send_task("add")
-            with app.connection() as connection:
-                kombu.Queue("own", kombu.Exchange("news"), expires=60)(connection).declare()
-            workers.start("-c", "2", *ALONE)
-            assert summed.get(WAIT_S) == 6
-            runs(workers, 1)
-
-
-def test_a_worker_logs_a_result_that_exceeds_the_headroom(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    with LocalCluster(1, settings={"quota_bytes": 1 << 20}) as cluster:
-        store, options = cluster.client(timeout_s=WAIT_S), {"secret_url": cluster.endpoints[0]}
-        with application(tmp_path, broker_transport_options=options) as (app, _):
-            app.backend.mark_as_done("first", 1, request=Context())
-            for number in range(HEADROOM_BYTES_MAX >> 20):
-                store.batch([with_headroom(ops.put(f"large/{number}", bytes(1 << 20)))])
-
-            def is_logged() -> bool:
-                app.backend.mark_as_done(uuid(), 1, request=Context())
-                return "cannot store task state" in caplog.text
-
-            eventually("a result is refused", is_logged, WAIT_S)
-            with pytest.raises(RequestRefused):
-                app.backend.mark_as_done("outside a worker", 1)
 
 
 def test_a_task_does_not_vanish_with_its_binding(idle: Celery, store: Client) -> None:

@@ -37,6 +37,11 @@ def wait_for(context, name):
     while not os.path.exists(name):
         time.sleep(0.01)
     return context.attempt
+
+@task(takes_context=True)
+async def fan_out(context):
+    wait_for.func(context, "end")
+    return [(await add.aenqueue(number, second=1)).id for number in range(3)]
 """
 
 TESTS = """
@@ -262,21 +267,54 @@ def test_tasks_run_in_the_tests_of_a_project(project: Project) -> None:
 
 
 FULL_STORE = """
-import metastore
+import logging, pathlib
+import metastore, pytest
+from metastore.integrations.django.tasks import start_workers
 from metastore.testing.waiting import eventually
-result, store = add.enqueue(1, second=2), add.get_backend()._store.client
-store.put("large", bytes(200_000))
-eventually("the store is full", lambda: store.admin.alarms().alarms, 60)
-with store.queue("tasks/default/default").take() as message:
-    add.get_backend()._run(message)
-print(add.get_result(result.id).status)
+from shop.tasks import add, fan_out
+
+store, logged = add.get_backend()._store.client, []
+logging.getLogger("metastore.jobs").addFilter(lambda record: logged.append(record.getMessage()))
+logging.getLogger("metastore.jobs").setLevel("INFO")
+
+def wait_for_log(text):
+    eventually(text, lambda: any(text in line for line in logged), 60)
+
+def finished(result):
+    eventually("the task ends", lambda: result.refresh() or result.is_finished, 60)
+    assert result.attempts == 1
+    return result.return_value
+
+def fill(*keys):
+    store.txn([], [metastore.ops.put(key, bytes(110_000)) for key in keys])
+    eventually("the store is full", lambda: store.admin.alarms().alarms, 60)
+
+running, waiting = fan_out.enqueue(), add.enqueue(1, second=2)
+(first,) = start_workers(concurrency=1)
+eventually("the task starts", pathlib.Path("started-1").exists, 60)
+fill("above the quota", "above the ceiling")
+first.stop(timeout_s=0)  # a warm shutdown
+pathlib.Path("end").touch()
+wait_for_log("cannot send a task, waiting for space")
+start_workers()
+wait_for_log("cannot start a task, waiting for space")
+wait_for_log("message postponed")
+for _ in range(600):  # more writes than a session allows after one that has no reply
+    with store.lock("locks keep working"):
+        pass
+
+store.delete("above the ceiling")
+assert finished(waiting)[0] == 3
+assert [finished(add.get_result(one))[0] for one in finished(running)] == [1, 2, 3]
+with pytest.raises(metastore.RequestRefused, match="metastore doctor"):
+    add.enqueue(1, second=2)
 """
 
 
-def test_a_full_store_keeps_the_result_of_a_waiting_task(project: Project) -> None:
+def test_tasks_wait_at_the_ceiling_and_finish_above_the_quota(project: Project) -> None:
     project._options["env"]["METASTORE_QUOTA_BYTES"] = "100000"  # type: ignore[index]
     (project.root / "full.py").write_text(FULL_STORE)
-    assert project.shell("exec(open('full.py').read(), dict(add=add))").strip() == "SUCCESSFUL"
+    project.shell("import full")
 
 
 @pytest.mark.long

@@ -129,7 +129,7 @@ class Forger:
         elif kind < 11:
             delay_ms = rng.choice((0, 0, duration_ms))
             for priority in rng.choices(PRIORITIES, k=rng.choice((1, 1, 12))):
-                yield Enqueue(queue, b"body", delay_ms, 0, priority, False)
+                yield Enqueue(queue, b"body", delay_ms, 0, priority, 0)
         elif kind < 14:
             yield Claim(
                 queue, rng.choice((0, 1, 3, 250)), lease, rng.choice((None, None, 1, 5, 10_000))

@@ -77,7 +77,7 @@ class Model:
     def _enqueue(self) -> None:
         body = b"%d" % len(self._messages)
         delay_ms, priority = self._rng.choice(DELAYS_MS), self._rng.choice(PRIORITIES)
-        *_, key = self._apply(Enqueue(QUEUE, body, delay_ms, 0, priority, False))
+        *_, key = self._apply(Enqueue(QUEUE, body, delay_ms, 0, priority, 0))
         due_ms = self._now_ms + delay_ms if delay_ms else 0
         self._messages[body] = Message(key.removeprefix(QUEUE + BODIES), priority, due_ms)
 

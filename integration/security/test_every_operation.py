@@ -113,7 +113,7 @@ OPERATIONS: dict[type[Operation], Rule] = {
     ExtendedPut: Rule(ExtendedPut(KEY, b"1", 0, 0, 60), OWNER),
     Add: Rule(Add(KEY, 1, 0), OWNER),
     Claim: Rule(Claim(b"a/q/", 1, 0, None), OWNER),
-    Enqueue: Rule(Enqueue(b"a/q/", b"", 0, 0, 0, False), OWNER),
+    Enqueue: Rule(Enqueue(b"a/q/", b"", 0, 0, 0, 0), OWNER),
     Settle: Rule(Settle(b"a/q/", ready_key(b"0" * 20, 0), 0, 0, Ending.DONE, 0, b""), OWNER),
     Cancel: Rule(Cancel(b"a/q/", b"0" * 20), OWNER),
     Hit: Rule(Hit(b"a/l/", b"n", 1, 1000, None, 10), OWNER),

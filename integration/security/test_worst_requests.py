@@ -80,7 +80,7 @@ def preparations() -> Iterator[Request]:
     yield "a large claim", [put(b"g/big/" + TAKEN + place(0), LARGE)]
     yield "a large summary", [put(b"g/limits/~", LARGE)]
     for delay_ms in (0, 0, 1, 1):
-        puts = [Enqueue(b"g/full/", b"", delay_ms, 0, n % 201 - 100, False) for n in range(MANY)]
+        puts = [Enqueue(b"g/full/", b"", delay_ms, 0, n % 201 - 100, 0) for n in range(MANY)]
         yield "messages", puts
 
 

@@ -17,7 +17,7 @@ from metastore.transport.protocol.results import Code
 
 QUOTA_BYTES = 200_000
 VALUE = b"x" * 2_000
-FULL = "database space exceeded; `metastore doctor` shows what fills quota_bytes"
+FULL = "database space exceeded; `metastore doctor` shows what fills the store"
 
 
 def fill(client: Client) -> int:

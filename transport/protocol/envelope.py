@@ -53,7 +53,7 @@ class ErrorCode(StrEnum):
     WRONG_CLUSTER = "wrong_cluster"
     WRONG_VERSION = "wrong_version"
     PERMISSION_DENIED = "permission_denied"  # not applied; the same request will fail again
-    NO_SPACE = "no_space"  # not applied, because results have used their part of the headroom
+    NO_SPACE = "no_space"  # not applied, because the store is at its ceiling
     CORRUPT = "corrupt"  # not applied, because this node's data are unreliable; use another node
 
 

@@ -67,15 +67,16 @@ class Flag:
     NO_COUNT: Final = 32  # `count` is the number of returned rows; avoids reading the whole range
     IF_ABSENT: Final = 64  # ExtendedPut stores nothing if the key exists
     SEQUENTIAL: Final = 128  # ExtendedPut appends a number to the key, above all earlier ones
-    HEADROOM: Final = (
-        256  # ExtendedPut and Add work in a full store, so that consumers can empty it
-    )
-    RESULT: Final = 512  # with HEADROOM: the leader keeps the end of the headroom for other writes
+    # How a full store admits an ExtendedPut, an Add or an Enqueue; see node/services/quota.py.
+    NEW_WORK: Final = 0  # up to the quota
+    EXEMPT: Final = 256  # always
+    ACCEPTED_WORK: Final = 512  # up to the ceiling
+    ADMISSION: Final = EXEMPT | ACCEPTED_WORK
 
 
 # Unknown flags are refused, not ignored. A later release may define them, and replicas of different
 # releases would then apply the same entry differently.
-Flags: TypeAlias = Annotated[int, Meta(ge=0, lt=2 * Flag.RESULT)]
+Flags: TypeAlias = Annotated[int, Meta(ge=0, lt=2 * Flag.ACCEPTED_WORK)]
 
 
 class SortOrder(IntEnum):
@@ -376,7 +377,7 @@ class Txn(Operation, frozen=True, tag=5):
 
 
 class ExtendedPut(Operation, frozen=True, tag=21):
-    """A put with the flags IF_ABSENT, SEQUENTIAL and HEADROOM, and with a time to live."""
+    """A put with the flags IF_ABSENT, SEQUENTIAL and ADMISSION, and with a time to live."""
 
     key: bytes
     value: bytes
@@ -390,7 +391,7 @@ class ExtendedPut(Operation, frozen=True, tag=21):
 
     @property
     def grows_store(self) -> bool:
-        return not self.flags & Flag.HEADROOM
+        return not self.flags & Flag.ADMISSION
 
     @property
     def has_read_cost(self) -> bool:
@@ -417,7 +418,7 @@ class Add(Operation, frozen=True, tag=22):
 
     @property
     def grows_store(self) -> bool:
-        return not self.flags & Flag.HEADROOM
+        return not self.flags & Flag.ADMISSION
 
     def missing_permission(self, rights: Rights) -> str:
         return rights.write(self.key) or rights.read(self.key)
@@ -434,7 +435,7 @@ class Enqueue(Operation, frozen=True, tag=27):
     delay_ms: Milliseconds
     at_ms: Milliseconds  # since 1970
     priority: Annotated[int, Meta(ge=PRIORITY_MIN, le=PRIORITY_MAX)]  # the highest comes first
-    uses_headroom: bool  # for a message that replaces a finished one in a full store
+    flags: Flags
 
     result_type = ExtendedPutOk
     changes_data = True
@@ -443,7 +444,7 @@ class Enqueue(Operation, frozen=True, tag=27):
 
     @property
     def grows_store(self) -> bool:
-        return not self.uses_headroom
+        return not self.flags & Flag.ADMISSION
 
     def missing_permission(self, rights: Rights) -> str:
         return rights.write(self.queue, prefix_end(self.queue))

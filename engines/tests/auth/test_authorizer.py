@@ -111,7 +111,7 @@ ALLOWED: dict[str, Operation] = {
     "add": Add(b"p-number", 1, 0),
     "cancel": Cancel(b"p1", b"0" * 20),
     "claim": Claim(b"p1", 1, OWN, None),
-    "enqueue": Enqueue(b"p1", b"", 0, 0, 0, False),
+    "enqueue": Enqueue(b"p1", b"", 0, 0, 0, 0),
     "empty transaction": txn([]),
     "transaction": txn(
         [compare(0, 0, b"a", 0), compare(0, 0, b"p", 0, b"q")],
@@ -145,7 +145,7 @@ DENIED_TO_U: dict[str, Operation] = {
     "extended put under a foreign lease": ExtendedPut(b"p", b"", FOREIGN, 0, 0),
     "add to what may not be read": Add(b"w", 1, 0),
     "add to what may not be written": Add(b"a", 1, 0),
-    "enqueue where only reading is allowed": Enqueue(b"a", b"", 0, 0, 0, False),
+    "enqueue where only reading is allowed": Enqueue(b"a", b"", 0, 0, 0, 0),
     "cancel where only reading is allowed": Cancel(b"a", b"0" * 20),
     "claim other keys": Claim(b"z", 1, 0, None),
     "hit what may not be written": Hit(b"a", b"n", 0, 1000, None, 10),

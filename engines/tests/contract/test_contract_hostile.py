@@ -99,7 +99,7 @@ def test_a_sequence_skips_a_limited_number_of_taken_names(
     monkeypatch.setattr(rules, "WORK_MAX", 25 * rules.TAKEN_NAME_WORK)
     first = (store.revision + 2) * 10_000
     run(store, txn([], [put(b"q/bodies/%020d" % (first + n), b"") for n in range(100)]))
-    assert run(store, Enqueue(b"q/", b"", 0, 0, 0, False))[0][0] == Code.INVALID_ARGUMENT
+    assert run(store, Enqueue(b"q/", b"", 0, 0, 0, 0))[0][0] == Code.INVALID_ARGUMENT
 
 
 @pytest.mark.parametrize("is_txn", [False, True])
@@ -173,7 +173,7 @@ CREATORS: dict[str, Callable[[bytes], Operation]] = {
     "put with a flag": lambda key: put(key, b"", prev_kv=True),
     "transaction": lambda key: txn([], [put(b"a", b""), txn([], [put(key, b"")])]),
     "add": lambda key: Add(key, 1, 0),
-    "lock": lambda key: ExtendedPut(key, b"", 0, Flag.HEADROOM, 0),
+    "lock": lambda key: ExtendedPut(key, b"", 0, Flag.EXEMPT, 0),
     "put with a TTL": lambda key: ExtendedPut(key, b"", 0, 0, 60),
     "sequence": lambda key: ExtendedPut(key[:-20], b"", 0, Flag.SEQUENTIAL, 0),
 }
@@ -194,14 +194,14 @@ def test_the_name_of_a_queue_leaves_room_for_its_claims(store: Any) -> None:
     run(store, put(queue + PLACE, b"0"), put(queue + BODIES + b"0" * 20, b""))
     revision, settle = store.revision, Settle(queue, PLACE, 0, 1, Ending.DONE, 0, b"")
     for operation in (
-        Enqueue(queue, b"", 0, 0, 0, False),
+        Enqueue(queue, b"", 0, 0, 0, 0),
         Claim(queue, 1, 0, None),
         settle,
         Cancel(queue, b""),
     ):
         assert Reason.KEY_TOO_LONG.name in run(store, operation)[0]
     assert store.revision == revision
-    run(store, Enqueue(longest, b"", 0, 0, 0, False), Claim(longest, 1, 0, None))
+    run(store, Enqueue(longest, b"", 0, 0, 0, 0), Claim(longest, 1, 0, None))
     assert max(len(key) for key, _ in store.scan()) == rules.KEY_BYTES_MAX
 
 

@@ -36,7 +36,7 @@ def bench(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Bench]:
 
 
 def add(queue: bytes = MAILS, delay_s: int = 0, priority: int = 0) -> Enqueue:
-    return Enqueue(queue, b"body", 1000 * delay_s, 0, priority, False)
+    return Enqueue(queue, b"body", 1000 * delay_s, 0, priority, 0)
 
 
 def claim(count: int) -> Claim:

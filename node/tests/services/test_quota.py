@@ -63,8 +63,8 @@ def write(node: Runtime, *operations: Operation) -> str:
 @pytest.mark.parametrize(
     "accepted_work",
     [
-        lambda key: Enqueue(key + b"/", bytes(30_000), 0, 0, 0, True),
-        lambda key: ExtendedPut(key, bytes(30_000), 0, Flag.HEADROOM | Flag.RESULT, 0),
+        lambda key: Enqueue(key + b"/", bytes(30_000), 0, 0, 0, Flag.ACCEPTED_WORK),
+        lambda key: ExtendedPut(key, bytes(30_000), 0, Flag.ACCEPTED_WORK, 0),
     ],
     ids=["message", "key"],
 )
@@ -75,12 +75,12 @@ def test_accepted_work_continues_above_the_quota_and_waits_at_the_ceiling(
     node.lead()
     write(node, schema.put(b"backlog", bytes(101_000)))
     writes = [schema.txn([], [accepted_work(b"%d" % number)]) for number in range(5)]
-    assert [write(node, one) for one in writes] == [""] * 4 + [ErrorCode.UNAVAILABLE]
+    assert [write(node, one) for one in writes] == [""] * 4 + [ErrorCode.NO_SPACE]
     assert node.store.live_bytes > 220_000
 
     failure = Settle(b"q", b"place", 0, 0, Ending.RETRY, 0, bytes(800))
     assert not write(node, failure, Claim(b"q", 1, 0, None)), "workers must empty the store"
-    assert not write(node, ExtendedPut(b"lock", b"", 0, Flag.HEADROOM, 0))
+    assert not write(node, ExtendedPut(b"lock", b"", 0, Flag.EXEMPT, 0))
     assert not write(node, schema.delete_range(b"0", b"1"))
     assert not write(node, writes[4])
     assert node.store.alarms

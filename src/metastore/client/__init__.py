@@ -15,6 +15,7 @@
     target              selects the cluster from arguments or variables
     namespace, paging   adds a prefix to all keys; reads many keys in pages
     ops, comparisons    operations and conditions; members and tokens are for `admin`
+    admission           marks the writes that a full store still admits
     log                 the loggers
     results, errors     what calls return and raise
     arguments           checks keys, ranges and other arguments

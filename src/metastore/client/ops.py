@@ -180,7 +180,7 @@ def enqueue(
         delay_ms,
         at_ms,
         priority,
-        uses_headroom=False,
+        flags=0,
     )
 
 

@@ -640,7 +640,7 @@ def error_of(refused: ErrorResult) -> MetastoreError:
 def plain_words(failure: Failure) -> str:
     """Returns the message without the prefixes that only clients of etcd expect."""
     if failure.reason is Reason.NO_SPACE:
-        return "database space exceeded; `metastore doctor` shows what fills quota_bytes"
+        return "database space exceeded; `metastore doctor` shows what fills the store"
     return failure.message.removeprefix("etcdserver: ").removeprefix("mvcc: ")
 
 

@@ -8,6 +8,7 @@ django             a backend for its tasks, and fresh database connections for e
 servers            starts jobs in the workers of gunicorn and uWSGI, and not in a reloader
 limits             storages for rate limits, for Flask-Limiter and slowapi
 expiry             leases that many results share
+waiting            lets a running task wait through an outage, and for space
 urls               finds the store of a URL such as metastore:///var/lib/shop
 options            accepts options that were written for Redis
 pydantic_settings  a source of settings, and settings that follow the store

@@ -19,11 +19,11 @@ from functools import partial
 from typing import TypeVar
 
 from metastore.client import ops
+from metastore.client.admission import exempt
 from metastore.client.arguments import INT64_MAX
 from metastore.client.client import Client
 from metastore.client.comparisons import version
 from metastore.client.errors import PermissionDenied, RequestRefused
-from metastore.client.recipes.holder import as_result
 from metastore.client.results import KeepAlive, decode_only, raise_if_refused
 from metastore.transport.protocol.operations import SharedLeaseGrant
 from metastore.transport.protocol.results import Code
@@ -77,7 +77,7 @@ class SharedLeases:
         """Attaches the key to a new lease. Revokes the lease if the key exists or is refused."""
         revoke = partial(self._store.batch, [ops.lease_revoke(lease)], return_errors=True)
         try:
-            if self._store.txn(version(key) == 0, [as_result(ops.put(key, "", lease=lease))]):
+            if self._store.txn(version(key) == 0, [exempt(ops.put(key, "", lease=lease))]):
                 return True
         except RequestRefused:
             revoke()

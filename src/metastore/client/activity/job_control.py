@@ -20,11 +20,11 @@ from metastore.activity.jobs import Record, recent_runs_prefix
 from metastore.activity.participants import participant_of, participants_by_name
 from metastore.client import ops
 from metastore.client.activity.reading import RequestReader, Requests, item_of
+from metastore.client.admission import exempt
 from metastore.client.arguments import to_name
 from metastore.client.comparisons import Comparison, create_revision, mod_revision
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest, RequestRefused
-from metastore.client.recipes.holder import with_headroom
 from metastore.client.results import KeyValue, RangeResult, TxnResult, decode_only
 from metastore.transport.protocol.operations import Operation
 
@@ -98,7 +98,7 @@ class JobControl:
             if (changed := change(record)) == record:
                 return
             # A person must be able to pause the job that has filled the store.
-            put = with_headroom(ops.put(key, changed.encode()))
+            put = exempt(ops.put(key, changed.encode()))
             if await self._txn([mod_revision(key) == revision], [put]):
                 return
 

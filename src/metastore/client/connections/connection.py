@@ -28,7 +28,7 @@ from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 from metastore.transport.protocol.member_ops import CheckReplicas, MoveLeader, NodeOperation
 from metastore.transport.protocol.operations import ListAlarms, Operation, SessionOpen, is_read_only
-from metastore.transport.protocol.results import Failure, Result, StoreOk
+from metastore.transport.protocol.results import Code, Failure, Result, StoreOk
 
 CONNECT_S_MAX = 2.0  # seconds for the node to reply to the first HELLO
 # Seconds without a message while replies are due. Then the client sends a HELLO.
@@ -42,11 +42,11 @@ RECEIVE_MESSAGES_MAX = 256  # the maximum number of messages received in one tur
 # Milliseconds for sending the last message after the connection was closed.
 SESSION_CLOSE_MS_MAX = 200
 NOTICE_ID = 0  # replaces the request ID of a frame that gets no reply
-_REFUSALS: dict[str, type[InvalidRequest | RequestRefused]] = {
+_REFUSALS: dict[str, Callable[[str], InvalidRequest | RequestRefused]] = {
     ErrorCode.INVALID: InvalidRequest,
     ErrorCode.TOO_LARGE: ResponseTooLarge,
     ErrorCode.PERMISSION_DENIED: PermissionDenied,
-    ErrorCode.NO_SPACE: RequestRefused,
+    ErrorCode.NO_SPACE: lambda text: RequestRefused(text, Code.RESOURCE_EXHAUSTED),
     ErrorCode.WRONG_CLUSTER: WrongCluster,
     ErrorCode.WRONG_VERSION: WrongVersion,
 }

@@ -21,6 +21,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 
+from metastore.client.admission import admitted_as
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.connection import (
     SESSION_CLOSE_MS_MAX,
@@ -55,7 +56,7 @@ from metastore.transport.limits import REPLY_FRAME_BYTES_MAX
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 from metastore.transport.protocol.failures import Reason
-from metastore.transport.protocol.operations import SessionClose, SessionHeader, SessionOpen
+from metastore.transport.protocol.operations import Flag, SessionClose, SessionHeader, SessionOpen
 from metastore.transport.protocol.results import Code, Failure, Result
 
 # Seconds for one attempt to open a session; the waiting calls have their own limits.
@@ -128,6 +129,14 @@ class Session:
         self._next_sequence += 1
         unanswered.append(call)
         return True
+
+    def repeat_as_new_work(self, call: PendingRequest) -> None:
+        """Prepares a call that was refused at the ceiling, but whose earlier attempt may have been
+        applied. New work is refused only in the log, after the session has deduplicated it, so the
+        next reply is definite."""
+        operations = [admitted_as(Flag.NEW_WORK, one) for one in call.operations]
+        request = schema.encode_request(operations)
+        call.request = add_header(request, len(operations), self.session_id, call.sequence, 0)
 
 
 class Sessions:
@@ -489,6 +498,13 @@ class Router:
             self._park(call, is_lost=True)
         elif failure.code == ErrorCode.OUTCOME_UNKNOWN:
             call.fail(unknown_of(call, text))
+        elif (
+            failure.code == ErrorCode.NO_SPACE
+            and call.is_lost
+            and isinstance(call.session, Session)
+        ):
+            call.session.repeat_as_new_work(call)
+            self._park(call)
         else:
             self._refuse(call, refusal_error(failure.code, text), is_answered=True)
 

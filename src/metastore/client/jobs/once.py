@@ -119,8 +119,8 @@ class Once:
             own = {"writer": leased.revision, "function": self._function.origin}
             return replace(record, current=run, runs_count=run.number, **own)
 
-        # An application can make any number of these records, so they must not fill the headroom.
-        await self._persist(partial(self._stored.update, claim, leader=leased, uses_headroom=False))
+        # An application can make any number of these records, so the quota applies to them.
+        await self._persist(partial(self._stored.update, claim, leader=leased, is_exempt=False))
         return run if run.is_same(self._stored.record.current) else None
 
     async def _make(self, call: Call) -> BaseException | None:

@@ -26,6 +26,7 @@ from metastore.activity.jobs import (
     recent_runs_prefix,
 )
 from metastore.client import ops
+from metastore.client.admission import exempt
 from metastore.client.arguments import INT64_MAX, to_name
 from metastore.client.comparisons import mod_revision
 from metastore.client.errors import MetastoreError, RequestRefused
@@ -33,7 +34,6 @@ from metastore.client.jobs.calls import Call, reason_of, traceback_of
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.recipes.backend import Backend, HasBackend
 from metastore.client.recipes.contender import Contender
-from metastore.client.recipes.holder import with_headroom
 from metastore.client.recipes.lock_queue import QueueView
 from metastore.client.results import RangeResult, TxnResult, decode_only
 
@@ -114,7 +114,7 @@ class StoredRecord:
         *,
         leader: LeasedKey | None = None,
         ended: Run | None = None,
-        uses_headroom: bool = True,
+        is_exempt: bool = True,
     ) -> bool:
         """Stores `change` of the record. Returns False if `change` returns None.
 
@@ -122,13 +122,13 @@ class StoredRecord:
             change: It can get a record that contains its own change, if a reply was lost.
             leader: Raises LeaseLost unless this LeasedKey is still in the queue.
             ended: The run to add to the recent runs.
-            uses_headroom: Whether a full store accepts the write.
+            is_exempt: Whether a full store accepts the write.
         """
         while (record := change(self.record)) is not None:
             items = [(self.key, record.encode())]
             items += recent_run_items(self._recent, record, ended) if ended else []
             puts = [ops.put(key, value) for key, value in items]
-            puts = [with_headroom(put) for put in puts] if uses_headroom else puts
+            puts = [exempt(put) for put in puts] if is_exempt else puts
             write = ops.txn(mod_revision(self.key) == self.revision, puts, [ops.get(self.key)])
             fenced = await self._backend.txn(leader.ownership if leader else [], [write])
             if leader and not fenced:

@@ -9,12 +9,13 @@ from collections.abc import Iterable, Sequence
 from typing import Generic, NamedTuple, TypeVar
 
 from metastore.client import ops
+from metastore.client.admission import exempt
 from metastore.client.comparisons import lease_of, version
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.queues.message import BaseMessage, QueueRules
 from metastore.client.queues.waiting import Outlook
 from metastore.client.recipes.backend import Backend
-from metastore.client.recipes.holder import Holder, deletion_of, with_headroom
+from metastore.client.recipes.holder import Holder, deletion_of
 from metastore.client.results import (
     BatchResult,
     ClaimResult,
@@ -142,7 +143,7 @@ class Exchange(Holder, Generic[AnyMessage]):
         async def claim(leased: LeasedKey) -> bool:
             def make() -> list[Operation]:
                 leased.lease.queues.add(rules.prefix)
-                put = with_headroom(ops.put(key, str(message._claimed_ms), lease=leased.lease))
+                put = exempt(ops.put(key, str(message._claimed_ms), lease=leased.lease))
                 # The cluster ends a lease later than its holder, so the old claim can still exist.
                 free_or_own = (version(key) == 0, lease_of(key) == message._lease_id)
                 return [ops.txn([version(index_key) > 0, one], [put]) for one in free_or_own]

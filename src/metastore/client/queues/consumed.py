@@ -16,6 +16,7 @@ class BaseConsumedMessage(HasValue, Generic[Stop]):
 
     def __init__(self, message: BaseMessage, call: Call, stop: Stop) -> None:
         self._check = call.check
+        self._verify_claim = call.leased.verify  # unlike `check`, it ignores a shutdown
         self.id = message.id
         """The message ID, as returned by `put`."""
         self.value = message.value

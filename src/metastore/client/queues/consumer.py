@@ -14,6 +14,7 @@ from typing import Any
 from metastore.activity.participants import Label
 from metastore.activity.queues import CONSUMER_ROLE, CONSUMERS, ConsumerRecord
 from metastore.client import ops
+from metastore.client.admission import exempt
 from metastore.client.arguments import NOT_GIVEN, check_number
 from metastore.client.comparisons import create_revision
 from metastore.client.errors import ClientClosed, Compacted, LeaseLost
@@ -30,7 +31,7 @@ from metastore.client.queues.poison import Isolation
 from metastore.client.queues.retries import Failure
 from metastore.client.queues.waiting import Outlook
 from metastore.client.recipes.backend import HasBackend
-from metastore.client.recipes.holder import Holder, with_headroom
+from metastore.client.recipes.holder import Holder
 from metastore.client.results import PutResult, decode_only
 from metastore.transport.protocol.operations import Ending, Operation, Settle
 from metastore.transport.protocol.queue_keys import BODIES, dead_key, stored_id
@@ -60,7 +61,7 @@ class Presence(Holder):
                 leased.key = b"%s%x-%x%s" % (prefix, lease.id, next(lease.numbers), label)
                 leased.ending = ops.delete(leased.key)
                 put = ops.put(leased.key, record.encode(), lease=lease)
-                return [with_headroom(put)]
+                return [exempt(put)]
 
             results = await self._renewer.write(leased, make, self._backend.perform)
             leased.confirm(leased.key, decode_only(results, PutResult).revision)

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from metastore.activity.queues import AttemptRecord, FailedAttempt
 from metastore.client import ops
+from metastore.client.admission import exempt
 from metastore.client.arguments import INT64_MAX
 from metastore.client.comparisons import version
 from metastore.client.coroutine_runner import run
@@ -26,7 +27,7 @@ from metastore.client.process_bound import AsyncOnly
 from metastore.client.queues.retries import Failure
 from metastore.client.queues.streaks import streak_of
 from metastore.client.recipes.backend import Backend
-from metastore.client.recipes.holder import Holder, with_headroom
+from metastore.client.recipes.holder import Holder
 from metastore.client.results import ClaimResult, HasValue
 from metastore.transport.protocol.operations import Ending, Operation, Settle
 from metastore.transport.protocol.queue_keys import join_value, parse_index_key, public_id
@@ -223,7 +224,7 @@ class BaseMessage(Holder, HasValue):
         past = self._past if reason is None else self._past_with(Failure(reason))
         key = self._rules.prefix + self._index_key
         put = ops.put(key, join_value(0, b"" if past == _NO_ATTEMPTS else _note_of(past)))
-        return ops.txn([*leased.ownership, version(key) > 0], [with_headroom(put)])
+        return ops.txn([*leased.ownership, version(key) > 0], [exempt(put)])
 
     def _on_settled(self, ending: Settle) -> None:
         if ending.ending == Ending.DEAD:

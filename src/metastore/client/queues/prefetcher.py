@@ -366,7 +366,7 @@ class Prefetcher:
                     if one in self._held and (leased := one._leased)
                 ]
             if excuses:
-                self._unless_refused(partial(self._perform, excuses))
+                self._perform(excuses)
 
     def _perform(self, operations: Sequence[ops.Operation]) -> None:
         run(self._backend.perform(operations))
@@ -378,8 +378,7 @@ class Prefetcher:
                 ended -= {message.queue for message in self._held}
             self._withdraw(ended)
         for name in wanted.keys() - self._presences.keys():
-            self._unless_refused(partial(self._add_presence, wanted[name]))
-            self._presences.setdefault(name, Presence(self._backend))  # to try no more
+            self._add_presence(wanted[name])
 
     def _add_presence(self, rules: QueueRules) -> None:
         presence = Presence(self._backend)
@@ -413,8 +412,8 @@ class Prefetcher:
         self._check_store()
         with self._changed:
             self._has_outage, has_lost_lease = False, self._has_lost_lease
-        self._unless_refused(self._reclaim)
-        self._unless_refused(self._on_return)
+        self._reclaim()
+        self._on_return()
         for message in [one for one in self._unconfirmed if one in self._starting]:
             if self._is_taken_by_another(message):
                 self._unconfirmed.remove(message)
@@ -446,17 +445,6 @@ class Prefetcher:
         """Raises Unavailable during an outage."""
         with suppress(PermissionDenied):
             self._perform([ops.get(self._any_queue._prefix)])
-
-    def _unless_refused(self, write: Callable[[], object]) -> None:
-        """Skips a write to a store without headroom, which the worker must still empty."""
-        for _ in range(2):  # the first error can come from an outage that has just ended
-            with suppress(Unavailable):
-                write()
-                return
-            self._check_store()
-        LOG.warning(
-            "cannot write the worker's keys, continuing without them; the store may be full"
-        )
 
 
 def _return_unfinished(ended: Mapping[QueueMessage, Outcome]) -> None:

@@ -5,13 +5,13 @@ from contextlib import suppress
 from typing import Unpack
 
 from metastore.client import ops
+from metastore.client.admission import exempt
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import MetastoreError, TimedOut
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.log import LOG
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import Contender, LockOptions
-from metastore.client.recipes.holder import with_headroom
 from metastore.client.recipes.lock_holder import describe_holder
 from metastore.client.recipes.lock_queue import QueueView
 
@@ -87,7 +87,7 @@ class BaseAcquisition(Contender):
         has_won = await super()._wait(leased, view, deadline)
         if has_won and self._backend.now() - self._entered_at >= LONG_WAIT_S:
             # The label has the time of the request, which is too early as the start of the hold.
-            since = with_headroom(ops.put(leased.key, b"%d" % self._wall_ms(), lease=leased.lease))
+            since = exempt(ops.put(leased.key, b"%d" % self._wall_ms(), lease=leased.lease))
             self._renewer.send_later(ops.txn(leased.ownership, [since]))
         return has_won
 

@@ -11,6 +11,7 @@ from datetime import timedelta
 
 from metastore.activity.locks import PREFIX_OF_KIND
 from metastore.client import ops
+from metastore.client.admission import exempt
 from metastore.client.arguments import INT64_MAX, check_number, to_name, to_ttl
 from metastore.client.comparisons import mod_revision, value
 from metastore.client.coroutine_runner import run
@@ -19,7 +20,6 @@ from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import TTL_S, Contender, naming_permission
-from metastore.client.recipes.holder import with_headroom
 from metastore.client.recipes.lock_queue import QueueView
 
 OPEN, CLOSED = b"open", b"closed"
@@ -59,7 +59,7 @@ class _Party(Contender):
                 return True
             # Older keys belong to parties that have passed, and have not left yet.
             if sum(one.create_revision > changed for one in view.participants) >= self._parties:
-                opening = with_headroom(ops.put(key, OPEN))
+                opening = exempt(ops.put(key, OPEN))
                 await self._backend.txn(mod_revision(key) == changed, [opening])
             elif not await self._watch(leased, (key, b""), found.revision, bool, deadline):
                 return False
@@ -98,7 +98,7 @@ class BaseBarrier(ProcessBound):
         key = prefix + b"state"
         is_passed = [value(key) == OPEN, mod_revision(key) < (self._passed or INT64_MAX - 1) + 1]
         with naming_permission("write", prefix):
-            await backend.txn(is_passed, [with_headroom(ops.put(key, CLOSED))])
+            await backend.txn(is_passed, [exempt(ops.put(key, CLOSED))])
 
 
 class Barrier(BaseBarrier):

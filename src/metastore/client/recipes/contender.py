@@ -13,6 +13,7 @@ from typing import TypedDict
 
 from metastore.activity.participants import Label
 from metastore.client import ops
+from metastore.client.admission import exempt
 from metastore.client.arguments import to_name, to_timeout, to_ttl
 from metastore.client.errors import (
     ClientClosed,
@@ -27,7 +28,7 @@ from metastore.client.errors import (
 )
 from metastore.client.leases.lease_state import CLOSED, LeasedKey, Standing
 from metastore.client.recipes.backend import HasBackend
-from metastore.client.recipes.holder import Holder, with_headroom
+from metastore.client.recipes.holder import Holder
 from metastore.client.recipes.lease import BaseLease
 from metastore.client.recipes.lock_queue import LockQueue, QueueView
 from metastore.client.results import DeleteResult, PutResult, RangeResult, decode_only
@@ -226,7 +227,7 @@ class Contender(Holder):
             leased.ending = schema.delete_range(leased.key)
             if leased.protects_work:  # others would wait for it
                 lease.protection.add_waiter(leased, leased.key)
-            writing = with_headroom(schema.put(leased.key, value, lease=lease.id))
+            writing = exempt(schema.put(leased.key, value, lease=lease.id))
             return [writing, *map(schema.delete_range, earlier), reading]
 
         limit_s = min(self._renewer.timeout_s, max(REQUEST_S_MIN, deadline - self._backend.now()))

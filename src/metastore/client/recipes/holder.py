@@ -9,36 +9,13 @@ import os
 from collections.abc import Awaitable, Callable, Generator
 from typing import Generic, TypeVar
 
-from msgspec import structs
-
 from metastore.client import ops
 from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost, Unavailable
 from metastore.client.leases.lease_state import LeasedKey, LeaseState, Standing
 from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult, raise_if_refused
-from metastore.transport.protocol.operations import Add, Enqueue, ExtendedPut, Flag, Operation, Put
-
-
-def with_headroom(operation: Operation) -> Operation:
-    """Returns a copy of the put that may use the headroom of a full store."""
-    match operation:
-        case ExtendedPut():
-            return structs.replace(operation, flags=operation.flags | Flag.HEADROOM)
-        case Enqueue():
-            return structs.replace(operation, uses_headroom=True)
-        case Put(key=key, value=value, lease=lease, flags=flags):
-            return ExtendedPut(key, value, lease, flags | Flag.HEADROOM, ttl_s=0)
-    raise TypeError(f"a {type(operation).__name__} is not a put")
-
-
-def as_result(operation: Operation) -> Operation:
-    """Returns a copy of the put or addition that may use the part of the headroom that is meant for
-    the results of accepted tasks. Once that part is used up, the write raises RequestRefused."""
-    write = with_headroom(operation) if isinstance(operation, Put) else operation
-    if not isinstance(write, ExtendedPut | Add):
-        raise TypeError(f"a {type(operation).__name__} cannot store a result")
-    return structs.replace(write, flags=write.flags | Flag.HEADROOM | Flag.RESULT)
+from metastore.transport.protocol.operations import Operation
 
 
 def deletion_of(leased: LeasedKey) -> Operation:

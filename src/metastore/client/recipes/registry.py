@@ -13,6 +13,7 @@ from functools import partial
 from typing import Self, TypeVar
 
 from metastore.client import ops
+from metastore.client.admission import exempt
 from metastore.client.arguments import prefix_range, to_bytes, to_name, to_ttl
 from metastore.client.comparisons import create_revision, lease_of
 from metastore.client.coroutine_runner import run
@@ -30,7 +31,7 @@ from metastore.client.log import LOG
 from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import Backend, HasBackend
 from metastore.client.recipes.contender import TTL_S
-from metastore.client.recipes.holder import Holder, Opening, deletion_of, with_headroom
+from metastore.client.recipes.holder import Holder, Opening, deletion_of
 from metastore.client.recipes.mirror import AsyncMirror, Mirror
 from metastore.client.results import KeyValue, RangeResult, TxnResult, decode_only
 from metastore.transport.protocol.operations import Operation
@@ -70,7 +71,7 @@ class BaseRegistration(Holder):
         """Writes the key if it is missing or has `former_lease`, or in any case for None."""
 
         def make() -> list[Operation]:
-            put = [with_headroom(ops.put(self._key, self._value, lease=leased.lease))]
+            put = [exempt(ops.put(self._key, self._value, lease=leased.lease))]
             if former_lease is None:
                 return [ops.txn([], put)]
             takeover = [ops.txn(lease_of(self._key) == former_lease, put)] if former_lease else []

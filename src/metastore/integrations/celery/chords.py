@@ -17,13 +17,14 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from metastore.client import ops
+from metastore.client.admission import admitted_as
 from metastore.client.arguments import prefix_range
 from metastore.client.client import Client
 from metastore.client.comparisons import lease_of, version
 from metastore.client.errors import Compacted
-from metastore.client.recipes.holder import as_result
 from metastore.client.results import BatchResult, ErrorResult, KeyValue, raise_if_refused
 from metastore.transport.protocol.failures import Reason
+from metastore.transport.protocol.operations import Flag
 
 KEYS_PER_DELETE = 2000  # all other requests wait for a delete
 
@@ -44,8 +45,8 @@ class Counts(NamedTuple):
 class Chord:
     """The keys of one chord. Each write is idempotent, and costs the same at any size."""
 
-    def __init__(self, store: Client, prefix: bytes) -> None:
-        self._store, self._prefix = store, prefix
+    def __init__(self, store: Client, prefix: bytes, admission: int = Flag.NEW_WORK) -> None:
+        self._store, self._prefix, self._admission = store, prefix, admission
         self._counts = {name: prefix + b"counts/" + name.encode() for name in Counts._fields}
 
     def set_size(self, size: int, lease: int) -> None:
@@ -89,15 +90,12 @@ class Chord:
 
     def _put_and_count(self, name: str, value: str | bytes, counter: str, lease: int) -> Counts:
         key = self._prefix + name.encode()
-        put, count = (
-            as_result(ops.put(key, value, lease=lease)),
-            as_result(ops.add(self._counts[counter])),
-        )
+        put, count = ops.put(key, value, lease=lease), ops.add(self._counts[counter])
         return self._write(ops.txn(version(key) == 0, [put, count], [put]), lease)
 
     def _write(self, change: ops.Operation, lease: int) -> Counts:
         """Applies the change, attaches all counters to the lease, and returns their values."""
-        keys = self._counts.values()
+        change, keys = admitted_as(self._admission, change), self._counts.values()
         renewals = [
             ops.txn(
                 [version(key) > 0, lease_of(key) != lease],

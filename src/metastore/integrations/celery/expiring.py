@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from metastore.activity.queues import CONSUMERS
 from metastore.client import ops
+from metastore.client.admission import exempt
 from metastore.client.arguments import TTL_MAX_S, prefix_range, to_name, to_queue_prefix
 from metastore.client.client import Client
 from metastore.client.comparisons import lease_of, mod_revision, version
@@ -28,7 +29,6 @@ from metastore.client.errors import (
     PermissionDenied,
     RequestRefused,
 )
-from metastore.client.recipes.holder import with_headroom
 from metastore.client.results import RangeResult
 from metastore.integrations.celery.outages import LOG
 from metastore.integrations.celery.stores import KEYS
@@ -93,7 +93,7 @@ def keep_forever(store: Client, queue: str) -> None:
     keys = _keys_of(queue)
     with suppress(PermissionDenied):
         if store.get(keys.mark) is not None:
-            forever = with_headroom(ops.put(keys.used, ""))
+            forever = exempt(ops.put(keys.used, ""))
             store.txn([], [forever, ops.delete(keys.mark), ops.delete(keys.in_index)])
 
 
@@ -155,7 +155,7 @@ class ExpiringQueues:
             ops.put(keys.in_index, ""),
         ]
         is_kept_forever = [version(keys.used) > 0, lease_of(keys.used) == 0]
-        store.txn(is_kept_forever, [], [with_headroom(put) for put in puts])
+        store.txn(is_kept_forever, [], [exempt(put) for put in puts])
         self._bind_again(queue)
         self._renew_at[queue] = now + pause_s
 

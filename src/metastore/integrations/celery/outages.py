@@ -1,60 +1,74 @@
-"""Waits out an outage where an error would lose an accepted task, and bounds all other waits."""
+"""Waits for the store where an error would lose an accepted task, and bounds all other waits."""
 
 import logging
-import threading
+import os
 import time
 from collections.abc import Callable
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
-from celery import current_app, signals
+from celery import _state, signals
 from celery.worker import state
 
 from metastore.client.errors import OutcomeUnknown, Unavailable
+from metastore.integrations.waiting import persist
+from metastore.transport.protocol.operations import Flag
 
 LOG = logging.getLogger("metastore.celery")
-RETRY_S = 1.0
 CONNECT_S = 4.0  # Celery's default of broker_connection_timeout
 PROBE_S = 0.5
 PROBING_S = 5.0  # covers the four reconnects of Celery's default retry policy
 
 T = TypeVar("T")
 
-_is_worker = threading.Event()
+_main_process_ids: set[int] = set()  # the processes of a pool can inherit it
 
 
 @signals.worker_ready.connect  # type: ignore[untyped-decorator]
 def _on_worker_ready(**_: object) -> None:
-    _is_worker.set()
+    _main_process_ids.add(os.getpid())
+
+
+def is_in_task() -> bool:
+    """Returns whether a worker runs a task in this thread. That task may be calling another one."""
+    requests = (
+        request for task in _state._task_stack.stack for request in task.request_stack.stack
+    )
+    return any(not (request.called_directly or request.is_eager) for request in requests)
+
+
+def admission_of_caller(*, ends_task: bool = False) -> int:
+    """Returns how a full store admits a write of this thread.
+
+    `ends_task` marks what Celery writes when a task ends: its state, its part of a chord and its
+    error callbacks. The main process does this for a task that expired or crashed, and must never
+    wait for space, because it sends the acknowledgements."""
+    if is_in_task():
+        return Flag.ACCEPTED_WORK
+    return Flag.EXEMPT if ends_task and os.getpid() in _main_process_ids else Flag.NEW_WORK
 
 
 def through_outage(what: str, call: Callable[[], T]) -> T:
-    """Repeats the call until the cluster replies. `what` names it in the log."""
-    while True:
-        try:
-            return call()
-        except (Unavailable, OutcomeUnknown) as error:
-            if not running_request():
-                state.maybe_shutdown()  # the event loop of a worker must still obey signals
-            LOG.warning("cannot %s, retrying: error=%s", what, error)
-            time.sleep(RETRY_S)
+    """Repeats the call until the store is available and has space. `what` names it in the log."""
+    try:
+        return persist(what, call, LOG, _obey_shutdown)
+    except NotImplementedError:
+        # A cold shutdown of the solo pool raises it in the task, which would then count as failed.
+        _obey_shutdown()
+        raise
 
 
-def running_request() -> Any:
-    """Returns the request of the task that a worker runs in this thread, or None."""
-    task = current_app.current_worker_task
-    return None if task is None or task.request.is_eager else task.request
+def _obey_shutdown() -> None:
+    """A warm shutdown waits for a task. The flag of a cold one can be the exit code 0."""
+    is_cold = state.should_terminate is not None and state.should_terminate is not False
+    if is_cold or not is_in_task():
+        state.maybe_shutdown()
 
 
 def through_outage_in_task(what: str, call: Callable[[], T]) -> T:
     """Celery drops a task that cannot send its retry or its successor. Other senders, such as a web
     request, get the error."""
-    return through_outage(what, call) if running_request() else call()
-
-
-def through_outage_in_worker(what: str, call: Callable[[], T]) -> T:
-    """The main process of a worker also stores results, such as that of an expired task."""
-    return through_outage(what, call) if _is_worker.is_set() else through_outage_in_task(what, call)
+    return through_outage(what, call) if is_in_task() else call()
 
 
 class Attempts:

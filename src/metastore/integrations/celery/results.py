@@ -22,6 +22,7 @@ from celery.result import GroupResult, allow_join_result
 from kombu.exceptions import DecodeError
 
 from metastore.client import ops
+from metastore.client.admission import admitted_as
 from metastore.client.client import Client
 from metastore.client.comparisons import mod_revision
 from metastore.client.errors import (
@@ -32,17 +33,16 @@ from metastore.client.errors import (
     ResponseTooLarge,
     Unavailable,
 )
-from metastore.client.recipes.holder import as_result
 from metastore.integrations.celery.chords import Chord, Counts
 from metastore.integrations.celery.outages import (
     LOG,
-    RETRY_S,
-    running_request,
+    admission_of_caller,
     through_outage,
     through_outage_in_task,
-    through_outage_in_worker,
 )
 from metastore.integrations.celery.stores import KEYS, check, inherit, shown, store_of
+from metastore.integrations.waiting import RETRY_S
+from metastore.transport.protocol.operations import Flag
 
 CHORD_S_MIN = 86400  # a chord can take longer than its results are kept
 KEYS_PER_READ = 500
@@ -101,7 +101,15 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
         return self.mget(keys[: len(keys) // 2]) + self.mget(keys[len(keys) // 2 :])
 
     def set(self, key: bytes, value: str | bytes) -> None:
-        self._write(self.expires, lambda lease: self.store.put(key, value, lease=lease))
+        self._put(key, value, self.expires)
+
+    def _put(self, key: bytes, value: str | bytes, expires_s: float | None) -> None:
+        def put(lease: int) -> None:
+            self.store.txn(
+                [], [admitted_as(admission_of_caller(), ops.put(key, value, lease=lease))]
+            )
+
+        through_outage_in_task("store a key", lambda: self._write(expires_s, put))
 
     def delete(self, key: bytes) -> None:
         self.store.delete(key)
@@ -112,13 +120,14 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
         request, key = options.get("request"), self.get_key_for_task(task_id)
         meta = self._get_result_meta(result, state, traceback, request)
         value = self.encode({**meta, "task_id": str(task_id)})
+        admission = admission_of_caller(ends_task=True)
+        if not admission and request is not None:  # an eager task, or a thread of a task
+            admission = Flag.ACCEPTED_WORK
 
         def replace(lease: int) -> None:
             # A second run must not overwrite a success. Most tasks have no earlier state, and
             # need one request.
-            put, revision = ops.put(key, value, lease=lease), 0
-            if request is not None or running_request():
-                put = as_result(put)
+            put, revision = admitted_as(admission, ops.put(key, value, lease=lease)), 0
             while not (txn := self.store.txn(mod_revision(key) == revision, [put], [ops.get(key)])):
                 found: Any = txn.results[0]
                 if found.items and self._is_success(found.items[0].value):
@@ -126,7 +135,10 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
                 revision = found.items[0].mod_revision if found.items else 0
 
         try:
-            through_outage_in_worker("store a result", lambda: self._write(self.expires, replace))
+            if admission_of_caller(ends_task=True) == Flag.NEW_WORK:
+                self._write(self.expires, replace)
+            else:
+                through_outage("store a result", lambda: self._write(self.expires, replace))
         except RequestRefused as error:
             if request is None:
                 raise
@@ -224,8 +236,9 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
             return float(self.prepare_expires(given))
         return max(self.expires, CHORD_S_MIN) if self.expires else None
 
-    def _chord(self, group_id: str) -> Chord:
-        return Chord(self.store, self.get_key_for_chord(group_id, "/"))
+    def _chord(self, group_id: str, admission: int | None = None) -> Chord:
+        prefix = self.get_key_for_chord(group_id, "/")
+        return Chord(self.store, prefix, admission or admission_of_caller())
 
     def _write_for_chord(self, write: Callable[[int], object]) -> None:
         through_outage_in_task("write a chord", lambda: self._write(self._chord_s, write))
@@ -243,7 +256,7 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
         if type(results) in (list, tuple) and any(isinstance(one, GroupResult) for one in results):
             key = self.get_key_for_group(group_id)
             header = self.encode({"result": self.app.GroupResult(group_id, results).as_tuple()})
-            self._write_for_chord(lambda lease: self.store.put(key, header, lease=lease))
+            self._put(key, header, self._chord_s)
             self._write_for_chord(lambda lease: self._chord(group_id).set_nested(lease))
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
@@ -254,7 +267,8 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
         )
 
         def add_part(lease: int) -> Counts:
-            return self._chord(request.group).add_part(request.id, part, lease)
+            admission = admission_of_caller(ends_task=True) or Flag.ACCEPTED_WORK
+            return self._chord(request.group, admission).add_part(request.id, part, lease)
 
         try:
             counts = through_outage(

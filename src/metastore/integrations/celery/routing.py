@@ -22,16 +22,17 @@ from urllib.parse import quote, unquote
 import msgspec
 
 from metastore.client import ops
+from metastore.client.admission import exempt
 from metastore.client.arguments import to_queue_prefix
 from metastore.client.client import Client
 from metastore.client.errors import ClientClosed, Compacted, InvalidRequest, OperationalError
-from metastore.client.recipes.holder import with_headroom
 from metastore.client.recipes.registry import Registration
 from metastore.client.results import KeyValue, raise_if_refused
 from metastore.client.watch import Watch
 from metastore.integrations.celery import expiring
-from metastore.integrations.celery.outages import LOG, RETRY_S
+from metastore.integrations.celery.outages import LOG
 from metastore.integrations.celery.stores import KEYS
+from metastore.integrations.waiting import RETRY_S
 
 PART_BYTES = 512 << 10  # the revoked tasks that a new worker asks for can exceed one request
 
@@ -93,7 +94,7 @@ class Exchange:
         key, value = self._key(queue, pattern), json.dumps(Binding(queue, pattern, expires))
         if (found := self.store.get(key)) is None or found.value != value.encode():
             # A worker must start in a full store.
-            self.store.txn([], [with_headroom(ops.put(key, value))])
+            self.store.txn([], [exempt(ops.put(key, value))])
 
     def unbind(self, queue: str, pattern: str) -> None:
         self.store.delete(self._key(queue, pattern))
@@ -124,7 +125,7 @@ class Exchange:
             key += f"/{uuid.uuid4().hex}/{len(starts)}"
         for start in starts:
             # Workers must obey commands in a full store, and the key takes no space afterwards.
-            put = with_headroom(ops.put(key, message[start : start + PART_BYTES]))
+            put = exempt(ops.put(key, message[start : start + PART_BYTES]))
             raise_if_refused(self.store.batch([put, ops.delete(key)], return_errors=True)[0])
 
     def _key(self, queue: str, pattern: str) -> str:

@@ -22,16 +22,20 @@ from kombu.utils.functional import maybe_list
 
 from metastore.activity.queues import QUEUES
 from metastore.client import ops
+from metastore.client.admission import admitted_as, exempt
 from metastore.client.client import Client
 from metastore.client.comparisons import version
-from metastore.client.errors import OperationalError, OutcomeUnknown, RequestRefused, Unavailable
-from metastore.client.recipes.holder import with_headroom
-from metastore.client.results import PutResult, TxnResult
-from metastore.integrations.celery.outages import LOG, running_request, through_outage
+from metastore.client.errors import OperationalError, OutcomeUnknown
+from metastore.client.results import PutResult
+from metastore.integrations.celery.outages import (
+    LOG,
+    admission_of_caller,
+    is_in_task,
+    through_outage,
+)
 from metastore.integrations.celery.stores import KEYS
 from metastore.integrations.urls import SharedStore
 
-HEADROOM_S = 15.0  # nothing repeats a request for the headroom, so it waits longer than others
 LONG_COUNTDOWN_S = 60  # a shorter one is not worth a second request
 DAY_S = 86_400
 LAST_PRIORITY = 9
@@ -43,9 +47,13 @@ def send(store: SharedStore, queues: Sequence[str], message: Any) -> None:
     value = json.dumps(_label_of(message) | message)
     eta = _eta_or_none(message)
     puts = [ops.enqueue(queue, value, at=eta, priority=_priority_of(message)) for queue in queues]
+    admission = admission_of_caller(ends_task=_follows_task(message))
+    puts = [admitted_as(admission, put) for put in puts]
     try:
-        if request := running_request():
-            added = _send_from_task(store.client, puts, request)
+        if is_in_task():
+            # Within one call, the client repeats a request without the risk of a second message.
+            add = functools.partial(store.client.txn, [], puts, timeout_s=math.inf)
+            added = through_outage("send a task", add)
         else:
             added = store.client.txn([], puts)
     except OutcomeUnknown as error:
@@ -56,18 +64,11 @@ def send(store: SharedStore, queues: Sequence[str], message: Any) -> None:
         _index(store, task_id, keys, (eta - datetime.now(UTC)).total_seconds())
 
 
-def _send_from_task(store: Client, puts: Sequence[ops.Operation], request: Any) -> TxnResult:
-    try:
-        # Within one call, the client repeats a request without the risk of a second message.
-        return through_outage("send a task", lambda: store.txn([], puts, timeout_s=math.inf))
-    except RequestRefused:
-        # In a full store, one message can replace the task: its retry or its successor.
-        if request.get("has_used_headroom"):
-            raise
-        request.has_used_headroom = True
-        with suppress(Unavailable):  # the headroom is used up, too
-            return store.txn([], [with_headroom(put) for put in puts], timeout_s=HEADROOM_S)
-        raise
+def _follows_task(message: Any) -> bool:
+    """Returns whether the message is the callback of a task, or its result in the RPC backend."""
+    if "task" in message["headers"]:
+        return bool(message["headers"].get("parent_id"))
+    return bool(message["properties"].get("correlation_id"))
 
 
 def revoked_by(channel: Any, message: Any, exchange: str) -> list[object]:
@@ -91,10 +92,7 @@ def revoke(store: Client, task_ids: Iterable[object]) -> None:
             if body is None or (message := _message_or_none(body.value, task_id)) is None:
                 continue
             message["headers"]["expires"] = LONG_AGO
-            try:
-                store.txn(version(body.key) > 0, [ops.put(body.key, json.dumps(message))])
-            except RequestRefused:  # the store is full
-                store.delete(body.key)
+            store.txn(version(body.key) > 0, [exempt(ops.put(body.key, json.dumps(message)))])
 
 
 def _message_or_none(value: bytes, task_id: object) -> Any:
@@ -107,7 +105,7 @@ def _message_or_none(value: bytes, task_id: object) -> Any:
 def _index(store: SharedStore, task_id: str, keys: Sequence[bytes], delay_s: float) -> None:
     def write(lease: int) -> None:
         index = (_index_of(task_id) + key.removeprefix(QUEUES) for key in keys)
-        store.client.txn([], [ops.put(key, "", lease=lease) for key in index])
+        store.client.txn([], [exempt(ops.put(key, "", lease=lease)) for key in index])
 
     if delay_s > LONG_COUNTDOWN_S:
         # Few different times, so that many keys share a lease. Leases cannot last for centuries.

@@ -31,7 +31,7 @@ from metastore.client.queues.retries import MalformedMessage
 from metastore.client.recipes.contender import TTL_S
 from metastore.integrations.celery import expiring, malformed, pools, sending, stores
 from metastore.integrations.celery.inbox import Delivery, Inbox
-from metastore.integrations.celery.outages import LOG, PROBE_S, attempts_of, running_request
+from metastore.integrations.celery.outages import LOG, PROBE_S, attempts_of, is_in_task
 from metastore.integrations.celery.routing import Exchange, Listener, pattern_of
 from metastore.integrations.urls import SCHEME, SharedStore, pinned
 
@@ -420,7 +420,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self._process_id = os.getpid()
         stores.check(self._url, self._options)
         # Both raise a connection error, so that Celery logs it and tries again.
-        if self.attempts.is_probing and not running_request():
+        if self.attempts.is_probing and not is_in_task():
             # A write without effect, because a store with a stalled disk can still serve reads.
             self.for_sending(PROBE_S).client.delete(stores.KEYS)
         else:

@@ -15,6 +15,7 @@ random part, and the sender writes a key that lasts until the task has finished:
 import asyncio
 import json
 import logging
+import math
 import os
 import re
 import secrets
@@ -22,6 +23,7 @@ import socket
 import traceback
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
 from datetime import UTC, datetime
 from functools import partial
 from importlib import import_module
@@ -35,21 +37,22 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from metastore.client import ops
+from metastore.client.admission import admitted_as, exempt
 from metastore.client.arguments import to_queue_prefix, to_seconds
 from metastore.client.comparisons import version
 from metastore.client.errors import (
     InvalidRequest,
     OperationalError,
-    OutcomeUnknown,
     RequestRefused,
     Unavailable,
 )
 from metastore.client.queues.consumed import ConsumedMessage
 from metastore.client.queues.consumer import Consumer
-from metastore.client.queues.retries import MalformedMessage
-from metastore.client.recipes.holder import as_result
-from metastore.client.results import KeyValue, RangeResult
+from metastore.client.queues.retries import MalformedMessage, RetryAfter
+from metastore.client.results import KeyValue, PutResult, RangeResult
 from metastore.integrations.urls import SCHEME, SharedStore, shared_store
+from metastore.integrations.waiting import RETRY_S, persist, warn_if_full_else_raise
+from metastore.transport.protocol.operations import Flag
 from metastore.transport.protocol.queue_keys import BODIES, stored_id
 from metastore.transport.protocol.rules import PRIORITY_MAX, PRIORITY_MIN
 
@@ -68,7 +71,6 @@ KEYS = "_tasks/"
 CONCURRENCY = 4
 DAY_S = 86_400
 STARTS_MAX = 5  # below the attempts of the queue, so that such a task gets a result
-RETRY_S = 0.5  # between two attempts to store a result
 TRACEBACK_CHARACTERS_MAX = 20_000
 DEFAULTS: dict[str, Any] = {
     "store": SCHEME,
@@ -83,6 +85,8 @@ _ID = re.compile(r"(?:([0-9]{20})-)?([0-9a-f]{32})")
 
 T = TypeVar("T")
 Record = dict[str, Any]
+
+_running: ContextVar[ConsumedMessage | None] = ContextVar("running_task", default=None)
 
 
 class _Enqueued(TypedDict):
@@ -177,6 +181,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
         """Adds the task to its queue, and returns its TaskResult.
 
         Inside a transaction, the task is added on commit, and the commit raises the errors below.
+        A running task waits for a store that is full or unavailable.
 
         Raises:
             InvalidRequest: The arguments are too large.
@@ -205,17 +210,26 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
     def _send(self, task: Any, record: Record, message: str) -> Any:
         if (at := task.run_after) and timezone.is_naive(at):
             at = timezone.make_aware(at)
-        queue = self._store.client.queue(self._queue(task.queue_name))
-        message_id = queue.put(message, at=at, priority=record["priority"])
-        result = self._result(_id(message_id, record), record, task)
+        client, queue = self._store.client, self._queue(task.queue_name)
+        put = ops.enqueue(queue, message, at=at, priority=record["priority"])
+        if (running := _running.get()) is None:
+            added = client.txn([], [put])
+        else:
+            # Within one call, the client repeats a request without the risk of a second message.
+            put = admitted_as(Flag.ACCEPTED_WORK, put)
+            added = _persist(
+                "send a task", running, lambda: client.txn([], [put], timeout_s=math.inf)
+            )
+        number = (cast(PutResult, added.results[0]).key or b"").rpartition(BODIES)[2]
+        result = self._result(_id(number, record), record, task)
         if record.get("on_commit"):
-            self._store_number(result.id, stored_id(message_id), at)
+            self._store_number(result.id, number, at)
         _signals.task_enqueued.send(type(self), task_result=result)
         return result
 
     def _store_number(self, result_id: str, number: bytes, at: datetime | None) -> None:
         def write(lease: int) -> None:
-            put = ops.put(KEYS + result_id, number, lease=lease)
+            put = exempt(ops.put(KEYS + result_id, number, lease=lease))
             self._store.client.txn(version(_keys(result_id) + "end") == 0, [put])
 
         # Few different times, so that many keys share a lease. Leases cannot last for centuries.
@@ -293,7 +307,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
         """An exception lets the queue try again. During a deployment, for example, only the new
         workers can import a new task."""
         record = _record_of(message.value)
-        task, result_id = self._task(record), _id(message.id, record)
+        task, result_id = self._task(record), _id(stored_id(message.id), record)
         if (starts := self._start(message, result_id)) is None:
             return  # the last worker has stored the result, but could not end the message
         record["starts"] = starts[:STARTS_MAX]
@@ -304,6 +318,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
             finished = self._result(result_id, record, task)
             _signals.task_finished.send_robust(type(self), task_result=finished)
 
+        token = _running.set(message)
         try:
             if len(starts) > STARTS_MAX:
                 raise WorkerLost(f"the worker running this task exited or hung {STARTS_MAX} times")
@@ -318,6 +333,8 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
             finish(error=_described(error))  # Django logs the exception that is being handled
         else:
             finish(value=value)
+        finally:
+            _running.reset(token)
 
     def _start(self, message: ConsumedMessage, result_id: str) -> list[Record] | None:
         """Records a start, and returns all starts. Returns None if the task has finished."""
@@ -329,15 +346,19 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
         run, read = f"{keys}run/{message.fencing_token:020d}", ops.range(keys, prefix=True)
 
         def write(lease: int) -> Sequence[KeyValue]:
-            put = as_result(ops.put(run, json=start, lease=lease))
-            done = client.txn(version(keys + "end") == 0, [put, read], [read])
+            put = admitted_as(Flag.ACCEPTED_WORK, ops.put(run, json=start, lease=lease))
+            try:
+                done = client.txn(version(keys + "end") == 0, [put, read], [read])
+            except RequestRefused as error:
+                warn_if_full_else_raise("start a task", error, LOG)
+                # The message keeps its place. Waiting here would use up the time limit and the
+                # attempts of one task after another.
+                limit_s = to_seconds(self._options["time_limit_s"] or math.inf)
+                message.stop.wait(min(RETRY_S, limit_s / 4))
+                raise RetryAfter(0, "the store is full") from None
             return cast(RangeResult, done.results[-1]).items
 
-        try:
-            items = self._write(message, max(self._options["result_ttl_s"], DAY_S), write)
-        except RequestRefused:  # workers must be able to empty a full store
-            items = client.range(keys, prefix=True).items
-            return None if _end_or_none(items) else [start]
+        items = self._write(message, max(self._options["result_ttl_s"], DAY_S), write)
         return None if _end_or_none(items) else [json.loads(item.value) for item in items]
 
     def _finish(self, message: ConsumedMessage, result_id: str, record: Record) -> None:
@@ -347,29 +368,31 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
         def write(lease: int) -> None:
             end = ops.put(keys + "end", json.dumps(record), lease=lease, if_absent=True)
             deletes = [ops.delete(keys + "run/", prefix=True), ops.delete(KEYS + result_id)]
-            self._store.client.txn([], [as_result(end), *deletes])
+            self._store.client.txn([], [admitted_as(Flag.ACCEPTED_WORK, end), *deletes])
 
         try:
-            try:
-                self._write(message, ttl_s, write)
-            except InvalidRequest as error:
-                LOG.error("task result is too large: id=%s error=%s", result_id, error)
-                record.update(
-                    args=[], kwargs={}, value=None, error=record.get("error") or _described(error)
-                )
-                self._write(message, ttl_s, write)
-        except RequestRefused as error:
-            LOG.error("cannot store task result: id=%s error=%s", result_id, error)
+            self._write(message, ttl_s, write)
+        except InvalidRequest as error:
+            LOG.error("task result is too large: id=%s error=%s", result_id, error)
+            record.update(
+                args=[], kwargs={}, value=None, error=record.get("error") or _described(error)
+            )
+            self._write(message, ttl_s, write)
 
     def _write(self, message: ConsumedMessage, ttl_s: float, write: Callable[[int], T]) -> T:
-        """Waits through an outage for as long as this worker holds the message."""
-        while True:
-            try:
-                return self._store.leases.write(KEYS, ttl_s, write)
-            except (Unavailable, OutcomeUnknown):
-                message.stop.wait(RETRY_S)
-                with suppress(Unavailable):  # the lease is in doubt
-                    message.check()
+        return _persist(
+            "store a result", message, lambda: self._store.leases.write(KEYS, ttl_s, write)
+        )
+
+
+def _persist(what: str, message: ConsumedMessage, call: Callable[[], T]) -> T:
+    """Waits for the store for as long as this worker holds the message."""
+
+    def check() -> None:
+        with suppress(Unavailable):  # the lease is in doubt
+            message._verify_claim()
+
+    return persist(what, call, LOG, check)
 
 
 def _record_of(value: bytes) -> Record:
@@ -409,10 +432,10 @@ def _after_commits(transactions: Sequence[Any], send: Callable[[], object]) -> N
         connection.on_commit(partial(on_commit, connection.alias))
 
 
-def _id(message_id: str, record: Record) -> str:
+def _id(number: bytes, record: Record) -> str:
     if record.get("on_commit"):
         return str(record["random"])
-    return f"{stored_id(message_id).decode()}-{record['random']}"
+    return f"{number.decode()}-{record['random']}"
 
 
 def _keys(result_id: str) -> str:

@@ -1,0 +1,175 @@
+"""Real Celery workers above the quota and at the ceiling. They may wait, but lose nothing."""
+
+import runpy
+import signal
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import kombu
+import pytest
+from celery import chord, group, states
+from celery.app.task import Context
+
+from integration.support.celery_workers import Workers, running_workers
+from integration.support.opened_folders import Programs
+from metastore import Client, RequestRefused
+from metastore.client.arguments import to_queue_prefix
+from metastore.testing.waiting import eventually
+from metastore.transport.protocol.queue_keys import BODIES
+
+WAIT_S = 90
+QUOTA_BYTES = 500_000
+WAITING = "waiting for space"
+TASKS = """
+import os, pathlib
+from celery import Celery, group
+import metastore.integrations.celery
+
+ROOT = pathlib.Path(__file__).parent
+app = Celery("tasks", broker=f"metastore://{ROOT}/data", backend=f"metastore://{ROOT}/data")
+app.conf.update(task_acks_late=True)
+
+@app.task(name="step", shared=False)
+def step(name="", result_bytes=0, ballast=""):
+    with open(ROOT / "steps", "a") as steps:
+        print(name, file=steps)
+    return "r" * result_bytes
+
+@app.task(name="fan_out", shared=False)
+def fan_out(name):
+    group(step.si(name) for _ in range(3)).delay().save()
+
+@app.task(name="nesting", shared=False)
+def nesting():
+    fan_out.apply(["eager"], throw=True)
+
+@app.task(name="flaky", bind=True, shared=False)
+def flaky(self):
+    step.delay("retry")
+    if not self.request.retries:
+        raise self.retry(countdown=0)
+
+@app.task(name="crash", shared=False)
+def crash():
+    os.kill(os.getpid(), 9)
+"""
+
+
+class Shop(NamedTuple):
+    app: Any
+    workers: Workers
+    store: Client
+
+    def task(self, name: str, *arguments: object) -> Any:
+        return self.app.tasks[name].si(*arguments)
+
+    def step(self, *arguments: object) -> Any:
+        return self.task("step", *arguments)
+
+    def send_workflows(self) -> Counter[str]:
+        """Returns the steps that must run."""
+        step = self.step
+        (step() | step("chain")).delay()
+        (step() | group(step("group") for _ in range(5))).delay()
+        (step() | group(step(), step()) | step("chord")).delay()
+        nested = [step(), step() | group(step(), step())]
+        (step() | chord(nested, step("nested"))).delay()
+        for task in (self.task("fan_out", "saved"), self.task("nesting"), self.task("flaky")):
+            task.delay()
+        return Counter(chain=1, group=5, chord=1, nested=1, saved=3, eager=3, retry=2)
+
+    def fill(self, quotas: float) -> None:
+        self.store.put("old", bytes(int(quotas * QUOTA_BYTES)))
+        eventually("the store is full", lambda: self.store.admin.alarms().alarms, WAIT_S)
+
+    def start(self, pool: str = "prefork") -> Any:
+        return self.workers.start("-P", pool, "-c", "2", "--without-mingle", "--without-gossip")
+
+    def steps_at_end(self, wait_s: float = WAIT_S) -> Counter[str]:
+        eventually("all tasks have run", lambda: not self.has_messages(), wait_s)
+        return Counter((self.workers.root / "steps").read_text().split())
+
+    def has_messages(self) -> bool:
+        bodies = to_queue_prefix("celery") + BODIES
+        return self.store.range(bodies, prefix=True, count_only=True).count > 0
+
+
+@contextmanager
+def shop_in(root: Path, store: Client) -> Iterator[Shop]:
+    (root / "tasks.py").write_text(TASKS)
+    with running_workers(root) as workers, runpy.run_path(str(root / "tasks.py"))["app"] as app:
+        yield Shop(app, workers, store)
+
+
+@pytest.fixture
+def shop(programs: Programs, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shop]:
+    monkeypatch.setenv("METASTORE_QUOTA_BYTES", str(QUOTA_BYTES))
+    with shop_in(programs.root, programs.open()) as opened:
+        yield opened
+
+
+def test_above_the_quota_new_tasks_are_refused_and_accepted_workflows_finish(shop: Shop) -> None:
+    wanted = shop.send_workflows()
+    shop.fill(1.1)
+    with pytest.raises(RequestRefused, match="metastore doctor"):
+        shop.step().delay()
+    with pytest.raises(RequestRefused):
+        shop.app.backend.set_chord_size("new", 1)
+    with shop.app.connection() as connection:
+        kombu.Queue("own", kombu.Exchange("news"), expires=60)(connection).declare()
+    worker = shop.start()
+    assert shop.steps_at_end() == wanted
+    assert "ERROR" not in shop.workers.log(worker)
+
+
+@pytest.mark.parametrize(
+    "pool",
+    [
+        "threads",
+        *(pytest.param(one, marks=pytest.mark.long) for one in ("prefork", "gevent", "solo")),
+    ],
+)
+def test_at_the_ceiling_tasks_wait_and_only_a_cold_shutdown_ends_them(
+    shop: Shop, pool: str
+) -> None:
+    first = shop.step("", 1).delay()
+    wanted = shop.send_workflows()
+    shop.fill(2.1)
+    shop.workers.wait_for_log(cold := shop.start(pool), WAITING)
+    cold.send_signal(signal.SIGQUIT)
+    cold.wait(WAIT_S)
+
+    shop.workers.wait_for_log(warm := shop.start(pool), WAITING)
+    warm.terminate()
+    shop.workers.wait_for_log(warm, "Warm shutdown")
+    shop.store.delete("old")
+    assert warm.wait(WAIT_S) == 0
+    assert first.state == states.SUCCESS
+    shop.start(pool)
+    assert shop.steps_at_end() == wanted
+
+
+def test_the_main_process_ends_tasks_at_the_ceiling_without_waiting(shop: Shop) -> None:
+    body = chord([shop.step().set(expires=0.001)] * 2, shop.step("body")).delay()
+    unknown = shop.app.send_task("unknown")
+    callback = shop.app.signature("elsewhere", queue="callbacks")
+    crashed = shop.task("crash").on_error(callback).delay()
+    shop.fill(2.1)
+    shop.start()
+    for result in (body, unknown, crashed):
+        result.get(WAIT_S, propagate=False)
+        assert result.state == states.FAILURE
+    eventually("the error callback is sent", shop.store.queue("callbacks").count, WAIT_S)
+
+
+def test_only_a_task_in_a_worker_waits_at_the_ceiling(
+    shop: Shop, caplog: pytest.LogCaptureFixture
+) -> None:
+    shop.fill(2.1)
+    shop.app.backend.mark_as_done("eager", 1, request=Context())
+    assert "cannot store task state" in caplog.text
+    with pytest.raises(RequestRefused):
+        shop.app.backend.mark_as_done("outside a task", 1)
