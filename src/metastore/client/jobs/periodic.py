@@ -70,14 +70,10 @@ class Scheduler(Dispatcher):
     def is_leader(self) -> bool:
         return self._election is not None and self._election.is_leader
 
-    def stop(self) -> None:
-        if self._election is not None:
-            self._election.leave()
-        super().stop()
-
     async def dispatch(self) -> None:
         election = self._election = Election(self.backend, EVERY + self._short_name, self.ttl_s)
         election.on_loss, election.before_waiting = self.wake, self._meet_leader
+        election.check_running = self._check_running
         self._stored = StoredRecord(self.backend, EVERY, self._short_name)
         try:
             win = partial(election.win, self.function.origin.encode(errors="replace"))
@@ -104,7 +100,6 @@ class Scheduler(Dispatcher):
     async def _meet_leader(self, key: bytes) -> None:
         for item in await self.backend.range(key, b""):
             self._compare_origin(item.value.decode(errors="replace"))
-        self._check_running()
         self.idle_after = math.inf
 
     def _compare_origin(self, origin: str) -> None:

@@ -52,6 +52,7 @@ class Election(Contender):
         super().__init__(client, key, b"", ttl_s=ttl_s)
         self._needed_prefix = self._backend.namespace.whole_key(JOBS)  # covers all of its keys
         self.on_loss: Callable[[], object] = bool  # called by the renewer, and must not block
+        self.check_running: Callable[[], object] = bool  # raises an error to end a wait in `win`
         # Gets the leader's participant key before this process waits.
         self.before_waiting: Callable[[bytes], Awaitable[None]] | None = None
 
@@ -66,10 +67,8 @@ class Election(Contender):
             return self._held
         return None
 
-    def leave(self) -> None:
-        """Ends a wait in `win` at its next look. Any thread can call this method."""
-        if (leased := self._own(self._leased)) is not None and not leased.is_held:
-            leased.lose("the job was stopped")
+    def _check_running(self) -> None:
+        self.check_running()
 
     async def resign(self) -> None:
         if self.call is not None and self.call.has_begun and not self.call.is_done:

@@ -295,6 +295,8 @@ class LeasedKey:
             other.lose(f"this client has overwritten its key {key!r}")
 
     def lose(self, reason: str = "") -> None:
+        """Records that the key is gone. The renewer then drops this record and deletes nothing, so
+        a key that may still exist must be abandoned first."""
         self.lost_reason = self.lost_reason or reason or f"its key {self.key!r} was deleted"
         self.lease.wake()
 

@@ -288,12 +288,17 @@ class Contender(Holder):
         with suppress(Compacted):
             async with self._backend.watch(*keys, revision + 1) as watch:
                 while (remaining_s := deadline - self._backend.now()) > 0:
+                    self._check_running()
                     leased.check()
                     event = await watch.get(min(POLL_INTERVAL_S, remaining_s))
                     if event is not None and is_awaited(event):
                         return True
                 return False
         return True
+
+    def _check_running(self) -> None:
+        """A subclass that can be stopped raises an error here, so that the waiter withdraws its own
+        key. Only the waiter knows when the write of that key has ended."""
 
     async def _release(self, leased: LeasedKey) -> None:
         """Raises LeaseLost if the key had already been lost. Raises Unavailable or OutcomeUnknown

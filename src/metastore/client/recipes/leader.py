@@ -212,8 +212,11 @@ class BaseCampaign(BaseElection, ABC):
         if leased.is_held:
             self._on_loss(leased)
             return True
-        leased.lose("the leader was stopped")
-        leased.abandon()
+        # A waiting thread takes seconds to notice the stop, so delete its key from here. One that
+        # is still writing notices it at once, and a deletion could overtake its write.
+        if leased.revision:
+            leased.abandon()
+            leased.lose("the leader was stopped")
         return False
 
 
