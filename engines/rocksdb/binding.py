@@ -5,6 +5,7 @@ implements it with one package, and converts the exceptions to StorageDamaged or
 opening.py selects a binding and opens a database. "WAL" is RocksDB's write-ahead log.
 """
 
+import shutil
 from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager
@@ -40,6 +41,8 @@ BACKGROUND_JOBS_MAX = 2
 INFO_LOG_BYTES_MAX = 1 << 20
 INFO_LOGS_KEPT = 2
 BYTES_PER_SYNC = 1 << 20  # a file is synced in steps of this size, so its final sync is short
+FAMILY_FILES_MAX, BYTES_PER_EXTRA_FILE = 16, 1 << 20  # see `is_fragmented`
+LEVELS = 7  # RocksDB's default
 # RocksDB's log does not record how much of it was synced.
 WAL_LIMITS = (
     "corruption of the last write in the RocksDB WAL cannot be distinguished from an interrupted "
@@ -196,6 +199,18 @@ def _check_wals(path: Path) -> None:
             raise StorageDamaged(
                 f"{wal} is damaged at byte {lost[0]}: a valid record follows at byte {lost[1]}"
             )
+
+
+def is_fragmented(path: Path, property_of: Callable[[str], str | bytes | None]) -> bool:
+    """Returns whether a family has too many files for its size, and the disk has space to merge
+    them. `property_of` reads a RocksDB property of the family.
+
+    Each start writes the previous WAL to small files. RocksDB merges only files that overlap, so
+    with ascending keys, such as log indexes, their number would grow with every start."""
+    count = sum(int(property_of(f"rocksdb.num-files-at-level{n}") or 0) for n in range(LEVELS))
+    size_bytes = int(property_of("rocksdb.total-sst-files-size") or 0)
+    has_too_many = count > FAMILY_FILES_MAX + size_bytes // BYTES_PER_EXTRA_FILE
+    return has_too_many and shutil.disk_usage(path).free > 2 * size_bytes + BYTES_PER_EXTRA_FILE
 
 
 class FailStop(Binding):

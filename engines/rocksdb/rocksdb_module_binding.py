@@ -8,6 +8,7 @@ new call after `close`.
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from threading import Condition
 from typing import Any
@@ -74,6 +75,18 @@ class RocksdbModuleBinding(FailStop):
         }
         self._database = rocksdb.DB(str(path), options, families, read_only=read_only)
         self._handles = {name.decode(): self._database.get_column_family(name) for name in families}
+        if not read_only:
+            self._merge_small_files()
+
+    def _merge_small_files(self) -> None:
+        database = self._database
+
+        def property_of(handle: Any, name: str) -> Any:
+            return database.get_property(name.encode(), handle)
+
+        for handle in self._handles.values():
+            if binding.is_fragmented(self.path, partial(property_of, handle)):
+                database.compact_range(column_family=handle, bottommost_level_compaction="force")
 
     def get(self, family: str, key: bytes) -> bytes | None:
         with self._call():

@@ -15,8 +15,10 @@ from rocksdict import (
     AccessType,
     BlockBasedIndexType,
     BlockBasedOptions,
+    BottommostLevelCompaction,
     Cache,
     Checkpoint,
+    CompactOptions,
     DBCompressionType,
     DBRecoveryMode,
     Env,
@@ -73,6 +75,15 @@ class RocksdictBinding(FailStop):
         without_wal: Any = WriteOptions()
         without_wal.disable_wal = True  # an attribute, although the stubs declare a method
         self._without_wal = without_wal
+        if not read_only:
+            self._merge_small_files()
+
+    def _merge_small_files(self) -> None:
+        options = CompactOptions()
+        options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
+        for table in self._tables.values():
+            if binding.is_fragmented(self.path, table.property_value):
+                table.compact_range(None, None, options)
 
     def get(self, family: str, key: bytes) -> bytes | None:
         try:

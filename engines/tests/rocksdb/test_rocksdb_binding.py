@@ -10,7 +10,7 @@ import pytest
 
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.engines.rocksdb import rocksdict_binding
-from metastore.engines.rocksdb.binding import Binding, Write
+from metastore.engines.rocksdb.binding import FAMILY_FILES_MAX, Binding, Write
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.tests.rocksdb_files import (
     LOG,
@@ -297,3 +297,14 @@ def test_a_failed_close_raises_storage_failed(binding: Binding) -> None:
     with pytest.raises(StorageFailed, match="closing"):
         binding.close()
     working.close()
+
+
+@pytest.mark.extended
+def test_many_short_runs_leave_a_bounded_number_of_files(tmp_path: Path, name: str) -> None:
+    rows = [(b"%04d" % number, b"value") for number in range(8 * FAMILY_FILES_MAX)]
+    for row in rows:
+        with opened(tmp_path, name) as binding:
+            binding.write([(LOG, *row)])
+    with opened(tmp_path, name) as binding:
+        assert list(binding.iterate(LOG, b"", None)) == rows
+    assert len([*tmp_path.glob("*.sst")]) <= FAMILY_FILES_MAX + 2
