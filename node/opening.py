@@ -5,11 +5,14 @@ process.py runs the node that this module has opened.
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
+from dataclasses import replace
+from functools import partial
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, cast
 
 from metastore import __version__
 from metastore.engines.durable_log import DurableLog
+from metastore.engines.files import Files
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.binding import EngineMissing
@@ -28,11 +31,13 @@ from metastore.node.runtime.system_environment import Sockets, SystemEnvironment
 from metastore.node.services.capacity import Capacity
 from metastore.node.settings.checks import with_node_id
 from metastore.node.settings.schema import NodeSettingsInvalid, PackageMissing, Settings
+from metastore.node.storage.conversion import Conversion, check_space
 from metastore.node.storage.identity import (
     IDENTITY_FILE,
     DataDirectory,
     Identity,
     open_data_directory,
+    stored_engine,
 )
 from metastore.node.storage.rocksdb_log_check import check_database
 from metastore.transport.addresses import check_listening
@@ -55,6 +60,8 @@ def check_start(settings: Settings) -> NodeSecurity | None:
     _metrics_tls_or_none(settings)
     if not (settings.data_dir / IDENTITY_FILE).exists():
         _check_ports(settings)
+    elif (stored_engine(settings.data_dir), settings.engine) == ("memory", "rocksdb"):
+        check_space(settings.data_dir)
     return security
 
 
@@ -76,14 +83,28 @@ def _check_ports(settings: Settings) -> None:
         check_listening(address)
 
 
+def with_stored_engine(settings: Settings) -> Settings:
+    """Returns the settings with the engine of the existing data, unless they name an engine."""
+    if settings.is_engine_given:
+        return settings
+    return replace(settings, engine=stored_engine(settings.data_dir) or settings.engine)
+
+
 def check_engine(settings: Settings) -> None:
-    """Raises PackageMissing if the engine is not installed.
+    """Raises PackageMissing if the engine is not installed, and NodeSettingsInvalid if it cannot
+    use the existing data.
 
     Must be called before the data directory is created. Otherwise, the directory would belong to an
     engine that cannot run."""
-    binding = settings.rocksdb_binding
+    settings, binding = with_stored_engine(settings), settings.rocksdb_binding
     if settings.engine == "rocksdb" and find_spec(binding) is None:
         raise PackageMissing("engine", settings.engine, binding, "rocksdb")
+    if (stored_engine(settings.data_dir), settings.engine) == ("rocksdb", "memory"):
+        expected = (
+            "rocksdb, because the store uses RocksDB and cannot be converted back; remove this "
+            "setting, or restore a backup with --engine memory"
+        )
+        raise NodeSettingsInvalid("settings", "engine", settings.engine, expected)
 
 
 def _engine_missing(settings: Settings, reason: str) -> NodeSettingsInvalid:
@@ -97,19 +118,21 @@ def open_engine(settings: Settings, directory: DataDirectory) -> tuple[Store, Du
     Raises NodeSettingsInvalid if the engine is not installed. Raises StorageDamaged or
     StorageFailed if the data cannot be opened."""
     if settings.engine == "rocksdb":
-        return _open_rocksdb(settings, directory)
+        database = _open_rocksdb(settings, directory)
+        return database, database.raft_log
     log = directory.path / "wal"
     directory.check_log(log)
     store = MemoryStore(directory.path / "snapshots", node_id=settings.node_id)
     return store, WriteAheadLog(log)
 
 
-def _open_rocksdb(settings: Settings, directory: DataDirectory) -> tuple[Store, DurableLog]:
+def _open_rocksdb(settings: Settings, directory: DataDirectory) -> RocksStore:
     path = directory.path / "rocksdb"
-    directory.check_log(path / "database")  # the snapshots beside it are no log
     try:
-        check_database(path / "database", settings.rocksdb_binding, directory.identity)
-        store = RocksStore(
+        if directory.identity.engine == "rocksdb":  # otherwise a conversion is creating the log
+            directory.check_log(path / "database")  # the snapshots beside it are no log
+            check_database(path / "database", settings.rocksdb_binding, directory.identity)
+        return RocksStore(
             path,
             node_id=settings.node_id,
             binding_name=settings.rocksdb_binding,
@@ -118,7 +141,12 @@ def _open_rocksdb(settings: Settings, directory: DataDirectory) -> tuple[Store, 
         )
     except EngineMissing as error:
         raise _engine_missing(settings, str(error)) from error
-    return store, store.raft_log
+
+
+def _convert(settings: Settings, directory: DataDirectory) -> None:
+    directory.check_log(directory.path / "wal")
+    logger = logs.get_logger(node_id=directory.identity.node_id)
+    Conversion(directory, partial(_open_rocksdb, settings, directory), Files(), logger).run()
 
 
 def open_loops(
@@ -132,6 +160,8 @@ def open_loops(
     The first loop of an empty node only requests a member ID. The node's ID and the start of its
     log follow from the reply, so the node is then opened a second time."""
     check_secret(settings, directory.identity)
+    if settings.engine != directory.identity.engine:
+        _convert(settings, directory)
     if settings.secret_file is not None:
         directory.note_secret(has_secret=True)
     enrolled = alone_or_none(settings, directory.identity)

@@ -153,6 +153,7 @@ def run_node(
     logger = logs.get_logger(node_id=settings.node_id)
     if ignored := unknown_variables(variables):
         logger.warning("ignoring variables that match no setting", names=list(ignored))
+    settings = opening.with_stored_engine(settings)
     security = opening.check_start(settings)
     # Without a free descriptor, a listening socket would try to accept in a busy loop.
     system.allow_descriptors()

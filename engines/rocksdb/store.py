@@ -11,6 +11,7 @@ A large delete does not fit one write. Its slices are written without the applie
 next start undoes them if the last write is missing.
 """
 
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
@@ -49,7 +50,12 @@ from metastore.engines.rocksdb.log import RocksLog
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.snapshots import Checkpoints
 from metastore.engines.snapshots.background import BackgroundWork, Work
-from metastore.engines.snapshots.snapshot_format import SnapshotHeader, WritingStopped
+from metastore.engines.snapshots.digests import UNREADABLE, FrozenState, digest_of
+from metastore.engines.snapshots.snapshot_format import (
+    SnapshotHeader,
+    SnapshotReader,
+    WritingStopped,
+)
 from metastore.engines.store import WRITER, Store
 
 _DATABASE, _SNAPSHOTS = "database", "snapshots"  # names in the store's directory
@@ -242,6 +248,31 @@ class RocksStore(Store):
             self._snapshots.on_durable(meta)
         except (OSError, StorageFailed) as error:
             raise self._failed(error) from error
+
+    def import_snapshot(self, path: Path) -> None:
+        """Durably fills a new store from a snapshot file, which stays where it is. Raises OSError,
+        StorageDamaged or StorageFailed, after which the store must be discarded."""
+        with SnapshotReader(path, self._files) as reader:
+            meta = reader.header.meta
+        generation, stopped = self._generations.new(), self._work.is_closing
+        self._flip(load_snapshot(self._binding, generation, meta, path, self._files, stopped))
+
+    def equals_snapshot(self, path: Path) -> bool:
+        """Reads the whole database, and returns whether it has the same digest as a snapshot file.
+        Raises OSError or StorageDamaged."""
+
+        def rows() -> Iterator[MetaRow]:
+            deque(reader.order(), maxlen=0)  # these blocks come first
+            yield from reader.meta_rows()
+
+        digest = partial(digest_of, stopped=self._work.is_closing, pause=lambda _: None)
+        own = digest(self._frozen(self._iterators.start(rows_of_tables(self._opened.meta_rows))))
+        with SnapshotReader(path, self._files) as reader:
+            header = reader.header
+            saved = FrozenState(
+                header.meta, reader.versions(), rows(), header.compacted_revision, header.revision
+            )
+            return own is not None and own.value != UNREADABLE and own == digest(saved)
 
     def close(self) -> None:
         self._work.close()

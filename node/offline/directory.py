@@ -19,6 +19,7 @@ from metastore.node.offline.rocksdb_contents import open_rocksdb
 from metastore.node.storage.identity import (
     IDENTITY_FILE,
     LOCK_FILE,
+    LOGS,
     DataDirectoryForeign,
     DataDirectoryLocked,
     DataDirectoryUnusable,
@@ -32,7 +33,6 @@ class ProtobufMissing(Exception):
 
 
 LOG_FOLDERS = {"memory": "wal", "rocksdb": "rocksdb"}
-_LOGS = {"memory": "wal", "rocksdb": "rocksdb/database"}  # the snapshots beside it are no log
 # Raised before any data are read.
 NOT_READ = (DataDirectoryLocked, DataDirectoryUnusable, EngineMissing, ProtobufMissing)
 BAD = (DataDirectoryForeign, StorageDamaged, StorageFailed, OSError, MemoryError)
@@ -62,24 +62,18 @@ def held(path: Path, *, alone: bool = False) -> Iterator[None]:
 
 def log_of(path: Path, identity: Identity) -> Path:
     """Returns the folder of the log, which does not exist before the first start has written it."""
-    return path / _LOGS[identity.engine]
+    return path / LOGS[identity.engine]
 
 
 def identity_of(path: Path) -> Identity:
     """Returns the identity that is stored in the directory. Raises DataDirectoryForeign if the
-    identity is missing or damaged, or if the files do not match it (another engine, or no log)."""
+    identity is missing or damaged, or if the log of its engine is missing."""
     file = path / IDENTITY_FILE
     if not file.is_file():
         raise DataDirectoryForeign(f"{path} has no file {IDENTITY_FILE!r}: not a data directory")
     identity = read_identity(file)
     if identity.engine not in LOG_FOLDERS:
         raise DataDirectoryForeign(f"{file}: unknown engine {identity.engine!r}")
-    for engine, folder in LOG_FOLDERS.items():
-        if engine != identity.engine and (path / folder).exists():
-            raise DataDirectoryForeign(
-                f"{file} specifies engine {identity.engine}, but {path / folder} belongs to "
-                f"engine {engine}"
-            )
     log = log_of(path, identity)
     if identity.has_log and not (log.is_dir() and any(log.iterdir())):
         raise DataDirectoryForeign(f"{file} records a Raft log, but {log} is missing or empty")

@@ -42,7 +42,7 @@ def complete(settings: Settings, origins: Origins) -> Settings:
     NodeSettingsInvalid."""
     _check_times(settings, origins)
     tick_ms = settings.tick_ms or min(TICK_MS, settings.heartbeat_ms)
-    settings = replace(settings, tick_ms=tick_ms)
+    settings = replace(settings, tick_ms=tick_ms, is_engine_given="engine" in origins)
     settings = placed(settings, origins)
     own_member = next((m for m in settings.members if m.node_id == settings.node_id), None)
     settings = _with_role(settings, own_member, origins)

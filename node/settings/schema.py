@@ -139,8 +139,9 @@ class Settings(EtcdSettings):
     )
     engine: str = setting(
         Choice("memory", "rocksdb"),
-        "The storage engine: `memory` (write-ahead log and snapshots) or `rocksdb`.",
-        "A node does not start with a data directory created by the other engine. The `memory` "
+        "The storage engine: `memory` (write-ahead log and snapshots) or `rocksdb`. Existing data "
+        "keeps its engine by default, and `rocksdb` converts the data of the `memory` engine.",
+        "There is no conversion back, so `memory` is refused for RocksDB data. The `memory` "
         "engine keeps all data in RAM.",
         "memory",
     )
@@ -428,6 +429,8 @@ class Settings(EtcdSettings):
     # Not a setting: `node_id` as it was given. checks.complete may fill in `node_id` from
     # `members`.
     demanded_id: int = 0
+    # Not a setting: whether `engine` was given. If not, the engine of existing data replaces it.
+    is_engine_given: bool = False
     # Not a setting: `address` is that of the route to `join`, so the next start can find another
     # one.
     is_address_routed: bool = False

@@ -2,6 +2,7 @@
 
 identity           locks the directory, and checks to which node and cluster it belongs
 recovery           recovers the log and the applied index at startup
+conversion         converts the data of the memory engine to RocksDB
 rocksdb_log_check  detects a lost RocksDB log before the database is opened for writing
 disk               the disk thread, which makes entries durable
 snapshot_policy    decides when a snapshot is due

@@ -15,7 +15,7 @@ import secrets
 import shutil
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +27,7 @@ from metastore.base.decoding import checked
 from metastore.base.private_files import data_file_mode, keep_mode
 from metastore.base.trusted_paths import make_directories, open_path
 from metastore.engines.contract import FromLaterRelease, check_format
+from metastore.engines.files import Files
 from metastore.node.settings.values import DEFAULT_CLUSTER, parse_cluster_id
 from metastore.transport.peers.peer_handshake import BootstrapId
 
@@ -39,6 +40,8 @@ DIRECTORY_ID_BITS = 64
 # a directory has the highest incarnation. This holds for the first 4,096 starts after the copy.
 INCARNATION_STEP, INCARNATION_RANDOM = 1 << 40, 1 << 28
 FORMAT_VERSION = 2  # of the identity file, the directory's layout and the rows in RocksDB
+LOGS = {"memory": "wal", "rocksdb": "rocksdb/database"}  # the snapshots beside it are no log
+_LEFTOVERS = {"memory": ("rocksdb",), "rocksdb": ("wal", "snapshots")}  # of the other engine
 # A directory that contains only these names counts as empty.
 _IGNORED_NAMES = {LOCK_FILE, "lost+found", ".DS_Store"}  # the Finder of macOS leaves the last one
 
@@ -206,6 +209,10 @@ class DataDirectory:
         """Durably records `Identity.has_secret`. Raises DataDirectoryUnusable."""
         self._change(replace(self.identity, has_secret=has_secret))
 
+    def note_engine(self, engine: str) -> None:
+        """Durably switches to the data of another engine. Raises DataDirectoryUnusable."""
+        self._change(replace(self.identity, engine=engine))
+
     def note_log(self) -> None:
         """Durably records that the directory contains a log from now on. Raises
         DataDirectoryUnusable."""
@@ -252,7 +259,8 @@ class DataDirectory:
 def open_data_directory(path: Path, cluster_id: int, node_id: int, engine: str) -> DataDirectory:
     """Creates or opens the directory, locks it, checks its identity, and durably counts the start.
 
-    `node_id` is 0 if the settings do not require an id.
+    `node_id` is 0 if the settings do not require an id. If `engine` is "rocksdb", the directory can
+    still have the memory engine, and the caller must convert it.
 
     Raises DataDirectoryLocked if another process uses the directory. Raises DataDirectoryForeign if
     the directory belongs to another node, cluster or engine. Raises DataDirectoryUnusable if a file
@@ -369,7 +377,10 @@ def _start(path: Path, expected: Identity) -> Identity:
     if file.exists():
         stored = read_identity(file)
         stored = replace(stored, node_id=stored.node_id or expected.node_id)
+        if stored.engine == "memory":  # which can be converted
+            expected = replace(expected, engine="memory")
         _check_same(path, stored, replace(expected, node_id=expected.node_id or stored.node_id))
+        remove_leftovers(path, Files())  # before any write, because they may have filled the disk
     else:
         advice = "use another directory, or restore the identity file from a backup of this node"
         _check_empty(
@@ -383,6 +394,29 @@ def _start(path: Path, expected: Identity) -> Identity:
     started = replace(stored, incarnation=stored.incarnation + step)
     _write(path, started)
     return started
+
+
+def remove_leftovers(path: Path, files: Files) -> None:
+    """Removes the files of the engine that the identity file does not name, as far as possible.
+
+    They remain after a conversion, or after a directory was copied over an earlier copy. If the
+    named engine has no log, the identity file may be the wrong one, and nothing is removed."""
+    with suppress(OSError):
+        engine = stored_engine(path)
+        for name in _LEFTOVERS.get(engine, ()):
+            if files.exists(path / name) and files.entries(path / LOGS[engine]):
+                files.sync_directory(path)  # a power loss must not bring back the previous identity
+                files.remove_tree(path / name)
+
+
+def stored_engine(path: Path) -> str:
+    """Returns the engine of a data directory, in which a node may be running. Returns "" if the
+    directory is new, or has a problem that `open_data_directory` will report."""
+    with suppress(OSError, DataDirectoryForeign, FromLaterRelease):
+        file = path / IDENTITY_FILE
+        if file.is_file() and (engine := read_identity(file).engine) in LOGS:
+            return engine
+    return ""
 
 
 def read_identity(file: Path) -> Identity:
@@ -416,11 +450,7 @@ def _check_same(path: Path, stored: Identity, expected: Identity) -> None:
             "you can also use), or use another data_dir",
         ),
         ("node_id", "set the node_id it was created with, or use another data_dir"),
-        (
-            "engine",
-            "set the engine it was created with; to switch, take a backup and restore it with "
-            "--engine, because engines cannot read each other's files",
-        ),
+        ("engine", "set that engine, or use another data_dir"),
     ):
         stored_value, expected_value = getattr(stored, name), getattr(expected, name)
         if stored_value != expected_value:

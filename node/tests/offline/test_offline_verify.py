@@ -191,7 +191,7 @@ def test_a_directory_with_an_unexpected_cluster_or_node_id_is_reported(
     [
         ("{}", "is not an identity file"),
         (None, "has no file 'identity'"),
-        ("rocksdb", "specifies engine rocksdb, but"),
+        ("rocksdb", "rocksdb/database is missing or empty"),
         ("sqlite", "unknown engine 'sqlite'"),
     ],
 )

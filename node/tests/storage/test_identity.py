@@ -109,13 +109,13 @@ def test_a_new_directory_is_synced_into_its_parent(
     [
         ("cluster_id", 100, "set the cluster_id it was created with"),
         ("node_id", 2, "set the node_id it was created with"),
-        ("engine", "rocksdb", "set the engine it was created with"),
+        ("engine", "memory", "set that engine"),
     ],
 )
 def test_a_directory_of_another_cluster_node_or_engine_is_refused_with_a_remedy(
     tmp_path: Path, field: str, other: int | str, remedy: str
 ) -> None:
-    start(tmp_path)
+    start(tmp_path, engine="rocksdb")
     before = (tmp_path / "identity").read_bytes()
     with pytest.raises(DataDirectoryForeign, match=remedy) as caught:
         start(tmp_path, **{field: other})  # type: ignore[arg-type]

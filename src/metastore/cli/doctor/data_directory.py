@@ -64,7 +64,7 @@ def _check_owner(path: Path, settings: Settings) -> Iterator[Finding]:
         identity = identity_of(path)
     except (DataDirectoryForeign, FromLaterRelease, OSError):
         return  # verify_directory reports this
-    for name in ("cluster_id", "node_id", "engine"):
+    for name in ("cluster_id", "node_id"):
         stored, expected = getattr(identity, name), getattr(settings, name)
         if stored != expected:
             yield Finding(
