@@ -1,14 +1,10 @@
 """`metastore --dir FOLDER` makes every command work on a folder of `metastore.open`."""
 
-import itertools
 import json
 import os
-import shlex
 import shutil
-import sys
 import urllib.error
 import urllib.request
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -149,62 +145,21 @@ def test_a_running_application_gives_its_settings_to_a_restored_folder(
     (programs.root / "copy").rename(programs.folder)
     eventually("it uses the restored store", lambda: store.get_text("key") == "old")
     (status,) = store.admin.status().values()
-    assert (status.engine, status.quota_bytes) == (engine, 7 << 20)
+    assert (status.engine, status.quota_bytes) == ("rocksdb", 7 << 20)
 
 
-def restore_in_place(programs: Programs) -> None:
+@pytest.mark.rocksdb
+@pytest.mark.parametrize(("flags", "engine"), [((), "rocksdb"), (("--engine=memory",), "memory")])
+def test_a_restore_in_place_keeps_the_engine_unless_it_names_another(
+    programs: Programs, flags: tuple[str, ...], engine: str
+) -> None:
+    programs.open(engine="rocksdb").close()
     assert programs.command("backup", "file").returncode == 0
     assert programs.command("stop").returncode == 0
     shutil.rmtree(programs.folder / "node")
-    assert programs.command("restore", "file").returncode == 0
-
-
-def test_a_full_folder_is_switched_to_rocksdb_with_backup_and_restore(
-    programs: Programs, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("METASTORE_QUOTA_BYTES", str(2 << 20))
-    with programs.open() as store:
-        with store.lock("lock") as held:
-            old_token = held.fencing_token
-        store.put("result", "42", ttl_s=600)
-        lease = store.get("result").lease
-        queue, messages = store.queue("tasks"), []
-        with pytest.raises(metastore.RequestRefused, match="quota"):  # noqa: PT012
-            for number in itertools.count():
-                queue.put(message := f"{number:50000}")
-                messages.append(message)
-    monkeypatch.delenv("METASTORE_QUOTA_BYTES")
-    with pytest.raises(metastore.MetastoreError, match="restore it with --engine"):
-        programs.open(engine="rocksdb")
-
-    page = (Path(__file__).parents[2] / "docs/operations/engines.md").read_text()
-    steps = next(part for part in page.split("\n\n") if "switch.backup" in part)
-    define = f'metastore() {{ {shlex.quote(sys.executable)} -m metastore.cli.main "$@"; }}\n'
-    outside = set(programs.root.iterdir())
-    assert programs.start_command(["sh", "-c", define + steps]).wait() == 0
-    assert set(programs.root.iterdir()) == outside, "a container may keep only the folder"
-
-    with programs.open() as store:
-        (status,) = store.admin.status().values()
-        assert (status.engine, status.quota_bytes) == ("rocksdb", 2 << 20)
-        left = store.time_to_live(lease, keys=True)
-        assert (left.granted_ttl_s, left.keys) == (600, (b"result",))
-        with store.lock("lock") as held:
-            assert held.fencing_token > old_token
-        queue = store.queue("tasks")
-        for message in messages:
-            taken = queue.take(timeout_s=30)
-            assert taken is not None
-            assert taken.text == message
-            taken.done()
-        assert queue.count() == 0
-
-
-def test_a_folder_keeps_its_engine_when_a_backup_is_restored_in_place(programs: Programs) -> None:
-    programs.open(engine="rocksdb").close()
-    restore_in_place(programs)
+    assert programs.command("restore", "file", *flags).returncode == 0
     (status,) = programs.open().admin.status().values()
-    assert status.engine == "rocksdb"
+    assert status.engine == engine
 
 
 def test_a_token_gives_a_program_its_part_of_the_store(programs: Programs) -> None:

@@ -35,6 +35,7 @@ from metastore.node.storage.identity import (
     DataDirectoryForeign,
     JoinRefused,
     read_identity,
+    stored_engine,
 )
 from metastore.transport.addresses import (
     NodeAddress,
@@ -48,7 +49,7 @@ from metastore.transport.local_socket import LocalClients
 _ADDRESSING = ("members", "address", "listen", "join")
 _PLACING = (*_ADDRESSING, "config")
 _OF_CLUSTER = ("members", "join", "config")
-_OF_DATA = {"cluster_id", "engine", "node_id"}  # they must match the data, which `restore` creates
+_OF_DATA = {"cluster_id", "node_id"}  # they must match the data, which `restore` creates
 
 
 class StillRefused(Exception):
@@ -186,7 +187,9 @@ class Host:
 
     def _differs(self, start: Start) -> bool:
         """Returns whether the settings of a user change those of the node."""
-        return _without_empty(_merged(self._last, start)) != _without_empty(self._given)
+        implied = {"engine": self._loop.node.settings.engine}
+        wanted = _without_empty(_merged(self._last, start))
+        return implied | wanted != implied | _without_empty(self._given)
 
 
 def _checked_settings(
@@ -204,14 +207,18 @@ def _checked_settings(
 
 def _merged(last: files.LastStart, start: Start) -> dict[str, str]:
     """Returns the settings for this start. Empty values stay, as a record of a deliberate reset."""
+    remembered, engine = last.settings, stored_engine(Path(files.DATA))
+    if engine == "memory" and remembered.get("engine") == "rocksdb":
+        remembered = remembered | {"engine": ""}  # only a user can ask for a conversion
     # The user of a member must never get a store of its own because the folder has lost its list.
-    remembered = last.settings
     is_forgotten = _only(_PLACING, start.known) == last.forgotten
     has_lost_list = _only(_OF_CLUSTER, start.known) and remembered.keys().isdisjoint(_OF_CLUSTER)
     if is_forgotten or has_lost_list or not Path(files.LAST_START).exists():
         remembered = remembered | start.known
-    elif remembered.keys() <= _OF_DATA:  # the folder was replaced by one without its own settings
+    elif remembered.keys() <= {*_OF_DATA, "engine"}:  # a restored folder has no other settings
         remembered = remembered | {n: v for n, v in start.known.items() if n not in _OF_DATA}
+    if engine == "rocksdb":  # whatever the folder or the user remembers from before a conversion
+        remembered = remembered | {"engine": engine}
     names = {"config", *(entry.name for entry in schema())} - {"data_dir"}
     return {name: value for name, value in (remembered | start.settings).items() if name in names}
 

@@ -83,8 +83,8 @@ def open(
         address: This node's address, if it cannot be derived from `members`. Without `members`,
             `address` or `join`, the node does not open a port.
         join: Addresses of a running cluster that this node joins as an additional member.
-        engine: The storage engine for a new store. Defaults to "memory", which also persists to
-            disk.
+        engine: The storage engine. A new store defaults to "memory", which also persists to disk.
+            "rocksdb" converts an existing store, and there is no conversion back.
         timeout_s: The default timeout for calls, in seconds. Defaults to 5.
 
     Returns:

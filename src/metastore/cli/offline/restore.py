@@ -266,7 +266,7 @@ def _target_for_etcd(
 def _prepare_start(folder: Path | None, target: _Target) -> str:
     """Returns how the restored node is started."""
     if folder is not None:
-        remember(folder, cluster_id=target.cluster_id, engine=target.engine)
+        remember(folder, cluster_id=target.cluster_id)
         return "it starts when an application next opens the folder"
     if target.etcd_name is None:
         return f"start it with --cluster-id {target.cluster_id} --engine {target.engine}"
