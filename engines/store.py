@@ -455,7 +455,9 @@ class Store(ABC):
 
         The file is for a peer or a backup. Any thread except the loop thread may call this method,
         because the file may have to be written first. Raises FileNotFoundError if the snapshot does
-        not exist or its file is damaged. `latest_snapshot` then no longer returns this snapshot."""
+        not exist or its file is damaged. `latest_snapshot` then no longer returns this snapshot.
+
+        The caller must open the file at once, because the next snapshot removes it."""
         return self._snapshots.export(meta)
 
     @abstractmethod

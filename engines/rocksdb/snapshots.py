@@ -40,7 +40,6 @@ class Checkpoints(SnapshotDirectory):
         self._stopped = work.is_closing
         self._pause = work.pause
         self._exporting = Lock()  # allows one export at a time; held while a checkpoint is open
-        self._exports: list[SnapshotMeta] = []  # running or waiting for the lock
 
     def start(self, applied: int) -> None:
         """Finds the latest snapshot, and raises StorageDamaged if it is damaged.
@@ -82,30 +81,16 @@ class Checkpoints(SnapshotDirectory):
                 self._files.remove_tree(aside)
             raise
 
-    def export(self, meta: SnapshotMeta) -> Path:
+    def _provide_file(self, meta: SnapshotMeta) -> None:
         """Writes the file first if it is missing or damaged. Raises StorageDamaged if the folder is
         damaged, and StorageFailed if the file cannot be written."""
-        self._exports.append(meta)
-        try:
-            with self._exporting:
-                path = super().export(meta)
-        finally:
-            self._exports.remove(meta)
-        self._remove_old()
-        return path
+        with self._exporting:
+            super()._provide_file(meta)
 
     def close(self) -> None:
         """Waits until a running export has stopped. The store must be closing already."""
         with self._exporting:
             pass
-
-    def _remove_old(self) -> None:
-        # A running or waiting export still needs its checkpoint, and calls this method at its end.
-        if not self._exports and self._exporting.acquire(blocking=False):
-            try:
-                super()._remove_old()
-            finally:
-                self._exporting.release()
 
     def _fill(self, aside: Path, header: SnapshotHeader, meta_rows: Iterator[Row]) -> None:
         self._files.make_directory(aside)

@@ -13,8 +13,6 @@ from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.files import UNFINISHED, Files
 from metastore.engines.snapshots.snapshot_format import check_bytes
 
-SNAPSHOTS_KEPT = 2  # the newest file, and the previous one, which a peer may still be reading
-
 _NAME = re.compile(r"snapshot-[0-9a-f]{16}-[0-9a-f]{16}(\.state)?")
 
 
@@ -39,7 +37,8 @@ class SnapshotDirectory:
         self.latest: SnapshotMeta | None = None
         self._directory = directory
         self._files = files
-        self._lock = Lock()  # protects `latest` and the removal of snapshots
+        self._lock = Lock()  # protects `latest`, `_exports` and the removal of snapshots
+        self._exports: list[int] = []  # the indexes of the snapshots that are being exported
 
     def open(self) -> list[Path]:
         """Removes the unfinished snapshots that a crash has left, and returns the others."""
@@ -57,11 +56,20 @@ class SnapshotDirectory:
 
     def export(self, meta: SnapshotMeta) -> Path:
         """See Store.export_snapshot."""
+        with self._lock:
+            self._exports.append(meta.index)
+        try:
+            self._provide_file(meta)
+        finally:
+            with self._lock:
+                self._exports.remove(meta.index)
+        return self.file_of(meta)
+
+    def _provide_file(self, meta: SnapshotMeta) -> None:
         try:
             check_bytes(self.file_of(meta), self._files)
         except (StorageDamaged, OSError) as error:
             self._on_unusable_file(meta, error)
-        return self.file_of(meta)
 
     def adopt(self, meta: SnapshotMeta, received: Path) -> None:
         """Durably moves a verified and synced file of the same file system into the directory."""
@@ -69,25 +77,21 @@ class SnapshotDirectory:
         self._files.sync_directory(self._directory)
 
     def on_durable(self, meta: SnapshotMeta) -> None:
-        """Makes a saved or installed snapshot the latest one, unless there is a newer one."""
+        """Makes a saved or installed snapshot the latest one, unless there is a newer one.
+
+        Removes the older ones, except during their export. A transfer or a backup keeps its file
+        open. A file with a higher index replaces nothing yet, because it may not be durable."""
         with self._lock:
             if self.latest is None or self.latest.index <= meta.index:
                 self.latest = meta
-        self._remove_old()
+            for path in find_snapshots(self._directory, self._files):
+                if index_of(path) < self.latest.index and index_of(path) not in self._exports:
+                    self._remove(path)
 
     def _on_unusable_file(self, meta: SnapshotMeta, error: Exception) -> None:
         with self._lock:
             self.latest = None if self.latest == meta else self.latest
         raise FileNotFoundError(f"no snapshot {meta.index} of term {meta.term}: {error}") from error
-
-    def _remove_old(self) -> None:
-        """Keeps only the newest snapshot, in both forms, and the newest SNAPSHOTS_KEPT files."""
-        with self._lock:
-            found = find_snapshots(self._directory, self._files)
-            kept = [path for path in found if path.suffix][-SNAPSHOTS_KEPT:]
-            for path in found:
-                if path not in kept and index_of(path) != index_of(found[-1]):
-                    self._remove(path)
 
     def _remove(self, path: Path) -> None:
         if self._files.is_directory(path):

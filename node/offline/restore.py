@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from metastore.base.trusted_paths import open_to_read
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files
@@ -182,7 +183,8 @@ def _new_start(
         raise RestoreRefused(f"revision {old.revision} + {bump_revision} does not fit in 53 bits")
     # All members must be restored from the same file. Otherwise their states would differ
     # unnoticed, so the digest of the file becomes part of the identity of the new cluster.
-    source = b"%d/%s" % (bump_revision, digest_of(backup, lambda: False)[1])
+    with open_to_read(backup) as file:
+        source = b"%d/%s" % (bump_revision, digest_of(file, lambda: False)[1])
     return TimelineStart(restored_meta(old.meta, members, source), bump_revision)
 
 

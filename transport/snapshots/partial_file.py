@@ -10,9 +10,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from secrets import token_hex
+from typing import BinaryIO
 
 from metastore.base import system
-from metastore.base.trusted_paths import open_to_read
 
 _READ_BYTES = 1 << 20
 _PARTIAL = "partial-"
@@ -28,18 +28,17 @@ def clean_directory(directory: Path) -> None:
         left_over.unlink()
 
 
-def digest_of(path: Path, is_stopping: Callable[[], bool]) -> tuple[int, bytes]:
+def digest_of(file: BinaryIO, is_stopping: Callable[[], bool]) -> tuple[int, bytes]:
     """Reads the file once and returns (size in bytes, SHA-256 digest).
 
     Raises InterruptedError if `is_stopping()` returns True."""
     digest = hashlib.sha256()
     size = 0
-    with open_to_read(path) as file:
-        while block := file.read(_READ_BYTES):
-            if is_stopping():
-                raise InterruptedError("stopped")
-            digest.update(block)
-            size += len(block)
+    while block := file.read(_READ_BYTES):
+        if is_stopping():
+            raise InterruptedError("stopped")
+        digest.update(block)
+        size += len(block)
     return size, digest.digest()
 
 

@@ -140,8 +140,8 @@ class SnapshotSender:
             curve=curve,
         )
         try:
-            size, digest = digest_of(path, self._stopping.is_set)
-            with path.open("rb") as file:
+            with path.open("rb") as file:  # only once, because the next snapshot removes it
+                size, digest = digest_of(file, self._stopping.is_set)
                 transfer_id = secrets.randbits(63)
                 offer = encode_offer(transfer_id, size, digest, meta)
                 header = encode_header(self._header._replace(to=peer_id))

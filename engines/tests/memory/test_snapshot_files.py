@@ -28,7 +28,7 @@ from metastore.engines.memory.store import (
     load_state,
 )
 from metastore.engines.snapshots.background import BackgroundWork
-from metastore.engines.snapshots.directory import SNAPSHOTS_KEPT, snapshot_name
+from metastore.engines.snapshots.directory import SnapshotDirectory, snapshot_name
 from metastore.engines.snapshots.snapshot_format import (
     SnapshotHeader,
     WritingStopped,
@@ -143,7 +143,7 @@ def test_a_power_loss_at_any_step_of_installing_leaves_the_old_or_the_new_state(
         assert cut or state[0] == NEW, "a finished install was lost"
         if not cut:
             break
-    assert cut_at == 4, "synced, renamed, directory synced, the oldest removed"
+    assert cut_at == 5, "synced, renamed, directory synced, the old one removed, and no cut"
 
 
 def test_a_damaged_newest_snapshot_is_not_replaced_by_an_older_one(disk: Any) -> None:  # A14
@@ -246,9 +246,7 @@ def test_the_newest_snapshots_are_kept_and_no_more(disk: Any) -> None:
         store.save_snapshot(done.put)
         assert done.get(timeout=30) is None
     kept = disk.paths()
-    assert [path.name for path in kept] == [
-        snapshot_name(SnapshotMeta(index, 1)) for index in range(6 - SNAPSHOTS_KEPT, 6)
-    ]
+    assert [path.name for path in kept] == [snapshot_name(SnapshotMeta(5, 1))]
     assert store.export_snapshot(SnapshotMeta(5, 1)) == kept[-1]
 
 
@@ -545,3 +543,13 @@ def test_a_snapshot_that_could_not_be_loaded_does_not_replace_the_previous_one(
     assert not isinstance(error, StorageDamaged), "that would stop the node"
     assert store.latest_snapshot() == opened(disk.files).applied == previous
     assert save(store) == opened(disk.files).applied
+
+
+def test_only_a_durable_snapshot_replaces_an_older_one(tmp_path: Path) -> None:
+    """A received file can get its name while the store finishes a snapshot of its own."""
+    directory = SnapshotDirectory(tmp_path, Files())
+    paths = [directory.file_of(SnapshotMeta(index, 1)) for index in (1, 2, 3)]
+    for path in paths:
+        path.touch()
+    directory.on_durable(SnapshotMeta(2, 1))
+    assert directory.open() == paths[1:]

@@ -159,8 +159,7 @@ def test_only_the_newest_checkpoint_is_kept(tmp_path: Path) -> None:
         metas.append(save(store))
         store.export_snapshot(metas[-1])
     left = sorted(path.name for path in (tmp_path / "data" / "snapshots").iterdir())
-    assert [name.endswith(".state") for name in left] == [True, False, True]
-    assert store.export_snapshot(metas[-2]).is_file()
+    assert [name.endswith(".state") for name in left] == [False, True]
     with pytest.raises(FileNotFoundError, match=f"no snapshot {metas[0].index}"):
         store.export_snapshot(metas[0])
     store.close()

@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+from io import BytesIO
 from pathlib import Path
 
 import pytest
@@ -62,8 +63,7 @@ def test_bytes_beyond_the_size_are_cut_when_resuming(tmp_path: Path) -> None:
     assert whole.read_bytes() == CONTENT
 
 
-def test_reading_a_file_for_its_digest_can_be_stopped(tmp_path: Path) -> None:
-    (tmp_path / "file").write_bytes(CONTENT)
-    assert digest_of(tmp_path / "file", lambda: False) == (10, DIGEST)
+def test_reading_a_file_for_its_digest_can_be_stopped() -> None:
+    assert digest_of(BytesIO(CONTENT), lambda: False) == (10, DIGEST)
     with pytest.raises(InterruptedError):
-        digest_of(tmp_path / "file", lambda: True)
+        digest_of(BytesIO(CONTENT), lambda: True)
