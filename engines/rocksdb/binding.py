@@ -34,6 +34,11 @@ CHECKPOINT_BUFFERS_BYTES = 8 << 20  # cache and write buffer sizes for reading a
 # Limits for RocksDB's use of memory, processor and disk. The values suit small keys and values that
 # are read by key or in short ranges. Most of the processor time and memory remains for the node.
 WRITE_BUFFERS_MAX = 4  # total for all families, as a multiple of one family's write buffer
+# Deleted data stays until its file is compacted, so a small disk needs small files and levels. With
+# the default write buffer, these multiples give RocksDB's default sizes.
+BUFFERS_PER_FILE, BUFFERS_PER_BASE_LEVEL = 4, 16
+EAGER_COMPACTION_FILES = 2  # with a smaller write buffer, so many new files start a compaction
+MANIFEST_BYTES_MAX = 1 << 20  # each flush extends the manifest, and each checkpoint copies it
 BLOOM_BITS_PER_KEY = 10  # about 1 in 100 look-ups of a missing key reads a block
 BLOCK_BYTES = 8 << 10
 OPEN_FILES_MAX = 256

@@ -234,6 +234,8 @@ class RocksdbModuleBinding(FailStop):
         options.create_if_missing = True
         options.db_write_buffer_size = binding.WRITE_BUFFERS_MAX * self._write_buffer_bytes
         options.max_total_wal_size = 2 * binding.WRITE_BUFFERS_MAX * self._write_buffer_bytes
+        options.max_manifest_file_size = binding.MANIFEST_BYTES_MAX
+        options.manifest_preallocation_size = 0
         options.max_open_files = binding.OPEN_FILES_MAX
         options.max_background_jobs = binding.BACKGROUND_JOBS_MAX
         options.bytes_per_sync = binding.BYTES_PER_SYNC
@@ -252,5 +254,9 @@ class RocksdbModuleBinding(FailStop):
     def _limit_family(self, options: Any) -> None:
         options.table_factory = self._tables
         options.write_buffer_size = self._write_buffer_bytes
+        options.target_file_size_base = binding.BUFFERS_PER_FILE * self._write_buffer_bytes
+        options.max_bytes_for_level_base = binding.BUFFERS_PER_BASE_LEVEL * self._write_buffer_bytes
+        if self._write_buffer_bytes < binding.WRITE_BUFFER_BYTES:
+            options.level0_file_num_compaction_trigger = binding.EAGER_COMPACTION_FILES
         options.max_write_buffer_number = 2
         options.compression = rocksdb.CompressionType.lz4_compression

@@ -347,10 +347,13 @@ def _options(cache: Any, write_buffer_bytes: int) -> Any:
     """Returns the options for all families. The families share one cache, so that memory is limited
     for any number of families."""
     options = Options(raw_mode=True)
-    # Merging files can wait. On a machine with few cores, the requests would wait instead.
-    environment = Env()
-    environment.lower_thread_pool_cpu_priority()
-    options.set_env(environment)
+    if write_buffer_bytes < binding.WRITE_BUFFER_BYTES:
+        options.set_level_zero_file_num_compaction_trigger(binding.EAGER_COMPACTION_FILES)
+    else:
+        # Merging files can wait. On a machine with few cores, the requests would wait instead.
+        environment = Env()
+        environment.lower_thread_pool_cpu_priority()
+        options.set_env(environment)
     options.create_if_missing(True)
     options.create_missing_column_families(True)
     # The default mode treats damage in the middle of the WAL as the end of the WAL.
@@ -359,6 +362,10 @@ def _options(cache: Any, write_buffer_bytes: int) -> Any:
     options.set_max_write_buffer_number(2)
     options.set_db_write_buffer_size(binding.WRITE_BUFFERS_MAX * write_buffer_bytes)
     options.set_max_total_wal_size(2 * binding.WRITE_BUFFERS_MAX * write_buffer_bytes)
+    options.set_target_file_size_base(binding.BUFFERS_PER_FILE * write_buffer_bytes)
+    options.set_max_bytes_for_level_base(binding.BUFFERS_PER_BASE_LEVEL * write_buffer_bytes)
+    options.set_max_manifest_file_size(binding.MANIFEST_BYTES_MAX)
+    options.set_manifest_preallocation_size(0)
     options.set_max_open_files(binding.OPEN_FILES_MAX)
     options.set_max_background_jobs(binding.BACKGROUND_JOBS_MAX)
     options.set_max_file_opening_threads(1)
