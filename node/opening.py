@@ -28,7 +28,7 @@ from metastore.node.membership.enrollment import alone_or_none
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import Sockets, SystemEnvironment
-from metastore.node.services.capacity import Capacity
+from metastore.node.services.capacity import Capacity, DiskBudget
 from metastore.node.settings.checks import with_node_id
 from metastore.node.settings.schema import NodeSettingsInvalid, PackageMissing, Settings
 from metastore.node.storage.conversion import Conversion, check_space
@@ -40,6 +40,7 @@ from metastore.node.storage.identity import (
     stored_engine,
 )
 from metastore.node.storage.rocksdb_log_check import check_database
+from metastore.node.storage.volume import measure_disk_bytes
 from metastore.transport.addresses import check_listening
 from metastore.transport.local_socket import LocalClients
 
@@ -128,6 +129,7 @@ def open_engine(settings: Settings, directory: DataDirectory) -> tuple[Store, Du
 
 def _open_rocksdb(settings: Settings, directory: DataDirectory) -> RocksStore:
     path = directory.path / "rocksdb"
+    disk = DiskBudget(measure_disk_bytes(directory.path))
     try:
         if directory.identity.engine == "rocksdb":  # otherwise a conversion is creating the log
             directory.check_log(path / "database")  # the snapshots beside it are no log
@@ -137,7 +139,7 @@ def _open_rocksdb(settings: Settings, directory: DataDirectory) -> RocksStore:
             node_id=settings.node_id,
             binding_name=settings.rocksdb_binding,
             cache_bytes=settings.rocksdb_cache_bytes,
-            write_buffer_bytes=settings.rocksdb_write_buffer_bytes,
+            write_buffer_bytes=min(settings.rocksdb_write_buffer_bytes, disk.write_buffer_bytes),
         )
     except EngineMissing as error:
         raise _engine_missing(settings, str(error)) from error
@@ -284,6 +286,7 @@ def note_start(
         quota_bytes=capacity.quota_bytes,
         quota_source=capacity.source,
         memory_limit_bytes=capacity.memory_limit_bytes,
+        disk_bytes=capacity.disk.size_bytes,
     )
     audit.log_notes(settings.data_dir, logger)
 

@@ -32,7 +32,7 @@ groups:
           )
 
       # This alert also reports 80% of the quota (store_full) and of the rate limit counters
-      # (counters_full), and a node with too little memory (memory_too_small).
+      # (counters_full), and a node with too little memory or disk (memory_too_small, disk_too_small).
       #
       # To avoid duplicate alerts, broken links and a lost leader are suppressed while a member is
       # missing. The missing member is suppressed if another finding or MetaStoreNodeDown covers it.

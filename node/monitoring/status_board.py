@@ -30,6 +30,7 @@ METHOD_SHOWN_MAX = 64  # characters of an unknown method that are repeated in th
 _POSITIONS = ("first_index", "last_index", "snapshot_index", "bytes")
 _SIZES = ("size_bytes", "used_bytes", "quota_bytes", "key_count", "leases", "watches")
 _MEMORY = ("memory_limit_bytes", "supported_bytes", "footprint_bytes")
+_LIMITS = ("ceiling_bytes", "disk_bytes", "disk_quota_bytes")
 _LISTS = ("bootstrap", "alive", "silent", "progress", "secrets", "quarantined", "alarms")
 # The details until the loop runs. runtime/status.py describes the fields.
 STARTING: Mapping[str, Any] = {
@@ -38,7 +39,7 @@ STARTING: Mapping[str, Any] = {
     "configuration": {"voters": [], "voters_outgoing": [], "learners": []},
     "leaderless_s": 0.0,
     "log": dict.fromkeys(_POSITIONS, 0),
-    "store": dict.fromkeys(("revision", "compacted_revision", *_SIZES, *_MEMORY), 0)
+    "store": dict.fromkeys(("revision", "compacted_revision", *_SIZES, *_MEMORY, *_LIMITS), 0)
     | {"quota_source": ""},
     "engine_limits": [],
     "sync_latency_ms": {"count": 0, "p50": 0.0, "p99": 0.0, "max": 0.0},

@@ -302,6 +302,11 @@ class RaftCore:
         return self.raft.log.first_index
 
     @property
+    def uncommitted_bytes(self) -> int:
+        """The data of this leader's entries that are not applied yet."""
+        return self.raft.uncommitted_bytes
+
+    @property
     def last_index(self) -> int:
         return self.raft.log.last_index
 

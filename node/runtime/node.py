@@ -29,10 +29,11 @@ from metastore.node.runtime.parts.services import ServiceParts
 from metastore.node.runtime.parts.serving import ServingParts
 from metastore.node.runtime.raft_node import RaftNodeHandle
 from metastore.node.runtime.resources import Resources
-from metastore.node.services.capacity import capacity_of
+from metastore.node.services.capacity import Capacity, capacity_of
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity, JoinRefused, NotYetJoined
 from metastore.node.storage.recovery import Recovered, recover
+from metastore.node.storage.snapshot_policy import Backpressure
 
 
 class Node:
@@ -66,7 +67,7 @@ class Node:
         for warning in recovered.warnings:
             logger.warning("recovered", what=warning)
 
-        self.capacity = capacity_of(settings, environment.memory_limits())
+        capacity = capacity_of(settings, environment.memory_limits())
         self.settings = settings
         self.store = store
         self.security = security
@@ -77,7 +78,7 @@ class Node:
         self.status_board = StatusBoard(settings, identity, store, environment.clock)
         resources = Resources(
             settings=settings,
-            capacity=self.capacity,
+            capacity=capacity.on_disk(environment.disk_bytes(settings.data_dir), settings.engine),
             identity=identity,
             environment=environment,
             log=logger,
@@ -220,6 +221,25 @@ class Node:
             self.cluster.connections.follow(self.cluster.members.membership)
             self.cluster.leader_search.begin()
 
+    @property
+    def capacity(self) -> Capacity:
+        return self.services.quota.capacity
+
+    @property
+    def has_space_for_writes(self) -> bool:
+        """Whether the disk's budget lets the waiting writes enter the log now."""
+        policy = self.replication.snapshots.policy
+        is_applied = self.core.uncommitted_bytes <= policy.disk.burst_bytes
+        return is_applied and policy.backpressure() is not Backpressure.ALL_WRITES
+
+    def _follow_disk_space(self) -> None:
+        settings, snapshots = self.settings, self.replication.snapshots
+        # A removed snapshot that is still being read would count as another program's file.
+        if not (self.serving.backups.count or snapshots.is_sending):
+            disk_bytes = self.environment.disk_bytes(settings.data_dir)
+            self.services.quota.capacity = self.capacity.on_disk(disk_bytes, settings.engine)
+            snapshots.policy.disk = self.capacity.disk
+
     def waits_for(self) -> str:
         """Returns what the node waits for, or "" if it is ready."""
         own = LOADING if self.is_replaying else self.monitoring.readiness.waits_for()
@@ -268,6 +288,7 @@ class Node:
         self._ticks_since_check += 1
         if self._ticks_since_check >= self._ticks_per_check:
             self._ticks_since_check = 0
+            self._follow_disk_space()
             self.monitoring.on_check(is_stopping=is_stopping)
             self.serving.on_check()
             if self.security is not None:

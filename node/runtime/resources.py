@@ -18,7 +18,7 @@ class Resources(Struct, frozen=True, kw_only=True):
     """The parts of a node that exist before its Raft core."""
 
     settings: Settings
-    capacity: Capacity
+    capacity: Capacity  # at the start
     identity: Identity
     environment: Environment
     log: Logger

@@ -183,6 +183,9 @@ def details_of(node: Node) -> dict[str, Any]:
             "used_bytes": node.services.quota.used_bytes,  # the part that counts against the quota
             "quota_bytes": node.capacity.quota_bytes,
             "quota_source": node.capacity.source,
+            "ceiling_bytes": node.capacity.ceiling_bytes,
+            "disk_bytes": node.capacity.disk.size_bytes,  # free, or used by this node; 0 if unknown
+            "disk_quota_bytes": node.capacity.disk.size_bytes and node.capacity.disk.quota_bytes,
             "memory_limit_bytes": node.capacity.memory_limit_bytes,
             "supported_bytes": node.capacity.supported_bytes,
             "footprint_bytes": node.services.quota.footprint_bytes,

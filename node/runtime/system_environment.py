@@ -31,6 +31,7 @@ from metastore.node.settings.schema import Settings
 from metastore.node.storage.disk import DiskReporter, DiskThread
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.snapshots import SnapshotReceived
+from metastore.node.storage.volume import Volume
 from metastore.node.wake_queue import WakeQueue
 from metastore.transport.addresses import (
     FOLDER_ALIVE,
@@ -233,6 +234,7 @@ class SystemEnvironment:
         self.clock = time.monotonic
         self.boottime_clock = clock.now
         self.memory_limits = system.memory_limits
+        self.disk_bytes = Volume().disk_bytes
 
     @cached_property
     def _context(self) -> "zmq.Context[Any]":

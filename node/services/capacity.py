@@ -1,8 +1,10 @@
-"""Derives the quota of the memory engine from the memory that the node may use.
+"""Derives the quota from the memory and the disk space that the node may use.
 
-docs/decisions/0044-quota-from-memory.md has the measurements behind these numbers.
+docs/decisions/0044-quota-from-memory.md and 0046-quota-from-disk.md have the measurements behind
+these numbers.
 """
 
+import sys
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -27,19 +29,79 @@ MEMORY_PER_QUOTA_BYTE = 4
 KEY_BYTES = 300
 LEASE_BYTES = 600
 
+DISK_FIXED_BYTES = 8 << 20  # for the rotation of node.log, and RocksDB's manifest and own log
+DISK_USABLE_BYTES_MIN = 16 << 20  # a disk that others have filled must not refuse every write
+# By engine. At the ceiling of twice the quota, the memory engine has up to three snapshots: the
+# newest, the next, and one in transfer. RocksDB also holds deleted data until it has compacted it.
+DISK_PER_QUOTA_BYTE = {"memory": 10, "rocksdb": 20}
+DISK_PER_LOG_BYTE = {"memory": 16, "rocksdb": 32}
+DISK_PER_BURST_BYTE = 64
+DISK_PER_WRITE_BUFFER_BYTE = 256
+
+
+class DiskBudget(NamedTuple):
+    """The shares of the disk space (storage/volume.py). Without a known size, none is a limit."""
+
+    size_bytes: int = 0
+    engine: str = "memory"
+
+    def _share(self, divisor: int) -> int:
+        usable_bytes = (self.size_bytes or sys.maxsize) - DISK_FIXED_BYTES
+        return max(DISK_USABLE_BYTES_MIN, usable_bytes) // divisor
+
+    @property
+    def quota_bytes(self) -> int:
+        """The largest quota whose ceiling fits."""
+        return self._share(DISK_PER_QUOTA_BYTE[self.engine])
+
+    @property
+    def log_bytes(self) -> int:
+        """The limit for the log after the newest complete snapshot."""
+        return self._share(DISK_PER_LOG_BYTE[self.engine])
+
+    @property
+    def history_bytes(self) -> int:
+        """The limit for the history of a full store while its compaction is behind."""
+        return self.quota_bytes // 2
+
+    @property
+    def burst_bytes(self) -> int:
+        """The limit for waiting writes, and for unapplied ones. No other share counts them yet."""
+        return self._share(DISK_PER_BURST_BYTE)
+
+    @property
+    def write_buffer_bytes(self) -> int:
+        """The limit for RocksDB's write buffer, which the sizes of its WAL and files follow."""
+        return self._share(DISK_PER_WRITE_BUFFER_BYTE)
+
 
 class Capacity(NamedTuple):
-    """How much data a node accepts while it leads, and how much fits into its memory."""
+    """How much data a node accepts while it leads, and how much fits into its memory and disk."""
 
-    quota_bytes: int  # 0 means no limit
-    source: str = "setting"  # or "default", or the source of the memory limit
+    wanted_bytes: int  # the quota if the disk is large enough; 0 means no limit
+    wanted_by: str = "setting"  # or "default", or the source of the memory limit
     memory_limit_bytes: int = 0  # 0 for RocksDB, whose data need not fit into memory
     supported_bytes: int = 0  # the largest footprint that fits into this memory
+    disk: DiskBudget = DiskBudget()
+
+    @property
+    def quota_bytes(self) -> int:
+        """The size above which new work is refused, or 0 without a limit."""
+        if not self.disk.size_bytes:
+            return self.wanted_bytes
+        return min(self.wanted_bytes or sys.maxsize, self.disk.quota_bytes)
+
+    @property
+    def source(self) -> str:
+        return self.wanted_by if self.quota_bytes == self.wanted_bytes else "disk"
+
+    def on_disk(self, size_bytes: int, engine: str) -> "Capacity":
+        return self._replace(disk=DiskBudget(size_bytes, engine))
 
     @property
     def is_derived(self) -> bool:
         """Whether the quota limits the footprint, and not only the size of keys and values."""
-        return self.source not in ("setting", "default")
+        return self.wanted_by not in ("setting", "default")
 
     @property
     def ceiling_bytes(self) -> int:
@@ -68,7 +130,8 @@ class Capacity(NamedTuple):
     def waiting_bytes(self) -> int:
         """The limit for the writes that wait for the disk, or on a follower for the leader. Each is
         in memory several times, and the quota does not count it yet."""
-        return max(WAITING_BYTES_MIN, self._fitted(WAITING_BYTES_MAX, 8))
+        in_memory_bytes = max(WAITING_BYTES_MIN, self._fitted(WAITING_BYTES_MAX, 8))
+        return min(in_memory_bytes, self.disk.burst_bytes)
 
     @property
     def uncommitted_bytes(self) -> int:

@@ -119,6 +119,13 @@ class LeaderTasks:
         if not is_stopping and self._proposals.may_propose():
             self._maybe_propose()
 
+    def before_writes(self) -> None:
+        """Raises the alarm ahead of the waiting writes, because the writes of a whole tick could
+        fill a small disk."""
+        quota = self._quota
+        if quota.is_disk_tight and (alarm := quota.alarm()) and self._proposals.may_propose():
+            self._proposals.propose(alarm)
+
     def _maybe_propose(self) -> None:
         if self._store.timeline.is_pending:
             self._proposals.propose([NewTimeline(self._stamp().wall_ms)])

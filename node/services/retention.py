@@ -116,7 +116,11 @@ class Retention:
         """Returns whether the history has outgrown its capacity, and a compaction will shrink
         it."""
         store = self._store
-        if self._history_share() <= 1 or store.alarms:
+        if self._history_share() <= 1 or Alarm.CORRUPT in store.alarms:
+            return False
+        # The workers of a full store are slowed down only if their history could fill the disk.
+        history_bytes = store.size_bytes - store.live_bytes
+        if store.alarms and history_bytes <= self._quota.capacity.disk.history_bytes:
             return False
         # The deletions of the newest revision remain until the next write, which must be possible.
         return is_deleting or store.compacted_revision < store.revision

@@ -121,6 +121,7 @@ class ManualEnvironment:
         self.files = Files()
         self.lease_marks = None
         self.now_s = 0.0
+        self.space_bytes = 0
 
     def clock(self) -> float:
         return self.now_s
@@ -140,6 +141,9 @@ class ManualEnvironment:
         return Sockets()
 
     make_registrar = bind_sockets
+
+    def disk_bytes(self, data_dir: Path) -> int:
+        return self.space_bytes
 
     def memory_limits(self) -> list[MemoryLimit]:
         return [MemoryLimit(16 << 30, "RAM")]

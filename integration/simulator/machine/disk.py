@@ -41,6 +41,7 @@ class SimulatedDisk:
         self._bindings: list[SimulatedBinding] = []
         self.files = SimulatedFiles(self._tree, self._faults)
         self.slowness_s = 0.0
+        self.space_bytes = 64 << 30  # see Environment.disk_bytes
 
     def binding(self, path: Path, *, read_only: bool = False) -> SimulatedBinding:
         """Opens the database in the directory `path`. Creates the database if it does not exist,

@@ -9,6 +9,7 @@ import random
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
 from integration.simulator.machine.files import SimulatedFiles
@@ -227,6 +228,7 @@ class Disk(FileSpace, Protocol):
     """The methods of a machine's disk that the environment of a node uses."""
 
     files: SimulatedFiles
+    space_bytes: int
 
     def latency_s(self) -> float:
         """Returns the duration in seconds of the next group of writes and its sync."""
@@ -475,6 +477,9 @@ class SimulatedEnvironment:
             self._process,
             self._node_id,
         )
+
+    def disk_bytes(self, data_dir: Path) -> int:
+        return self._disk.space_bytes
 
     def memory_limits(self) -> list[MemoryLimit]:
         return [MemoryLimit(16 << 30, "RAM")]

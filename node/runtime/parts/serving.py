@@ -44,7 +44,7 @@ class ServingParts:
             times=self.times,
             quota=services.quota,
             downtime=services.downtime,
-            is_overflowing=services.leader_tasks.is_overflowing,
+            is_overflowing=services.is_overflowing,
         )
         self.renewals = EarlyRenewals(core, store, self.writes.reply_early)
         self.reads = ReadRequests(

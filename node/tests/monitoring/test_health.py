@@ -8,6 +8,7 @@ import pytest
 from metastore.health.findings import FREE_BYTES_URGENT
 from metastore.node.monitoring.health import PERIOD_S, SLOW_SYNC, UNSENT_S_MIN, HealthMonitor
 from metastore.node.raft.model import ConfigurationState, RaftRole
+from metastore.node.services.capacity import Capacity
 from metastore.node.storage.disk import SyncLatencies
 
 
@@ -62,7 +63,7 @@ class Observed:
             ),
             lambda: self.now,
             self.lines,
-            quota=SimpleNamespace(used_bytes=10, quota_bytes=5),  # type: ignore[arg-type]
+            quota=SimpleNamespace(used_bytes=10, capacity=Capacity(5)),  # type: ignore[arg-type]
             without_address=lambda: self.without_address,
         )
         self.tick()

@@ -1,6 +1,8 @@
-"""The quota that a node derives from its memory."""
+"""The quota that a node derives from its memory and its disk."""
 
 from dataclasses import replace
+
+import pytest
 
 from metastore.base.system import MemoryLimit
 from metastore.client.pipeline import PIPELINE_BYTES_MAX
@@ -53,3 +55,19 @@ def test_the_log_follows_the_memory_with_any_quota(settings: Settings) -> None:
         capacity = capacity_of(changed, [CONTAINER])
         assert capacity.log_bytes == size_bytes
         assert capacity.waiting_bytes == (64 * MIB if changed.engine == "rocksdb" else 14 * MIB)
+
+
+@pytest.mark.parametrize("quota_bytes", [None, 0, 8 << 30])
+@pytest.mark.parametrize(("engine", "quota_mib"), [("memory", 20), ("rocksdb", 10)])
+def test_the_disk_limits_any_quota_and_its_ceiling(
+    settings: Settings, engine: str, quota_mib: int, quota_bytes: int | None
+) -> None:
+    wanted = capacity_of(replace(settings, engine=engine, quota_bytes=quota_bytes), [CONTAINER])
+    small = wanted.on_disk(208 * MIB, engine)
+    assert (small.quota_bytes, small.source) == (quota_mib * MIB, "disk")
+    assert small.ceiling_bytes == 2 * small.quota_bytes
+    assert small.waiting_bytes < small.quota_bytes / 2
+    assert small.is_derived == wanted.is_derived, "small keys must still fit into the memory"
+    assert small.on_disk(1, engine).quota_bytes > 0
+    assert small.on_disk(0, engine).quota_bytes == wanted.wanted_bytes
+    assert (small.on_disk(1 << 40, engine).source == "disk") == (quota_bytes == 0)

@@ -152,6 +152,9 @@ def store_full(cluster: Statuses) -> Findings:
         advice = space.remedies(store, cluster.symptoms[n], lacks_memory=lacks_memory)
         if full:
             text = f"NOSPACE: {space.usage(store)}, and writes are refused"
+            if used > (ceiling := store.get("ceiling_bytes", 0)) > 0:
+                text += f"; it is at its ceiling of {findings.size(ceiling)}, so running tasks wait"
+                advice += f"; {space.STALLED}"
             yield Finding(cluster.severity(full), text, advice, full)
             return
         if used >= findings.FULL_SHARE * quota > 0:
@@ -165,6 +168,14 @@ def memory_too_small(cluster: Statuses) -> Findings:
     for n, status in cluster.running.items() if cluster.leader else ():
         own, leading = status.get("store", {}), cluster.leader.get("store", {})
         if found := space.memory_problem_or_none(own, leading, cluster.symptoms[n]):
+            yield _of(n, found.text, found.advice, found.severity)
+
+
+@_rule
+def disk_too_small(cluster: Statuses) -> Findings:
+    for n, status in cluster.running.items() if cluster.leader else ():
+        own, leading = status.get("store", {}), cluster.leader.get("store", {})
+        if found := space.disk_problem_or_none(own, leading, cluster.symptoms[n]):
             yield _of(n, found.text, found.advice, found.severity)
 
 
@@ -463,7 +474,9 @@ def disk_space(cluster: Statuses) -> Findings:
         if free_bytes < findings.FREE_BYTES_MIN:
             text = f"the disk of data_dir has only {free_bytes >> 20} MiB left"
             advice = "free space on this disk, because a full disk stops the node"
-            yield _of(n, text, advice, WARNING if free_bytes < findings.FREE_BYTES_URGENT else NOTE)
+            disk_bytes = status.get("store", {}).get("disk_bytes", 0)
+            is_urgent = findings.is_disk_nearly_full(free_bytes, disk_bytes)
+            yield _of(n, text, advice, WARNING if is_urgent else NOTE)
 
 
 @_rule

@@ -5,30 +5,68 @@ from metastore.health.statuses import Status, Symptoms
 
 MEMORY_TOLERANCE = 1.1  # machines of the same type report slightly different amounts of RAM
 SMALL_KEYS_SHARE = 1 / 4  # of the footprint; what a quota that is set counts of small keys
+DISK_TOLERANCE = 1.25  # free space always differs, and the budget for the disk has this margin
+CONVERT = 'convert the store with engine="rocksdb"'
+STALLED = (
+    "if waiting messages alone exceed the ceiling, the workers stall until you make space in one "
+    "of these ways or purge a queue"
+)
 
 
 def is_derived(store: Status) -> bool:
-    """Returns whether the node has derived its quota from its memory."""
+    """Returns whether the node has derived its quota from its memory, and so counts the footprint.
+    The disk can have lowered that quota."""
+    if store.get("quota_source") == "disk":
+        return bool(store["used_bytes"] == store["footprint_bytes"])
     return store.get("quota_source", "") not in ("", "setting", "default")
+
+
+def _quota_setting(symptoms: Symptoms) -> str:
+    return "--quota-backend-bytes" if symptoms.replaces_etcd else "quota_bytes"
 
 
 def usage(store: Status) -> str:
     used, quota = size(store.get("used_bytes", 0)), size(store.get("quota_bytes", 0))
-    text = f"the store uses {used} of its quota of {quota}"
-    if is_derived(store):
-        text += f" (derived from {store['quota_source']}: {size(store['memory_limit_bytes'])})"
-    return text
+    return f"the store uses {used} of its quota of {quota} ({_limit(store)})"
+
+
+def _limit(store: Status) -> str:
+    if store.get("quota_source") == "disk":
+        return f"limited by the disk, which has {size(store['disk_bytes'])} for this node"
+    if is_derived(store) and _is_memory_used_up(store):
+        memory = size(store["memory_limit_bytes"])
+        return f"limited by the memory, derived from {store['quota_source']}: {memory}"
+    return "limited by a setting" if store.get("quota_source") == "setting" else "the default"
+
+
+def _is_memory_used_up(store: Status) -> bool:
+    return bool(0 < store.get("supported_bytes", 0) <= store.get("quota_bytes", 0))
 
 
 def remedies(store: Status, symptoms: Symptoms, *, lacks_memory: bool) -> str:
-    command, setting = "metastore compact", "quota_bytes"
-    if symptoms.replaces_etcd:
-        command, setting = "etcdctl compaction", "--quota-backend-bytes"
+    command = "etcdctl compaction" if symptoms.replaces_etcd else "metastore compact"
     compact = f" and run `{command} REVISION` with the revision of the last deletion"
     delete = f"delete keys{compact if symptoms.keeps_history else ''}"
-    if lacks_memory or 0 < store.get("supported_bytes", 0) <= store.get("quota_bytes", 0):
-        return f"{delete}, give the nodes more memory, or switch to the rocksdb engine"
-    return f"{delete}, or raise {setting} on all nodes"
+    if store.get("quota_source") == "disk":
+        return f"{delete}, or give the nodes more disk space"
+    if lacks_memory or _is_memory_used_up(store):
+        return f"{delete}, give the nodes more memory, or {CONVERT}"
+    return f"{delete}, or raise {_quota_setting(symptoms)} on all nodes"
+
+
+def disk_problem_or_none(own: Status, leading: Status, symptoms: Symptoms) -> Finding | None:
+    """Compares the disk of a follower with the quota of the leader."""
+    supported, quota = own.get("disk_quota_bytes", 0), leading.get("quota_bytes", 0)
+    if not quota > DISK_TOLERANCE * supported > 0:
+        return None
+    text = (
+        f"its disk space ({size(own['disk_bytes'])}) is enough for a quota of {size(supported)}, "
+        f"but the leader's quota is {size(quota)}, so its disk can fill up and stop it"
+    )
+    lower = f"set {_quota_setting(symptoms)} to at most {size(supported)} on all nodes"
+    # Most users of etcd store far less than its default quota.
+    is_remote = symptoms.replaces_etcd and leading["used_bytes"] < FULL_SHARE * supported
+    return Finding(NOTE if is_remote else WARNING, text, f"give it more disk space, or {lower}")
 
 
 def memory_problem_or_none(own: Status, leading: Status, symptoms: Symptoms) -> Finding | None:
@@ -37,11 +75,11 @@ def memory_problem_or_none(own: Status, leading: Status, symptoms: Symptoms) -> 
     if not supported:  # RocksDB
         return None
     text = f"its memory ({size(own['memory_limit_bytes'])}) is enough for {size(supported)} of data"
-    setting = "--quota-backend-bytes" if symptoms.replaces_etcd else "quota_bytes"
+    setting = _quota_setting(symptoms)
 
     def advice(share: float) -> str:
         lower = f"set {setting} to at most {size(int(share * supported))} on all nodes"
-        return f"give it more memory, {lower}, or switch to the rocksdb engine"
+        return f"give it more memory, {lower}, or {CONVERT}"
 
     # A quota that is set does not count the memory of each key, so small keys may not fit.
     if not is_derived(leading) and (footprint := own["footprint_bytes"]) >= FULL_SHARE * supported:

@@ -179,3 +179,30 @@ def test_the_status_of_a_new_leader_never_reports_that_there_is_no_leader() -> N
     simulation.run_for(5)
     assert leaderless_s
     assert not any(leaderless_s)
+
+
+@pytest.mark.parametrize("engine", ["memory", "rocksdb"])
+def test_the_disk_of_the_leader_limits_the_store_and_smaller_disks_are_reported(
+    engine: str,
+) -> None:
+    observed = Observed(engine=engine)
+    cluster = observed.cluster
+    for node in cluster.nodes.values():
+        node.disk.space_bytes = 24 << 20
+    observed.run_for(1.0)
+    with simulated_client(
+        observed.simulation, cluster.networks.clients, cluster.endpoints, "client"
+    ) as client:
+        client.put("first", bytes(500_000))
+        client.put("second", bytes(1_300_000))
+        observed.run_for(1.0)
+        with pytest.raises(RequestRefused, match="space"):
+            client.put("third", b"")
+        assert "limited by the disk" in observed.verdict().summary
+
+        cluster.nodes[observed.leader].disk.space_bytes = 1 << 30
+        observed.run_for(2.0)
+        client.put("third", b"")
+    found = observed.verdict().findings
+    assert {one.rule for one in found} == {"disk_too_small"}
+    assert {n for one in found for n in one.nodes} == {*cluster.nodes} - {observed.leader}

@@ -42,6 +42,11 @@ def store(used_bytes: int) -> dict[str, int]:
     return {"used_bytes": used_bytes, "quota_bytes": 100}
 
 
+def on_volume(size_mib: int, free_mib: int) -> dict[str, Any]:
+    counters = {"disk.free_bytes": free_mib << 20}
+    return {"store": {"disk_bytes": size_mib << 20}, "counters": counters}
+
+
 def memory(supported_bytes: int, **changes: object) -> dict[str, Any]:
     sizes = {"quota_bytes": supported_bytes, "supported_bytes": supported_bytes}
     limit = {"quota_source": "cgroup", "memory_limit_bytes": 4 * supported_bytes}
@@ -131,13 +136,14 @@ def test_the_verdict_needs_only_the_six_basic_status_fields() -> None:
         (
             {f"n{n}": {"alarms": ["NOSPACE"], "store": store(100 + n)} for n in (1, 2, 3)},
             Health.UNAVAILABLE,
-            "NOSPACE: the store uses 101 bytes of its quota of 100 bytes, and writes are refused",
+            "NOSPACE: the store uses 101 bytes of its quota of 100 bytes (the default), and "
+            "writes are refused",
         ),
         (
             {"n1": {"store": store(80)}, "n2": {"store": store(91)}},
             Health.DEGRADED,
-            "the store uses 80 bytes of its quota of 100 bytes, and will refuse writes when it is "
-            "full",
+            "the store uses 80 bytes of its quota of 100 bytes (the default), and will refuse "
+            "writes when it is full",
         ),
         (
             {f"n{n}": {"symptoms": {"crowded_counters": [8, 10]}} for n in (1, 2, 3)},
@@ -205,6 +211,9 @@ DAY_S = 86_400
         ({"age_s": 11}, "warning", "its main loop has not run for 11 s"),
         ({"counters": {"disk.free_bytes": 900 << 20}}, "note", "has only 900 MiB left"),
         ({"counters": {"disk.free_bytes": 10 << 20}}, "warning", "has only 10 MiB left"),
+        (on_volume(64, free_mib=30), "note", "has only 30 MiB left"),
+        (on_volume(64, free_mib=5), "warning", "has only 5 MiB left"),
+        (on_volume(31, free_mib=30), "warning", "has only 30 MiB left"),
         ({"counters": {"disk.free_bytes": 2000 << 20}}, None, ""),
         ({"sync_latency_ms": {"count": 900, "p99": 250.0}}, "note", "latency is 250 ms"),
         ({"sync_latency_ms": {"count": 9, "p99": 250.0}}, None, ""),
@@ -260,7 +269,9 @@ def test_a_node_with_too_little_memory_is_advised_only_a_quota_that_fits() -> No
 def test_the_advice_for_a_derived_quota_is_more_memory_and_not_a_higher_quota() -> None:
     (finding,) = judge(cluster(n1=memory(100, used_bytes=90)), NOW).findings
     assert "derived from cgroup: 400 bytes" in finding.text
+    assert "limited by the memory" in finding.text
     assert "more memory" in finding.advice
+    assert 'engine="rocksdb"' in finding.advice
     assert "quota_bytes" not in finding.advice
 
 
@@ -480,3 +491,26 @@ def test_a_joining_member_is_reported_and_its_leader_id_is_ignored() -> None:
     assert "node 3 is not a voter yet" in verdict.summary
     alone = {"state": "follower", "term": 2, "leader_id": 0, "members": members}
     assert judge({1: alone, 3: joining}, NOW).health is Health.UNAVAILABLE
+
+
+@pytest.mark.parametrize(
+    ("source", "limit", "remedy"),
+    [
+        ("disk", "limited by the disk, which has 1000 bytes", "give the nodes more disk space"),
+        ("setting", "limited by a setting", "raise quota_bytes on all nodes"),
+        ("RAM", "the default", "raise quota_bytes on all nodes"),
+    ],
+)
+def test_the_warning_and_the_advice_name_the_limit(source: str, limit: str, remedy: str) -> None:
+    status = memory(500, **store(80), quota_source=source, disk_bytes=1000)
+    (finding,) = judge(cluster(n1=status), NOW).findings
+    assert limit in finding.text
+    assert finding.advice == f"delete keys, or {remedy}"
+
+
+@pytest.mark.parametrize("used_bytes", [200, 201])
+def test_a_store_at_its_ceiling_is_reported_with_the_ways_out(used_bytes: int) -> None:
+    full = {"alarms": ["NOSPACE"], "store": store(used_bytes) | {"ceiling_bytes": 200}}
+    (finding,) = judge(cluster(n1=full), NOW).findings
+    assert ("ceiling of 200 bytes, so running tasks wait" in finding.text) == (used_bytes > 200)
+    assert ("purge a queue" in finding.advice) == (used_bytes > 200)
