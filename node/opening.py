@@ -28,7 +28,7 @@ from metastore.node.membership.enrollment import alone_or_none
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import Sockets, SystemEnvironment
-from metastore.node.services.capacity import Capacity, DiskBudget
+from metastore.node.services.capacity import Capacity, disk_budget
 from metastore.node.settings.checks import with_node_id
 from metastore.node.settings.schema import NodeSettingsInvalid, PackageMissing, Settings
 from metastore.node.storage.conversion import Conversion, check_space
@@ -129,7 +129,7 @@ def open_engine(settings: Settings, directory: DataDirectory) -> tuple[Store, Du
 
 def _open_rocksdb(settings: Settings, directory: DataDirectory) -> RocksStore:
     path = directory.path / "rocksdb"
-    disk = DiskBudget(measure_disk_bytes(directory.path))
+    disk = disk_budget(measure_disk_bytes(directory.path))
     try:
         if directory.identity.engine == "rocksdb":  # otherwise a conversion is creating the log
             directory.check_log(path / "database")  # the snapshots beside it are no log

@@ -63,6 +63,9 @@ class SnapshotDirectory:
         finally:
             with self._lock:
                 self._exports.remove(meta.index)
+                for path in self._obsolete():
+                    if not path.suffix:  # a checkpoint; the caller has yet to open the file
+                        self._remove(path)
         return self.file_of(meta)
 
     def _provide_file(self, meta: SnapshotMeta) -> None:
@@ -84,9 +87,15 @@ class SnapshotDirectory:
         with self._lock:
             if self.latest is None or self.latest.index <= meta.index:
                 self.latest = meta
-            for path in find_snapshots(self._directory, self._files):
-                if index_of(path) < self.latest.index and index_of(path) not in self._exports:
-                    self._remove(path)
+            for path in self._obsolete():
+                self._remove(path)
+
+    def _obsolete(self) -> list[Path]:
+        newest = self.latest.index if self.latest else 0
+        found = find_snapshots(self._directory, self._files)
+        return [
+            one for one in found if index_of(one) < newest and index_of(one) not in self._exports
+        ]
 
     def _on_unusable_file(self, meta: SnapshotMeta, error: Exception) -> None:
         with self._lock:

@@ -1,10 +1,13 @@
 """Real Celery workers above the quota and at the ceiling. They may wait, but lose nothing."""
 
+import os
 import runpy
 import signal
+import subprocess
+import sys
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -13,8 +16,12 @@ import pytest
 from celery import chord, group, states
 from celery.app.task import Context
 
+import metastore
+from integration import ROOT
 from integration.support.celery_workers import Workers, running_workers
-from integration.support.opened_folders import Programs
+from integration.support.hardware.small_disks import DiskRefused, SmallDisk
+from integration.support.memory_limits import limited_nodes
+from integration.support.opened_folders import Programs, node_of
 from metastore import Client, RequestRefused
 from metastore.client.arguments import to_queue_prefix
 from metastore.testing.waiting import eventually
@@ -36,7 +43,7 @@ app.conf.update(task_acks_late=True)
 def step(name="", result_bytes=0, ballast=""):
     with open(ROOT / "steps", "a") as steps:
         print(name, file=steps)
-    return "r" * result_bytes
+    return os.urandom(result_bytes).hex()[:result_bytes]
 
 @app.task(name="fan_out", shared=False)
 def fan_out(name):
@@ -91,6 +98,14 @@ class Shop(NamedTuple):
     def steps_at_end(self, wait_s: float = WAIT_S) -> Counter[str]:
         eventually("all tasks have run", lambda: not self.has_messages(), wait_s)
         return Counter((self.workers.root / "steps").read_text().split())
+
+    def sizes(self) -> Any:
+        return self.store.admin.status()[1].details["store"]
+
+    def doctor(self) -> str:
+        command = [sys.executable, "-m", "metastore", "--dir", "data", "doctor"]
+        done = subprocess.run(command, cwd=self.workers.root, capture_output=True, text=True)
+        return " ".join(done.stdout.split())
 
     def has_messages(self) -> bool:
         bodies = to_queue_prefix("celery") + BODIES
@@ -173,3 +188,97 @@ def test_only_a_task_in_a_worker_waits_at_the_ceiling(
     assert "cannot store task state" in caplog.text
     with pytest.raises(RequestRefused):
         shop.app.backend.mark_as_done("outside a task", 1)
+
+
+@pytest.mark.long
+@pytest.mark.linux
+@pytest.mark.parametrize("remedy", ["memory", "quota", "conversion", "purge"])
+def test_a_backlog_above_the_ceiling_stalls_until_an_operator_acts(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch, remedy: str
+) -> None:
+    def restart_with_memory(size_bytes: int) -> None:
+        """The node only sees the limit. The next test enforces one."""
+        limits = f"lambda: [system.MemoryLimit(size_bytes={size_bytes}, source='cgroup')]"
+        code = f"from metastore.base import system; system.memory_limits = {limits}"
+        (programs.root / "sitecustomize.py").write_text(code)
+        node_of(programs.folder).kill()
+        shop.store.get("the node has restarted", timeout_s=WAIT_S)
+
+    monkeypatch.setenv("PYTHONPATH", str(programs.root))
+    monkeypatch.syspath_prepend(programs.root)
+    with shop_in(programs.root, programs.open()) as shop:
+        wanted = shop.send_workflows()
+        for _ in range(18):
+            shop.step("", 0, "b" * 800_000).apply_async(queue="bulk")
+        restart_with_memory(96 << 20)  # a quota of 8 MiB
+        shop.workers.wait_for_log(shop.start(), WAITING)
+        advice = shop.doctor()
+        assert "the workers stall" in advice
+        assert 'engine="rocksdb"' in advice
+
+        if remedy == "memory":
+            restart_with_memory(512 << 20)
+        elif remedy == "quota":
+            monkeypatch.setenv("METASTORE_QUOTA_BYTES", str(16 << 20))
+            programs.open()
+        elif remedy == "conversion":
+            programs.open(engine="rocksdb")
+        else:
+            shop.store.queue("bulk").purge()
+        assert shop.steps_at_end() == wanted
+
+
+def run_into_the_ceiling(root: Path, engine: Any, limit: str) -> None:
+    """Fills the quota with workflows, whose results then reach the ceiling. `root` must be in
+    `sys.path`."""
+    with (
+        limited_nodes(root, 256 << 20) as memory,
+        metastore.open(root / "data", engine=engine, timeout_s=WAIT_S) as store,
+        shop_in(root, store) as shop,
+    ):
+        node, wanted, results = node_of(root / "data"), shop.send_workflows(), []
+        assert memory.applies_to(node)
+        size = shop.sizes()["quota_bytes"] // 100
+        for number in range(30):
+            steps = [shop.step(f"large-{number}", size) for _ in range(5)]
+            results += [one.freeze() for one in steps]
+            (steps[0] | group(steps[1:])).delay()
+            wanted[f"large-{number}"] = 5
+        with suppress(RequestRefused):
+            for number in range(1000):
+                store.put(f"old/{number}", os.urandom(size))
+        with pytest.raises(RequestRefused):
+            shop.step().delay()
+        shop.workers.wait_for_log(shop.start(), WAITING)
+        assert f"limited by the {limit}" in shop.doctor()
+
+        store.delete("old/", prefix=True)
+        assert shop.steps_at_end() == wanted
+        assert {len(one.get(WAIT_S)) for one in results} == {size}
+        assert node_of(root / "data") == node, "the node was never killed or stopped"
+
+
+@pytest.mark.long
+@pytest.mark.linux
+def test_workflows_lose_nothing_with_little_memory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.syspath_prepend(tmp_path)
+    run_into_the_ceiling(tmp_path, "memory", "memory")
+
+
+@pytest.mark.long
+@pytest.mark.linux
+@pytest.mark.parametrize("engine", ["memory", "rocksdb"])
+def test_workflows_lose_nothing_on_a_small_volume(tmp_path: Path, engine: str) -> None:
+    try:
+        disk = SmallDisk(tmp_path / "data", 64 << 20)
+    except DiskRefused as reason:
+        pytest.skip(f"no file system can be mounted here: {reason}")
+    with closing(disk):
+        disk.inside.chmod(0o700)
+        call = f"run_into_the_ceiling(Path({str(tmp_path)!r}), {engine!r}, 'disk')"
+        code = f"from integration.frameworks.test_celery_full_store import *; {call}"
+        variables = {k: v for k, v in os.environ.items() if not k.startswith("PYTEST")}
+        command = [*disk.enter, sys.executable, "-c", code]
+        subprocess.run(command, env=variables | {"PYTHONPATH": f"{ROOT}:{tmp_path}"}, check=True)

@@ -227,8 +227,7 @@ class NodeLoop:
     def _propose(self) -> None:
         """Proposes the waiting writes, and requests a read index for the waiting reads."""
         self.node.services.leader_tasks.before_writes()
-        if self.node.has_space_for_writes:
-            self.node.serving.writes.flush()
+        self.node.serving.writes.flush()
         self.node.replication.barrier.flush()
 
     def _carry_out_ready(self, ticks: int) -> bool:

@@ -33,7 +33,6 @@ from metastore.node.services.capacity import Capacity, capacity_of
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity, JoinRefused, NotYetJoined
 from metastore.node.storage.recovery import Recovered, recover
-from metastore.node.storage.snapshot_policy import Backpressure
 
 
 class Node:
@@ -224,13 +223,6 @@ class Node:
     @property
     def capacity(self) -> Capacity:
         return self.services.quota.capacity
-
-    @property
-    def has_space_for_writes(self) -> bool:
-        """Whether the disk's budget lets the waiting writes enter the log now."""
-        policy = self.replication.snapshots.policy
-        is_applied = self.core.uncommitted_bytes <= policy.disk.burst_bytes
-        return is_applied and policy.backpressure() is not Backpressure.ALL_WRITES
 
     def _follow_disk_space(self) -> None:
         settings, snapshots = self.settings, self.replication.snapshots

@@ -40,39 +40,27 @@ DISK_PER_WRITE_BUFFER_BYTE = 256
 
 
 class DiskBudget(NamedTuple):
-    """The shares of the disk space (storage/volume.py). Without a known size, none is a limit."""
+    """The shares of the disk space (storage/volume.py)."""
 
-    size_bytes: int = 0
-    engine: str = "memory"
+    size_bytes: int  # 0 if unknown, in which case no share is a limit
+    quota_bytes: int  # the largest quota whose ceiling fits
+    history_bytes: int  # of a full store, while its compaction is behind
+    log_bytes: int  # after the newest complete snapshot
+    burst_bytes: int  # of a batch of writes, and of the unapplied ones
+    write_buffer_bytes: int  # of RocksDB, which the sizes of its WAL and files follow
 
-    def _share(self, divisor: int) -> int:
-        usable_bytes = (self.size_bytes or sys.maxsize) - DISK_FIXED_BYTES
-        return max(DISK_USABLE_BYTES_MIN, usable_bytes) // divisor
 
-    @property
-    def quota_bytes(self) -> int:
-        """The largest quota whose ceiling fits."""
-        return self._share(DISK_PER_QUOTA_BYTE[self.engine])
-
-    @property
-    def log_bytes(self) -> int:
-        """The limit for the log after the newest complete snapshot."""
-        return self._share(DISK_PER_LOG_BYTE[self.engine])
-
-    @property
-    def history_bytes(self) -> int:
-        """The limit for the history of a full store while its compaction is behind."""
-        return self.quota_bytes // 2
-
-    @property
-    def burst_bytes(self) -> int:
-        """The limit for waiting writes, and for unapplied ones. No other share counts them yet."""
-        return self._share(DISK_PER_BURST_BYTE)
-
-    @property
-    def write_buffer_bytes(self) -> int:
-        """The limit for RocksDB's write buffer, which the sizes of its WAL and files follow."""
-        return self._share(DISK_PER_WRITE_BUFFER_BYTE)
+def disk_budget(size_bytes: int = 0, engine: str = "memory") -> DiskBudget:
+    usable_bytes = max(DISK_USABLE_BYTES_MIN, (size_bytes or sys.maxsize) - DISK_FIXED_BYTES)
+    quota_bytes = usable_bytes // DISK_PER_QUOTA_BYTE[engine]
+    return DiskBudget(
+        size_bytes,
+        quota_bytes,
+        history_bytes=quota_bytes // 2,
+        log_bytes=usable_bytes // DISK_PER_LOG_BYTE[engine],
+        burst_bytes=usable_bytes // DISK_PER_BURST_BYTE,
+        write_buffer_bytes=usable_bytes // DISK_PER_WRITE_BUFFER_BYTE,
+    )
 
 
 class Capacity(NamedTuple):
@@ -82,7 +70,7 @@ class Capacity(NamedTuple):
     wanted_by: str = "setting"  # or "default", or the source of the memory limit
     memory_limit_bytes: int = 0  # 0 for RocksDB, whose data need not fit into memory
     supported_bytes: int = 0  # the largest footprint that fits into this memory
-    disk: DiskBudget = DiskBudget()
+    disk: DiskBudget = disk_budget()
 
     @property
     def quota_bytes(self) -> int:
@@ -96,7 +84,7 @@ class Capacity(NamedTuple):
         return self.wanted_by if self.quota_bytes == self.wanted_bytes else "disk"
 
     def on_disk(self, size_bytes: int, engine: str) -> "Capacity":
-        return self._replace(disk=DiskBudget(size_bytes, engine))
+        return self._replace(disk=disk_budget(size_bytes, engine))
 
     @property
     def is_derived(self) -> bool:
@@ -130,8 +118,7 @@ class Capacity(NamedTuple):
     def waiting_bytes(self) -> int:
         """The limit for the writes that wait for the disk, or on a follower for the leader. Each is
         in memory several times, and the quota does not count it yet."""
-        in_memory_bytes = max(WAITING_BYTES_MIN, self._fitted(WAITING_BYTES_MAX, 8))
-        return min(in_memory_bytes, self.disk.burst_bytes)
+        return max(WAITING_BYTES_MIN, self._fitted(WAITING_BYTES_MAX, 8))
 
     @property
     def uncommitted_bytes(self) -> int:

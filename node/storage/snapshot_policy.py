@@ -17,7 +17,7 @@ from metastore.engines.costs import (
     SnapshotSize,
 )
 from metastore.engines.store import Store
-from metastore.node.services.capacity import DiskBudget
+from metastore.node.services.capacity import disk_budget
 from metastore.node.settings.schema import Settings
 
 REPLAY_S_MIN = 0.5  # a shorter replay is not worth a snapshot
@@ -64,7 +64,7 @@ class SnapshotPolicy:
         self.is_automatic = settings.snapshot_entries is None and settings.snapshot_bytes is None
         self._entries_max = settings.snapshot_entries or FIXED_ENTRIES
         self.bytes_max = settings.snapshot_bytes or log_bytes
-        self.disk = DiskBudget()  # the node keeps it up to date
+        self.disk = disk_budget()  # the node keeps it up to date
         self.replay_s_min = REPLAY_S_MIN  # the simulator lowers both
         self.stop_gain_s_min = STOP_GAIN_S_MIN
         self._tick_s = settings.tick_ms / 1000

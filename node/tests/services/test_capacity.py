@@ -66,7 +66,7 @@ def test_the_disk_limits_any_quota_and_its_ceiling(
     small = wanted.on_disk(208 * MIB, engine)
     assert (small.quota_bytes, small.source) == (quota_mib * MIB, "disk")
     assert small.ceiling_bytes == 2 * small.quota_bytes
-    assert small.waiting_bytes < small.quota_bytes / 2
+    assert small.disk.burst_bytes < small.quota_bytes / 2
     assert small.is_derived == wanted.is_derived, "small keys must still fit into the memory"
     assert small.on_disk(1, engine).quota_bytes > 0
     assert small.on_disk(0, engine).quota_bytes == wanted.wanted_bytes

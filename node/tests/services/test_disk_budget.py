@@ -103,12 +103,16 @@ def test_writes_wait_for_a_snapshot_that_may_not_fit_and_resume_if_it_fails(node
 
 
 def test_writes_wait_until_a_burst_is_applied(node: Runtime) -> None:
-    ask(node, 1, schema.encode_request([schema.put(b"a", bytes(300 * KIB))]))
+    """A refusal instead would reorder the writes of a pipeline."""
+    for number in range(2):
+        ask(node, number, schema.encode_request([schema.put(b"a", bytes(300 * KIB))]))
     assert is_proposed(node)
-    ask(node, 2, put(1))
     assert not is_proposed(node)
-    node.settle()
-    assert node.has_space_for_writes
+    assert not node.writes.has_more
+    assert node.core.uncommitted_bytes < 400 * KIB
+    for _ in range(2):
+        node.settle()
+    assert results(node) == [0, 1]
 
 
 def test_the_history_of_a_full_store_is_limited_by_the_disk(node: Runtime) -> None:

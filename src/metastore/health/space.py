@@ -6,7 +6,6 @@ from metastore.health.statuses import Status, Symptoms
 MEMORY_TOLERANCE = 1.1  # machines of the same type report slightly different amounts of RAM
 SMALL_KEYS_SHARE = 1 / 4  # of the footprint; what a quota that is set counts of small keys
 DISK_TOLERANCE = 1.25  # free space always differs, and the budget for the disk has this margin
-CONVERT = 'convert the store with engine="rocksdb"'
 STALLED = (
     "if waiting messages alone exceed the ceiling, the workers stall until you make space in one "
     "of these ways or purge a queue"
@@ -23,6 +22,13 @@ def is_derived(store: Status) -> bool:
 
 def _quota_setting(symptoms: Symptoms) -> str:
     return "--quota-backend-bytes" if symptoms.replaces_etcd else "quota_bytes"
+
+
+def _conversion(store: Status) -> str:
+    """The same disk allows RocksDB only half the quota, and there is no conversion back."""
+    lacks_disk = 0 < store.get("disk_quota_bytes", 0) < 4 * store.get("supported_bytes", 0)
+    first = "enlarge the disk to 20 times the quota that you need and " if lacks_disk else ""
+    return f'{first}convert the store with engine="rocksdb"'
 
 
 def usage(store: Status) -> str:
@@ -50,7 +56,7 @@ def remedies(store: Status, symptoms: Symptoms, *, lacks_memory: bool) -> str:
     if store.get("quota_source") == "disk":
         return f"{delete}, or give the nodes more disk space"
     if lacks_memory or _is_memory_used_up(store):
-        return f"{delete}, give the nodes more memory, or {CONVERT}"
+        return f"{delete}, give the nodes more memory, or {_conversion(store)}"
     return f"{delete}, or raise {_quota_setting(symptoms)} on all nodes"
 
 
@@ -79,7 +85,7 @@ def memory_problem_or_none(own: Status, leading: Status, symptoms: Symptoms) -> 
 
     def advice(share: float) -> str:
         lower = f"set {setting} to at most {size(int(share * supported))} on all nodes"
-        return f"give it more memory, {lower}, or {CONVERT}"
+        return f"give it more memory, {lower}, or {_conversion(own)}"
 
     # A quota that is set does not count the memory of each key, so small keys may not fit.
     if not is_derived(leading) and (footprint := own["footprint_bytes"]) >= FULL_SHARE * supported:

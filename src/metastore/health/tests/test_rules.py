@@ -266,6 +266,13 @@ def test_a_node_with_too_little_memory_is_advised_only_a_quota_that_fits() -> No
     assert "set quota_bytes to at most 20 bytes" in too_small.advice
 
 
+def test_a_conversion_is_advised_only_with_enough_disk_space() -> None:
+    for disk_quota_bytes in (150, 1000):
+        store = memory(100, used_bytes=90, disk_quota_bytes=disk_quota_bytes)
+        (finding,) = judge(cluster(n1=store), NOW).findings
+        assert ("enlarge the disk" in finding.advice) == (disk_quota_bytes == 150)
+
+
 def test_the_advice_for_a_derived_quota_is_more_memory_and_not_a_higher_quota() -> None:
     (finding,) = judge(cluster(n1=memory(100, used_bytes=90)), NOW).findings
     assert "derived from cgroup: 400 bytes" in finding.text
