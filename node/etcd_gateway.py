@@ -28,7 +28,7 @@ from metastore.node.settings.gateway import EtcdSettings, gateway_flag
 from metastore.node.settings.schema import PackageMissing, Settings
 from metastore.transport.addresses import NodeAddress, parse_bind_address
 
-NEEDED_PACKAGES = ("google.protobuf",)
+NEEDED_PACKAGES = ("google.protobuf", "hpack", "hyperframe")
 TEMPORARY_FOLDER = "temporary"  # below the data directory
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.5, 10.0
 HEALTHY_S = 30.0  # a gateway that ran this long is restarted with the shortest backoff
@@ -40,11 +40,13 @@ STOP_S = 3.0  # for pending requests; then the gateway is killed, because the no
 
 def check_installed(settings: Settings) -> None:
     """Raises PackageMissing if the settings require a gateway but a package for it is missing."""
-    if not settings.etcd:
-        return
-    missing = [package for package in NEEDED_PACKAGES if not _is_installed(package)]
-    if missing:
+    if settings.etcd and (missing := missing_packages()):
         raise PackageMissing("etcd", ",".join(settings.etcd), missing[0], "etcd")
+
+
+def missing_packages() -> list[str]:
+    """Returns the packages that every gateway needs and that are not installed."""
+    return [package for package in NEEDED_PACKAGES if not _is_installed(package)]
 
 
 def _is_installed(package: str) -> bool:

@@ -36,7 +36,7 @@ STATUS_TIMEOUT_S = 20
 FAST = {"sync": "never", "heartbeat_ms": 100, "election_timeout_ms": 1000}
 WITHOUT_EXTRAS = """
 import sys
-extras = ("bcrypt", "cryptography", "google", "grpc", "jwt", "rocksdict", "yaml")
+extras = "bcrypt cryptography google grpc hpack hyperframe jwt rocksdict yaml".split()
 sys.modules.update(dict.fromkeys(extras))  # an import of them then fails
 from metastore.cli.main import main
 main()

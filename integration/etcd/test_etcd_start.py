@@ -17,6 +17,7 @@ from urllib.request import urlopen
 
 import grpc
 import pytest
+from hyperframe.frame import SettingsFrame
 
 from integration.etcd.etcd_starts import METASTORE, EtcdLike, members, post
 from integration.etcd.services.compared_systems import stub
@@ -25,7 +26,6 @@ from integration.support.etcd_tools import done
 from integration.support.gateways import GatewayCluster, get_json, is_healthy
 from integration.support.node_keys import Keyring
 from integration.support.node_processes import LOOPBACK
-from metastore.etcd.http2.frames import Setting
 from metastore.etcd.protocol.messages import rpc
 from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually
@@ -137,7 +137,9 @@ def test_a_node_with_the_flags_of_vitess_is_found_by_its_urls(
 
     with socket.create_connection((LOOPBACK, int(url.rpartition(":")[2])), 30) as connection:
         connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-        assert struct.pack(">HI", Setting.MAX_CONCURRENT_STREAMS, 1000) in connection.recv(1000)
+        assert struct.pack(">HI", SettingsFrame.MAX_CONCURRENT_STREAMS, 1000) in connection.recv(
+            1000
+        )
 
     for endpoint in (url, etcds.peers["a"].removeprefix("http://")):
         command = [*METASTORE, "--endpoints", endpoint, "status", "-o", "json"]

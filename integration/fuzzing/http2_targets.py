@@ -2,7 +2,8 @@
 
 import gzip
 from collections.abc import Sequence
-from typing import Any
+
+from hpack import Decoder
 
 from integration.fuzzing.mutation import Parts
 from integration.fuzzing.targets import Target, each, of_one
@@ -10,8 +11,14 @@ from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.grpc import heads
 from metastore.etcd.grpc.framing import MessageReader, framed
 from metastore.etcd.http2.connection import DataReceived, Failed, Opened, ServerConnection
-from metastore.etcd.http2.fields import FieldsInvalid, HpackDecoder, write_fields
-from metastore.etcd.http2.frames import HEADER_BYTES, PREFACE, FrameType, encode_frame, read_header
+from metastore.etcd.http2.fields import read_fields, write_fields
+from metastore.etcd.http2.frames import (
+    HEADER_BYTES,
+    PREFACE,
+    ConnectionFailed,
+    FrameType,
+    encode_frame,
+)
 from metastore.etcd.http2.requests import RequestMalformed
 from metastore.etcd.limits import METADATA_BYTES_MAX, message_bytes_max
 from metastore.etcd.protocol.messages import rpc
@@ -46,17 +53,14 @@ def targets() -> Sequence[Target]:
     return (
         Target("http2 connection", _conversations(), _serve, (Over,)),
         Target(
-            "http2 header fields",
-            each(_BLOCK, _SIZE_OF_TABLE + _BLOCK, b"\x40\x01a\x01b\xbe", _HUFFMAN),
-            of_one(_read_fields),
-            (FieldsInvalid,),
-            lambda fields: (write_fields(fields),),
-        ),
-        Target(
             "grpc request head",
-            each(_BLOCK, write_fields([*FIELDS, (b"grpc-encoding", b"gzip"), (b"token", b"t")])),
+            each(
+                _SIZE_OF_TABLE + _BLOCK,
+                b"\x83\x86" + _HUFFMAN + b"\xbe",
+                write_fields([*FIELDS, (b"grpc-encoding", b"gzip"), (b"token", b"t")]),
+            ),
             of_one(_read_head),
-            (FieldsInvalid, RequestMalformed),
+            (ConnectionFailed, RequestMalformed),
         ),
         Target(
             "grpc messages",
@@ -111,22 +115,14 @@ def _serve(parts: Parts) -> None:
 def _check_frames(output: bytes) -> None:
     place = 0
     while place < len(output):
-        high, low, *_ = read_header(output, place)
-        place += HEADER_BYTES + (high << 16 | low)
+        place += HEADER_BYTES + int.from_bytes(output[place : place + 3])
     if place != len(output):
         raise AssertionError("the last frame is cut off")
 
 
-def _read_fields(block: bytes) -> Any:
-    is_longer_than_any = len(block) > 2 * METADATA_BYTES_MAX
-    fields = None if is_longer_than_any else HpackDecoder().read(block, METADATA_BYTES_MAX)
-    if fields is None:
-        raise FieldsInvalid("too large")
-    return fields
-
-
 def _read_head(block: bytes) -> None:
-    heads.head_reader(heads.Methods(()), Caller())(_read_fields(block))
+    fields = read_fields(Decoder(METADATA_BYTES_MAX), block[:METADATA_BYTES_MAX])
+    heads.head_reader(heads.Methods(()), Caller())(fields)
 
 
 def _read_messages(parts: Parts) -> None:

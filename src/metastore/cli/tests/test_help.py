@@ -204,12 +204,21 @@ def test_completing_a_command_name_imports_no_subcommand() -> None:
 def test_the_help_of_all_commands_needs_no_extra() -> None:
     code = (
         "import sys\n"
-        "extras = ('aiohttp', 'bcrypt', 'google', 'jwt', 'rocksdict', 'yaml')\n"
+        "extras = 'aiohttp bcrypt google hpack hyperframe jwt rocksdict yaml'.split()\n"
         "sys.modules.update(dict.fromkeys(extras))\n"  # an import of them then fails
         "from metastore.cli import manual\n"
         "manual.page()\n"
     )
     subprocess.run([sys.executable, "-c", code], check=True)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("package", ["google.protobuf", "hpack", "hyperframe"])
+def test_the_gateway_command_names_a_missing_package_and_its_extra(package: str) -> None:
+    code = f"import sys; sys.modules[{package!r}] = None; import metastore.cli.main as m; m.main()"
+    command = [sys.executable, "-c", code, "gateway", "--node", "127.0.0.1"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert f"{package} is not installed; pip install 'metastore-raft[etcd]'" in done.stderr
 
 
 def test_the_options_of_serve_are_completed_for_doctor_but_not_listed() -> None:

@@ -1,18 +1,20 @@
 """The server side of an HTTP/2 connection: converts bytes to events, and responses to bytes.
 
-Enforces every rule of RFC 9113 that a client can violate, and throttles a client whose frames cause
-work without making a request. A flood never closes the connection, because a client that cancels
-many calls may also have watches on it.
+hyperframe parses and validates each frame. This module enforces the rules of RFC 9113 that depend
+on the state of the connection, and throttles a client whose frames cause work without making a
+request. A flood never closes the connection, because a client that cancels many calls may also have
+watches on it.
 """
 
-import struct
 from collections.abc import Callable, Sequence
-from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Generic, NamedTuple, TypeAlias, TypeVar
+
+from hyperframe import frame as wire
+from hyperframe.exceptions import HyperframeError, InvalidDataError, InvalidFrameError
 
 from metastore.etcd.http2.fields import EMPTY_TABLE, TABLE_BYTES_DEFAULT, Field
 from metastore.etcd.http2.frames import (
     FRAME_BYTES_DEFAULT,
-    FRAME_BYTES_MAX,
     HEADER_BYTES,
     PREFACE,
     STREAM_ID_MAX,
@@ -22,10 +24,7 @@ from metastore.etcd.http2.frames import (
     FrameFlag,
     FrameType,
     Http2Error,
-    Setting,
     encode_frame,
-    read_header,
-    unpadded,
 )
 from metastore.etcd.http2.requests import Blocks, RequestMalformed
 from metastore.etcd.http2.sending import Sending, Stream, reset
@@ -33,16 +32,16 @@ from metastore.etcd.http2.sending import Sending, Stream, reset
 T = TypeVar("T")
 
 # Frames without a request that a client may send in one second. Each frame costs some microseconds,
-# so a flood of them costs a few per cent of a core.
+# so a flood of them costs about a tenth of a core.
 CONTROL_FRAMES_PER_S = 10_000
 # A reset counts as several frames, because the request may already have reached the node.
 RESET_COST = 3
 YOUNG_S = 0.1  # a reset of an older stream is an ordinary cancelled or late call
+# After parsing for this long, a connection yields to the others. A single read can contain enough
+# header blocks to occupy the event loop for a second.
+TURN_S = 0.025
 _WINDOW_REFILL_BYTES = 1 << 30
-
-_WHOLE_REQUEST = FrameFlag.END_HEADERS | FrameFlag.END_STREAM
-_U32 = struct.Struct(">I")
-_SETTING = struct.Struct(">HI")
+_STANDARD_TYPES = frozenset(FrameType)
 
 
 class Opened(NamedTuple, Generic[T]):
@@ -116,15 +115,13 @@ class ServerConnection(Generic[T]):
         # Frames that carry no request
         self._control_count = 0
         self._control_since = clock()
-        self._is_throttled = False
+        self._paused_until: float | None = None
+        settings = {
+            wire.SettingsFrame.MAX_CONCURRENT_STREAMS: streams_max,
+            wire.SettingsFrame.MAX_HEADER_LIST_SIZE: fields_bytes_max,
+        }
         self._sending.output += (
-            encode_frame(
-                FrameType.SETTINGS,
-                0,
-                0,
-                _SETTING.pack(Setting.MAX_CONCURRENT_STREAMS, streams_max)
-                + _SETTING.pack(Setting.MAX_HEADER_LIST_SIZE, fields_bytes_max),
-            ),
+            wire.SettingsFrame(settings=settings).serialize(),
             # The windows of single streams limit the client, see `widen_window`.
             _window_update(0, WINDOW_MAX - WINDOW_DEFAULT),
         )
@@ -141,9 +138,10 @@ class ServerConnection(Generic[T]):
 
     @property
     def throttle_s_or_none(self) -> float | None:
-        """The seconds until more frames are processed, if the client has sent too many. The caller
-        must stop reading for that long and then call `receive`, even without new bytes."""
-        return max(0.0, self._control_since + 1.0 - self._clock()) if self._is_throttled else None
+        """The seconds until more frames are processed: the rest of the second after a flood, or 0
+        after TURN_S of work. The caller must stop reading for that long, let other connections run,
+        and then call `receive`, even without new bytes."""
+        return None if self._paused_until is None else max(0.0, self._paused_until - self._clock())
 
     @property
     def has_output(self) -> bool:
@@ -159,13 +157,18 @@ class ServerConnection(Generic[T]):
         if self._is_over:
             return ()
         events = self._events = []
-        if self._is_throttled:
-            self._on_control(0)
+        self._paused_until = None
+        self._on_control(0)  # pauses again if the second of a flood is not over
         try:
             self._unread = self._read(self._unread + data if self._unread else data)
         except ConnectionFailed as error:
             self._end(error.code, error.reason)
-            events.append(Failed(error.code, error.reason))
+        except InvalidFrameError as error:
+            self._end(Http2Error.FRAME_SIZE_ERROR, str(error))
+        except InvalidDataError as error:
+            self._end(Http2Error(error.error_code), str(error))
+        except HyperframeError as error:
+            self._end(Http2Error.PROTOCOL_ERROR, str(error))
         return events
 
     # Responses
@@ -204,8 +207,8 @@ class ServerConnection(Generic[T]):
     # Reading
 
     def _read(self, data: bytes) -> bytes:
-        """Returns the bytes that must wait: an incomplete frame, or the rest of a flood."""
-        offset, end, blocks = 0, len(data), self._blocks
+        """Returns the bytes that must wait: an incomplete frame, or everything after a pause."""
+        offset, end, view = 0, len(data), memoryview(data)
         if not self._has_preface:
             if not data.startswith(PREFACE):
                 if PREFACE.startswith(data):
@@ -215,53 +218,63 @@ class ServerConnection(Generic[T]):
                 )
             self._has_preface = True
             offset = len(PREFACE)
-        while end - offset >= HEADER_BYTES and not self._is_throttled:
-            high, low, kind, flags, stream_id = read_header(data, offset)
-            size = high << 16 | low
-            if size > FRAME_BYTES_DEFAULT:
-                raise ConnectionFailed(
-                    Http2Error.FRAME_SIZE_ERROR, f"frame too large ({size} bytes)"
-                )
+        turn_end = self._clock() + TURN_S
+        while end - offset >= HEADER_BYTES and self._paused_until is None:
             start = offset + HEADER_BYTES
+            frame, size = wire.Frame.parse_frame_header(view[offset:start])
+            if size > FRAME_BYTES_DEFAULT:
+                raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, f"frame too large: {size}")
             if start + size > end:
                 break
             offset = start + size
-            payload = data[start:offset]
-            stream_id &= STREAM_ID_MAX
-            if blocks.open_stream and (
-                kind != FrameType.CONTINUATION or stream_id != blocks.open_stream
-            ):
-                raise ConnectionFailed(
-                    Http2Error.PROTOCOL_ERROR, "header block interrupted by another frame"
-                )
-            if kind == FrameType.DATA:
-                self._on_data(flags, stream_id, payload)
-            elif kind == FrameType.HEADERS:
-                if flags | FrameFlag.END_STREAM == _WHOLE_REQUEST and stream_id > self._last_id:
-                    # The usual case: all fields of a new request in one frame.
-                    self._open(stream_id, payload, bool(flags & FrameFlag.END_STREAM))
-                else:
-                    self._on_headers(flags, stream_id, payload)
-            else:
+            if frame.type in _STANDARD_TYPES:  # extensions are ignored, even if they are malformed
+                frame.parse_body(view[start:offset])
+            if not isinstance(frame, (wire.DataFrame, wire.HeadersFrame)):
                 self._on_control()
-                handler = _HANDLERS.get(kind)
-                if handler is not None:
-                    handler(self, flags, stream_id, payload)
+            if whole := self._blocks.joined_or_none(frame):
+                self._on_frame(whole)
+            if self._clock() > turn_end and self._paused_until is None:
+                self._paused_until = turn_end
         return data[offset:]
 
-    def _on_data(self, flags: int, stream_id: int, payload: bytes) -> None:
-        size = len(payload)
+    def _on_frame(self, frame: wire.Frame) -> None:
+        """Handles a frame. A client's GOAWAY and priorities need no action."""
+        stream_id = frame.stream_id
+        if isinstance(frame, wire.DataFrame):
+            self._on_data(stream_id, frame.data, frame.body_len, "END_STREAM" in frame.flags)
+        elif isinstance(frame, wire.Priority) and frame.depends_on == stream_id:
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "stream depends on itself")
+        elif isinstance(frame, wire.HeadersFrame):
+            handle = self._open if stream_id > self._last_id else self._on_trailers
+            handle(stream_id, frame.data, "END_STREAM" in frame.flags)
+        elif isinstance(frame, wire.WindowUpdateFrame):
+            self._on_window_update(stream_id, frame.window_increment)
+        elif isinstance(frame, wire.RstStreamFrame):
+            self._on_reset(stream_id)
+        elif isinstance(frame, wire.SettingsFrame) and "ACK" not in frame.flags:
+            self._on_settings(frame)
+        elif isinstance(frame, wire.PingFrame) and "ACK" not in frame.flags:
+            reply = encode_frame(FrameType.PING, FrameFlag.ACK, 0, frame.opaque_data)
+            self._sending.output.append(reply)
+        elif isinstance(frame, (wire.ContinuationFrame, wire.PushPromiseFrame)):
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, f"unexpected {type(frame).__name__}")
+
+    def _stream_or_none(self, stream_id: int) -> Stream | None:
+        """Returns None if the stream has ended. Fails the connection if it was never open."""
+        if stream_id > self._last_id:
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, f"stream {stream_id} is not open")
+        return self._streams.get(stream_id)
+
+    def _on_data(self, stream_id: int, payload: bytes, size: int, is_complete: bool) -> None:
+        """Handles a DATA frame. `size` includes the padding, which counts for flow control."""
         self._received_bytes += size
         if self._received_bytes >= _WINDOW_REFILL_BYTES:
             self._sending.output.append(_window_update(0, self._received_bytes))
             self._received_bytes = 0
-        if flags & FrameFlag.PADDED:
-            payload = unpadded(payload)
-        stream = self._streams.get(stream_id)
+        stream = self._stream_or_none(stream_id)
         if stream is None or not stream.is_receiving:
             self._on_closed_stream(stream_id)
             return
-        is_complete = bool(flags & FrameFlag.END_STREAM)
         stream.receive_window -= size
         if stream.receive_window < 0:
             self._fail(stream_id, Http2Error.FLOW_CONTROL_ERROR)
@@ -272,36 +285,8 @@ class ServerConnection(Generic[T]):
             self._on_control()
         self._events.append(DataReceived(stream_id, payload, is_complete))
 
-    def _on_headers(self, flags: int, stream_id: int, payload: bytes) -> None:
-        if flags & FrameFlag.PADDED:
-            payload = unpadded(payload)
-        if flags & FrameFlag.PRIORITY:
-            if len(payload) < 5:
-                raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "truncated priority")
-            if _U32.unpack_from(payload)[0] & STREAM_ID_MAX == stream_id:
-                raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "stream depends on itself")
-            payload = payload[5:]
-        if stream_id == 0:
-            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "HEADERS without a stream")
-        if flags & FrameFlag.END_HEADERS:
-            self._on_block(flags, stream_id, payload)
-        else:
-            self._blocks.begin(stream_id, flags, payload)
-
-    def _on_continuation(self, flags: int, stream_id: int, payload: bytes) -> None:
-        if not self._blocks.open_stream:
-            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "CONTINUATION without HEADERS")
-        self._blocks.go_on(payload)
-        if flags & FrameFlag.END_HEADERS:
-            first_flags, block = self._blocks.complete()
-            self._on_block(first_flags, stream_id, block)
-
-    def _on_block(self, flags: int, stream_id: int, block: bytes) -> None:
-        is_complete = bool(flags & FrameFlag.END_STREAM)
-        if stream_id > self._last_id:
-            self._open(stream_id, block, is_complete)
-            return
-        fields = self._blocks.read(block)
+    def _on_trailers(self, stream_id: int, block: bytes, is_complete: bool) -> None:
+        fields, _ = self._blocks.read(block)
         stream = self._streams.get(stream_id)
         if stream is None and fields and fields[0][0].startswith(b":"):
             # Only trailers can cross the end of their stream. This is a new request.
@@ -310,7 +295,7 @@ class ServerConnection(Generic[T]):
             self._on_closed_stream(stream_id)
         elif not is_complete:
             self._fail(stream_id, Http2Error.PROTOCOL_ERROR)
-        else:  # trailers; gRPC clients send no fields in them
+        else:  # gRPC clients send no fields in trailers
             stream.is_receiving = False
             self._events.append(DataReceived(stream_id, b"", True))
 
@@ -319,15 +304,12 @@ class ServerConnection(Generic[T]):
             raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "stream ID must be odd")
         self._last_id = stream_id
         try:
-            request = self._blocks.request_or_none(block)
+            request = self._blocks.request(block)
         except RequestMalformed:
             self._fail(stream_id, Http2Error.PROTOCOL_ERROR)
             return
         if stream_id > self._accepted_id_max:
             return  # sent before the client received the GOAWAY; the client repeats it elsewhere
-        if request is None:
-            self._fail(stream_id, Http2Error.ENHANCE_YOUR_CALM)
-            return
         if len(self._streams) >= self._streams_max:
             self._fail(stream_id, Http2Error.REFUSED_STREAM)
             return
@@ -338,9 +320,7 @@ class ServerConnection(Generic[T]):
 
     def _on_closed_stream(self, stream_id: int) -> None:
         """Handles a frame of a stream that has ended. Such a frame can arrive after the server has
-        ended the stream. Fails the connection if the stream was never open."""
-        if stream_id == 0 or stream_id > self._last_id:
-            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, f"stream {stream_id} is not open")
+        ended the stream."""
         if stream_id <= self._accepted_id_max:
             self._fail(stream_id, Http2Error.STREAM_CLOSED, cost=1)
 
@@ -350,92 +330,44 @@ class ServerConnection(Generic[T]):
         self._control_count += cost
         if self._control_count > CONTROL_FRAMES_PER_S:
             now = self._clock()
-            self._is_throttled = now - self._control_since < 1.0
-            if not self._is_throttled:
+            if now - self._control_since < 1.0:
+                self._paused_until = self._control_since + 1.0
+            else:
                 self._control_count, self._control_since = 0, now
 
-    def _on_priority(self, _: int, stream_id: int, payload: bytes) -> None:
-        if stream_id == 0:
-            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "PRIORITY without a stream")
-        if len(payload) != 5:
-            self._fail(stream_id, Http2Error.FRAME_SIZE_ERROR)
-        elif _U32.unpack_from(payload)[0] & STREAM_ID_MAX == stream_id:
-            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "stream depends on itself")
-
-    def _on_reset(self, _: int, stream_id: int, payload: bytes) -> None:
-        if len(payload) != 4:
-            raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "invalid RST_STREAM length")
-        if stream_id == 0 or stream_id > self._last_id:
-            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, f"stream {stream_id} is not open")
-        stream = self._streams.pop(stream_id, None)
-        if stream is not None:
+    def _on_reset(self, stream_id: int) -> None:
+        if stream := self._stream_or_none(stream_id):
+            del self._streams[stream_id]
             self._events.append(Abandoned(stream_id))
             if self._clock() - stream.opened_s < YOUNG_S:
                 self._on_control(RESET_COST)
 
-    def _on_settings(self, flags: int, stream_id: int, payload: bytes) -> None:
+    def _on_settings(self, frame: wire.SettingsFrame) -> None:
         self._has_settings = True
-        if stream_id:
-            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "SETTINGS on a stream")
-        if len(payload) % _SETTING.size or (flags & FrameFlag.ACK and payload):
-            raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "truncated SETTINGS")
-        if flags & FrameFlag.ACK:
-            return
-        # A later value replaces an earlier one. Each change of the windows visits all streams.
-        for name, value in dict(_SETTING.iter_unpack(payload)).items():
-            if name == Setting.ENABLE_PUSH and value > 1:
-                raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "ENABLE_PUSH must be 0 or 1")
-            if name == Setting.HEADER_TABLE_SIZE and value < TABLE_BYTES_DEFAULT:
+        for name, value in frame.settings.items():
+            if name == frame.HEADER_TABLE_SIZE and value < TABLE_BYTES_DEFAULT:
                 # The encoder uses no table, but must confirm the smaller size (RFC 7541, 4.2).
                 self._sending.table_update = EMPTY_TABLE
-            elif name == Setting.INITIAL_WINDOW_SIZE:
-                self._on_control(len(self._streams))
+            elif name == frame.INITIAL_WINDOW_SIZE:
+                self._on_control(len(self._streams))  # the change visits every stream
                 self._sending.change_windows(value)
-            elif name == Setting.MAX_FRAME_SIZE:
-                if not FRAME_BYTES_DEFAULT <= value <= FRAME_BYTES_MAX:
-                    raise ConnectionFailed(
-                        Http2Error.PROTOCOL_ERROR, f"invalid MAX_FRAME_SIZE {value}"
-                    )
+            elif name == frame.MAX_FRAME_SIZE:
                 self._sending.frame_bytes_max = value
         # The ACK comes before any data that only the new windows allow.
         self._sending.output.append(encode_frame(FrameType.SETTINGS, FrameFlag.ACK, 0))
         self._sending.send_queued()
 
-    def _on_push_promise(self, *_: object) -> None:
-        raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "PUSH_PROMISE from a client")
-
-    def _on_ping(self, flags: int, stream_id: int, payload: bytes) -> None:
-        if stream_id:
-            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "PING on a stream")
-        if len(payload) != 8:
-            raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "invalid PING length")
-        if not flags & FrameFlag.ACK:
-            self._sending.output.append(encode_frame(FrameType.PING, FrameFlag.ACK, 0, payload))
-
-    def _on_go_away(self, _: int, stream_id: int, payload: bytes) -> None:
-        """Checks the frame. The client will open no more streams, so no other action is needed."""
-        if stream_id or len(payload) < 8:
-            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "malformed GOAWAY")
-
-    def _on_window_update(self, _: int, stream_id: int, payload: bytes) -> None:
-        if len(payload) != 4:
-            raise ConnectionFailed(Http2Error.FRAME_SIZE_ERROR, "malformed WINDOW_UPDATE")
-        more = _U32.unpack(payload)[0] & STREAM_ID_MAX
+    def _on_window_update(self, stream_id: int, more: int) -> None:
         if stream_id == 0:
             self._sending.window += more
-            if more == 0:
-                raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "WINDOW_UPDATE of 0 bytes")
             if self._sending.window > WINDOW_MAX:
                 raise ConnectionFailed(
                     Http2Error.FLOW_CONTROL_ERROR, "flow-control window too large"
                 )
-        elif stream_id > self._last_id:
-            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, f"stream {stream_id} is not open")
-        elif (stream := self._streams.get(stream_id)) is not None:
+        elif stream := self._stream_or_none(stream_id):
             stream.send_window += more
-            if more == 0 or stream.send_window > WINDOW_MAX:
-                code = Http2Error.FLOW_CONTROL_ERROR if more else Http2Error.PROTOCOL_ERROR
-                self._fail(stream_id, code)
+            if stream.send_window > WINDOW_MAX:
+                self._fail(stream_id, Http2Error.FLOW_CONTROL_ERROR)
                 return
             self._sending.queue_up(stream)
         self._sending.send_queued()
@@ -453,7 +385,7 @@ class ServerConnection(Generic[T]):
         self._on_control(cost)
 
     def _go_away(self, code: Http2Error, reason: str) -> None:
-        payload = _U32.pack(self._last_id) + _U32.pack(code) + reason.encode()
+        payload = self._last_id.to_bytes(4) + code.to_bytes(4) + reason.encode()
         self._sending.output.append(encode_frame(FrameType.GOAWAY, 0, 0, payload))
 
     def _end(self, code: Http2Error, reason: str) -> None:
@@ -462,19 +394,8 @@ class ServerConnection(Generic[T]):
         self._streams.clear()
         self._sending.stop()
         self._go_away(code, reason)
+        self._events.append(Failed(code, reason))
 
 
 def _window_update(stream_id: int, size: int) -> bytes:
-    return encode_frame(FrameType.WINDOW_UPDATE, 0, stream_id, _U32.pack(size))
-
-
-_HANDLERS: "dict[int, Callable[[ServerConnection[Any], int, int, bytes], None]]" = {
-    FrameType.PRIORITY: ServerConnection._on_priority,
-    FrameType.RST_STREAM: ServerConnection._on_reset,
-    FrameType.SETTINGS: ServerConnection._on_settings,
-    FrameType.PUSH_PROMISE: ServerConnection._on_push_promise,
-    FrameType.PING: ServerConnection._on_ping,
-    FrameType.GOAWAY: ServerConnection._on_go_away,
-    FrameType.WINDOW_UPDATE: ServerConnection._on_window_update,
-    FrameType.CONTINUATION: ServerConnection._on_continuation,
-}
+    return encode_frame(FrameType.WINDOW_UPDATE, 0, stream_id, size.to_bytes(4))

@@ -1,4 +1,7 @@
-"""The constants and frames of HTTP/2 (RFC 9113, sections 4, 6 and 7)."""
+"""The constants of HTTP/2, and the encoding of outgoing frames (RFC 9113, sections 4, 6 and 7).
+
+The dashboard imports this module, so it must work without the [etcd] extra.
+"""
 
 import struct
 from enum import IntEnum
@@ -6,14 +9,12 @@ from enum import IntEnum
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HEADER_BYTES = 9
 # (high byte of the length, the rest of it, type, flags, stream)
-read_header = struct.Struct(">BHBBI").unpack_from
 write_header = struct.Struct(">BHBBI").pack
 
 STREAM_ID_MAX = (1 << 31) - 1
 WINDOW_MAX = (1 << 31) - 1
 WINDOW_DEFAULT = (1 << 16) - 1
 FRAME_BYTES_DEFAULT = 1 << 14
-FRAME_BYTES_MAX = (1 << 24) - 1
 
 
 class FrameType(IntEnum):
@@ -35,34 +36,21 @@ class FrameFlag(IntEnum):
     ACK = 0x1
     END_STREAM = 0x1
     END_HEADERS = 0x4
-    PADDED = 0x8
-    PRIORITY = 0x20
-
-
-class Setting(IntEnum):
-    HEADER_TABLE_SIZE = 1
-    ENABLE_PUSH = 2
-    MAX_CONCURRENT_STREAMS = 3
-    INITIAL_WINDOW_SIZE = 4
-    MAX_FRAME_SIZE = 5
-    MAX_HEADER_LIST_SIZE = 6
 
 
 class Http2Error(IntEnum):
+    """The error codes that the server sends."""
+
     NO_ERROR = 0
     PROTOCOL_ERROR = 1
     INTERNAL_ERROR = 2
     FLOW_CONTROL_ERROR = 3
-    SETTINGS_TIMEOUT = 4
     STREAM_CLOSED = 5
     FRAME_SIZE_ERROR = 6
     REFUSED_STREAM = 7
     CANCEL = 8
     COMPRESSION_ERROR = 9
-    CONNECT_ERROR = 10
     ENHANCE_YOUR_CALM = 11
-    INADEQUATE_SECURITY = 12
-    HTTP_1_1_REQUIRED = 13
 
 
 class ConnectionFailed(Exception):
@@ -77,10 +65,3 @@ class ConnectionFailed(Exception):
 def encode_frame(kind: int, flags: int, stream_id: int, payload: bytes = b"") -> bytes:
     size = len(payload)
     return write_header(size >> 16, size & 0xFFFF, kind, flags, stream_id) + payload
-
-
-def unpadded(payload: bytes) -> bytes:
-    """Returns the payload of a PADDED frame without the padding. Raises ConnectionFailed."""
-    if not payload or payload[0] >= len(payload):
-        raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "padding exceeds the frame length")
-    return payload[1 : len(payload) - payload[0]]

@@ -4,7 +4,10 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Generic, NamedTuple, TypeVar
 
-from metastore.etcd.http2.fields import Field, FieldsInvalid, HpackDecoder
+from hpack import Decoder
+from hyperframe.frame import ContinuationFrame, Frame, HeadersFrame
+
+from metastore.etcd.http2.fields import Field, read_fields
 from metastore.etcd.http2.frames import ConnectionFailed, Http2Error
 
 _PSEUDO = (b":method", b":scheme", b":path", b":authority")
@@ -15,6 +18,7 @@ FORBIDDEN_FIELDS = frozenset(
     (b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade")
 )
 
+CONTINUATIONS_MAX = 64  # per block; the largest block needs 4 full frames
 REQUESTS_KEPT = 64
 KEPT_BLOCK_BYTES_MAX = 1024
 
@@ -65,54 +69,48 @@ class Blocks(Generic[T]):
     def __init__(self, read_request: Callable[[Sequence[Field]], T], fields_bytes_max: int) -> None:
         self._read_request = read_request
         self._fields_bytes_max = fields_bytes_max
-        self._decoder = HpackDecoder()
-        self._requests: dict[bytes, T] = {}
-        self._requests_as_of = 0  # changes of the decoder's table
-        self._parts: list[bytes] = []
-        self._bytes = 0
-        self._flags = 0
-        self.open_stream = 0  # the stream of an incomplete block, or 0
+        self._decoder = Decoder(max_header_list_size=fields_bytes_max)
+        self._requests: dict[bytes, T] = {}  # valid until the decoder's table changes
+        self._parts: list[HeadersFrame | ContinuationFrame] = []  # of an incomplete block
 
-    def begin(self, stream_id: int, flags: int, part: bytes) -> None:
-        """Starts a block that continues in other frames."""
-        self.open_stream, self._flags = stream_id, flags
-        self._parts, self._bytes = [part], len(part)
-
-    def go_on(self, part: bytes) -> None:
-        """Adds the next part of the block. Raises ConnectionFailed if the block is too large."""
-        self._parts.append(part)
-        self._bytes += len(part)
-        if self._bytes > 2 * self._fields_bytes_max:
-            raise ConnectionFailed(Http2Error.ENHANCE_YOUR_CALM, "header fields are too large")
-
-    def complete(self) -> tuple[int, bytes]:
-        """Returns the flags of the first frame and the whole block."""
-        block, self._parts, self.open_stream = b"".join(self._parts), [], 0
-        return self._flags, block
-
-    def request_or_none(self, block: bytes) -> T | None:
-        """Returns None if the fields are too large. Raises RequestMalformed, ConnectionFailed."""
-        decoder = self._decoder
-        if self._requests_as_of == decoder.changes_count:
-            request = self._requests.get(block)
-            if request is not None:
-                return request
-        changes_count = decoder.changes_count
-        fields = self.read(block)
-        if fields is None:
+    def joined_or_none(self, frame: Frame) -> Frame | None:
+        """Merges CONTINUATION frames into their HEADERS frame, and returns other frames unchanged.
+        Returns None while a block is incomplete. Raises ConnectionFailed."""
+        parts = self._parts
+        if not parts:
+            if not isinstance(frame, HeadersFrame) or "END_HEADERS" in frame.flags:
+                return frame
+        elif not isinstance(frame, ContinuationFrame) or frame.stream_id != parts[0].stream_id:
+            raise ConnectionFailed(Http2Error.PROTOCOL_ERROR, "header block was interrupted")
+        if len(parts) > CONTINUATIONS_MAX:
+            raise ConnectionFailed(Http2Error.ENHANCE_YOUR_CALM, "too many CONTINUATION frames")
+        parts.append(frame)
+        if sum(len(part.data) for part in parts) > self._fields_bytes_max:
+            raise ConnectionFailed(Http2Error.ENHANCE_YOUR_CALM, "header block is too large")
+        if "END_HEADERS" not in frame.flags:
             return None
+        self._parts = []
+        parts[0].data = b"".join(part.data for part in parts)
+        return parts[0]
+
+    def request(self, block: bytes) -> T:
+        """Returns the request in the block. Raises RequestMalformed, ConnectionFailed."""
+        request = self._requests.get(block)
+        if request is not None:
+            return request
+        fields, is_repeatable = self.read(block)
         request = self._read_request(fields)
-        if changes_count == decoder.changes_count and len(block) <= KEPT_BLOCK_BYTES_MAX:
-            if self._requests_as_of != changes_count or len(self._requests) >= REQUESTS_KEPT:
-                self._requests.clear()
-                self._requests_as_of = changes_count
+        if is_repeatable and len(block) <= KEPT_BLOCK_BYTES_MAX:
             self._requests[block] = request
         return request
 
-    def read(self, block: bytes) -> Sequence[Field] | None:
-        """Decodes a block. Every block must be decoded, because later blocks can refer to it.
-        Returns None if the fields are too large. Raises ConnectionFailed."""
-        try:
-            return self._decoder.read(block, self._fields_bytes_max)
-        except FieldsInvalid as error:
-            raise ConnectionFailed(Http2Error.COMPRESSION_ERROR, str(error)) from None
+    def read(self, block: bytes) -> tuple[Sequence[Field], bool]:
+        """Returns the fields, and whether the block left the table unchanged. Every block must be
+        decoded, because later blocks can refer to it. Raises ConnectionFailed."""
+        table = self._decoder.header_table
+        before = table.maxsize, table.dynamic_entries.copy()
+        fields = read_fields(self._decoder, block)
+        is_repeatable = before == (table.maxsize, table.dynamic_entries)
+        if not is_repeatable or len(self._requests) >= REQUESTS_KEPT:
+            self._requests.clear()
+        return fields, is_repeatable

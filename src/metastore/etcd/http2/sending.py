@@ -3,7 +3,6 @@
 Used by connection.py.
 """
 
-import struct
 from collections import deque
 from collections.abc import Callable
 
@@ -20,7 +19,6 @@ from metastore.etcd.http2.frames import (
 )
 
 _WHOLE_TRAILERS = FrameFlag.END_HEADERS | FrameFlag.END_STREAM
-_U32 = struct.Struct(">I")
 NO_TRAILERS = b"\x80"  # ends a response like trailers do; no valid block has these bytes
 
 
@@ -144,10 +142,6 @@ class Sending:
 
     def change_windows(self, size: int) -> None:
         """Changes the windows of new streams and of all open streams. Raises ConnectionFailed."""
-        if size > WINDOW_MAX:
-            raise ConnectionFailed(
-                Http2Error.FLOW_CONTROL_ERROR, f"invalid INITIAL_WINDOW_SIZE {size}"
-            )
         more, self.window_of_new = size - self.window_of_new, size
         for stream in self._streams.values():
             stream.send_window += more
@@ -219,4 +213,4 @@ class Sending:
 
 
 def reset(stream_id: int, code: Http2Error) -> bytes:
-    return encode_frame(FrameType.RST_STREAM, 0, stream_id, _U32.pack(code))
+    return encode_frame(FrameType.RST_STREAM, 0, stream_id, code.to_bytes(4))

@@ -168,7 +168,7 @@ async def test_a_client_that_violates_http2_receives_the_reason_and_is_disconnec
     async with connected() as (server, (reader, writer)):
         writer.write(encode_frame(FrameType.PING, 0, 0, b"short"))
         answer = await reader.read()
-        assert answer.endswith(b"PING length")
+        assert b"PING" in answer
         await until(lambda: len(server._connections) == 0)
 
 

@@ -1,6 +1,7 @@
 """Tests the headers of requests and the encoding of a status."""
 
 import pytest
+from hpack import Decoder
 
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.grpc.heads import (
@@ -12,7 +13,7 @@ from metastore.etcd.grpc.heads import (
     refusal_block,
     timeout_of,
 )
-from metastore.etcd.http2.fields import Field, HpackDecoder
+from metastore.etcd.http2.fields import Field, read_fields
 
 PUT = "/etcdserverpb.KV/Put"
 
@@ -54,7 +55,7 @@ def test_a_malformed_timeout_header_is_refused(text: bytes) -> None:
 
 def test_an_error_text_is_percent_encoded_in_the_grpc_message_header() -> None:
     fault = ApiError(Status.UNKNOWN, "100 % naïve\n")
-    fields = dict(HpackDecoder().read(failure_block(fault), 1000) or ())
+    fields = dict(read_fields(Decoder(), failure_block(fault)))
     assert fields == {b"grpc-status": b"2", b"grpc-message": b"100 %25 na%C3%AFve%0A"}
-    fields = dict(HpackDecoder().read(refusal_block(fault, b"405"), 1000) or ())
+    fields = dict(read_fields(Decoder(), refusal_block(fault, b"405")))
     assert fields[b":status"] == b"405"

@@ -1,5 +1,6 @@
 """Tests that a violation of RFC 9113 ends the stream or the connection, as the RFC requires."""
 
+import itertools
 import struct
 
 import pytest
@@ -7,13 +8,17 @@ import pytest
 from metastore.etcd.http2.connection import (
     CONTROL_FRAMES_PER_S,
     RESET_COST,
+    TURN_S,
     Abandoned,
     DataReceived,
     Failed,
     Flushed,
+    Opened,
+    ServerConnection,
 )
 from metastore.etcd.http2.fields import write_fields
 from metastore.etcd.http2.frames import PREFACE, FrameType, Http2Error, encode_frame
+from metastore.etcd.http2.requests import CONTINUATIONS_MAX, read_request
 from metastore.etcd.tests.http2.http2_talk import (
     BLOCK,
     HEADERS,
@@ -37,6 +42,7 @@ def setting(name: int, value: int) -> bytes:
     return encode_frame(FrameType.SETTINGS, 0, 0, struct.pack(">HI", name, value))
 
 
+# Of the checks in the libraries, this covers each type of exception, and what older versions miss.
 ENDS_CONNECTION = {
     "not HTTP/2": (b"GET / HTTP/1.1\r\n\r\n", Http2Error.PROTOCOL_ERROR),
     "a large frame": (b"\x01\x00\x00\x00\x00\x00\x00\x00\x01", Http2Error.FRAME_SIZE_ERROR),
@@ -48,10 +54,6 @@ ENDS_CONNECTION = {
     ),
     "an even stream": (
         encode_frame(FrameType.HEADERS, END_HEADERS, 2, BLOCK),
-        Http2Error.PROTOCOL_ERROR,
-    ),
-    "fields of no stream": (
-        encode_frame(FrameType.HEADERS, END_HEADERS, 0, BLOCK),
         Http2Error.PROTOCOL_ERROR,
     ),
     "a stream that depends on itself": (
@@ -74,6 +76,18 @@ ENDS_CONNECTION = {
         encode_frame(FrameType.HEADERS, END_HEADERS, 1, b"\x80"),
         Http2Error.COMPRESSION_ERROR,
     ),
+    "a long integer": (
+        encode_frame(FrameType.HEADERS, END_HEADERS, 1, b"\xff" + b"\x80" * 3000 + b"\x01"),
+        Http2Error.COMPRESSION_ERROR,
+    ),
+    "three table size updates": (
+        encode_frame(FrameType.HEADERS, END_HEADERS, 1, b"\x20\x3f\xe1\x1f\x3f\x0a" + BLOCK),
+        Http2Error.COMPRESSION_ERROR,
+    ),
+    "a small block that expands beyond the limit": (
+        encode_frame(FrameType.HEADERS, END_HEADERS, 1, BLOCK + b"\x90" * 300),
+        Http2Error.ENHANCE_YOUR_CALM,
+    ),
     "a frame between header fields": (
         encode_frame(FrameType.HEADERS, 0, 1, BLOCK)
         + encode_frame(FrameType.PING, 0, 0, b"8bytes!!"),
@@ -88,50 +102,17 @@ ENDS_CONNECTION = {
         encode_frame(FrameType.CONTINUATION, END_HEADERS, 1, b""),
         Http2Error.PROTOCOL_ERROR,
     ),
-    "PRIORITY without a stream": (
-        encode_frame(FrameType.PRIORITY, 0, 0, bytes(5)),
-        Http2Error.PROTOCOL_ERROR,
-    ),
     "a reset of a new stream": (
         encode_frame(FrameType.RST_STREAM, 0, 1, u32(8)),
         Http2Error.PROTOCOL_ERROR,
     ),
-    "a reset without a code": (
-        OPEN + encode_frame(FrameType.RST_STREAM, 0, 1, b"\0"),
-        Http2Error.FRAME_SIZE_ERROR,
-    ),
-    "SETTINGS on a stream": (
-        encode_frame(FrameType.SETTINGS, 0, 1),
-        Http2Error.PROTOCOL_ERROR,
-    ),
-    "truncated SETTINGS": (
-        encode_frame(FrameType.SETTINGS, 0, 0, bytes(5)),
-        Http2Error.FRAME_SIZE_ERROR,
-    ),
-    "settings acknowledged with a setting": (
-        encode_frame(FrameType.SETTINGS, 1, 0, bytes(6)),
-        Http2Error.FRAME_SIZE_ERROR,
-    ),
-    "a push that is neither on nor off": (setting(2, 2), Http2Error.PROTOCOL_ERROR),
     "a window that is too large": (setting(4, 1 << 31), Http2Error.FLOW_CONTROL_ERROR),
     "frames that are too small": (setting(5, 100), Http2Error.PROTOCOL_ERROR),
     "a promise": (
         encode_frame(FrameType.PUSH_PROMISE, 0, 1, u32(2)),
         Http2Error.PROTOCOL_ERROR,
     ),
-    "PING on a stream": (
-        encode_frame(FrameType.PING, 0, 1, bytes(8)),
-        Http2Error.PROTOCOL_ERROR,
-    ),
     "a short ping": (encode_frame(FrameType.PING, 0, 0, b"x"), Http2Error.FRAME_SIZE_ERROR),
-    "a farewell of a stream": (
-        encode_frame(FrameType.GOAWAY, 0, 1, bytes(8)),
-        Http2Error.PROTOCOL_ERROR,
-    ),
-    "a window that stays": (
-        encode_frame(FrameType.WINDOW_UPDATE, 0, 0, u32(0)),
-        Http2Error.PROTOCOL_ERROR,
-    ),
     "a window that overflows": (
         encode_frame(FrameType.WINDOW_UPDATE, 0, 0, u32((1 << 31) - 1)),
         Http2Error.FLOW_CONTROL_ERROR,
@@ -205,17 +186,9 @@ ENDS_STREAM = {
     ),
     "fields in the middle": (OPEN + OPEN, Http2Error.PROTOCOL_ERROR),
     "fields after its end": (ENDED + ENDED, Http2Error.STREAM_CLOSED),
-    "a window that stays": (
-        OPEN + encode_frame(FrameType.WINDOW_UPDATE, 0, 1, u32(0)),
-        Http2Error.PROTOCOL_ERROR,
-    ),
     "a window that overflows": (
         OPEN + encode_frame(FrameType.WINDOW_UPDATE, 0, 1, u32((1 << 31) - 1)),
         Http2Error.FLOW_CONTROL_ERROR,
-    ),
-    "a priority that is cut off": (
-        OPEN + encode_frame(FrameType.PRIORITY, 0, 1, b"x"),
-        Http2Error.FRAME_SIZE_ERROR,
     ),
 }
 
@@ -239,8 +212,9 @@ def test_the_invalid_authorities_that_clients_of_etcd_send_are_accepted(authorit
     assert opened(greeted().receive(encode_frame(FrameType.HEADERS, END_HEADERS, 1, block))) == [1]
 
 
-def test_frames_of_unknown_types_are_ignored() -> None:
-    assert greeted().receive(encode_frame(99, 0xFF, 7, b"later")) == []
+@pytest.mark.parametrize("kind", [10, 99], ids=["ALTSVC", "unknown"])
+def test_extension_frames_are_ignored(kind: int) -> None:
+    assert greeted().receive(encode_frame(kind, 0xFF, 7, b"later")) == []
 
 
 def test_a_ping_is_acknowledged_and_an_acknowledgement_is_ignored() -> None:
@@ -296,6 +270,26 @@ def test_a_shutdown_finishes_open_streams_and_ignores_new_ones() -> None:
         (FrameType.HEADERS, END_HEADERS | END_STREAM, 1),
     ]
     assert connection.streams_count == 0
+
+
+def requests(*blocks: bytes) -> bytes:
+    return b"".join(
+        encode_frame(FrameType.HEADERS, END_HEADERS, 2 * i + 1, block)
+        for i, block in enumerate(blocks)
+    )
+
+
+def test_a_block_can_begin_with_two_table_size_updates() -> None:
+    assert opened(greeted().receive(requests(b"\x20\x3f\xe1\x1f" + BLOCK))) == [1]
+
+
+def test_a_request_is_cached_only_while_the_hpack_table_is_unchanged() -> None:
+    add_a, add_b = BLOCK + b"\x40\x05token\x01a", BLOCK + b"\x40\x05token\x01b"
+    second_newest = BLOCK + b"\xbf"
+    data = requests(add_a, add_b, second_newest, second_newest, add_b, second_newest)
+    heads = [event.request for event in greeted().receive(data) if isinstance(event, Opened)]
+    assert b"".join(dict(head.fields)[b"token"] for head in heads) == b"abaabb"
+    assert heads[2] is heads[3]
 
 
 # Attacks
@@ -381,8 +375,28 @@ def test_an_endless_header_block_ends_the_connection() -> None:
     ]
 
 
-def test_too_large_header_fields_fail_only_their_own_request() -> None:
-    connection = greeted(fields_bytes_max=1000)
-    block = BLOCK + write_fields([(b"token", b"t" * 1000)])
-    assert opened(connection.receive(encode_frame(FrameType.HEADERS, END_HEADERS, 1, block))) == []
-    assert opened(connection.receive(encode_frame(FrameType.HEADERS, END_HEADERS, 3, BLOCK))) == [3]
+@pytest.mark.parametrize(
+    ("count", "outcome"), [(CONTINUATIONS_MAX, Opened), (CONTINUATIONS_MAX + 1, Failed)]
+)
+def test_the_number_of_continuation_frames_is_limited(count: int, outcome: type) -> None:
+    [event] = greeted().receive(
+        encode_frame(FrameType.HEADERS, 0, 1, BLOCK)
+        + encode_frame(FrameType.CONTINUATION, 0, 1) * (count - 1)
+        + encode_frame(FrameType.CONTINUATION, END_HEADERS, 1)
+    )
+    assert isinstance(event, outcome)
+
+
+def test_the_reason_for_an_invalid_block_does_not_quote_the_block() -> None:
+    [event] = greeted().receive(requests(b"\x00" + b"\xff" * 9 + b"secret"))
+    assert isinstance(event, Failed)
+    assert "secret" not in event.reason
+
+
+def test_a_connection_yields_when_its_turn_is_over() -> None:
+    slow_clock = itertools.count(0.0, 2 * TURN_S).__next__
+    connection = ServerConnection(read_request, slow_clock)
+    assert opened(connection.receive(PREFACE + requests(BLOCK, BLOCK))) == [1]
+    assert connection.throttle_s_or_none == 0.0
+    assert opened(connection.receive(b"")) == [3]
+    assert (connection.receive(b""), connection.throttle_s_or_none) == ([], None)
