@@ -11,7 +11,6 @@
     consistency/               compares the replicas
     access/, settings/         keys and permissions; the settings
     monitoring/                status and log messages
-    offline/                   tools for the data directory of a stopped node
 
 Several of these folders share codec.py (the messages between nodes), replies.py (the replies to
 clients), member_record.py (the member list), ticks.py (the time), read_barrier.py (the read index)

@@ -21,11 +21,11 @@ from integration.support.node_processes import BOTH_ENGINES, SOCKETS, NodeProces
 from integration.support.replicas import details
 from metastore.node.codec import decode_messages, encode_messages
 from metastore.node.member_record import MemberRecord
-from metastore.node.offline.restore import new_identity, opened_engine
 from metastore.node.raft.messages import RequestVote, RequestVoteReply
 from metastore.node.settings.values import parse_cluster_id
 from metastore.node.storage.identity import new_data_directory
 from metastore.node.storage.recovery import recover
+from metastore.offline.restore import new_identity, opened_engine
 from metastore.testing.waiting import eventually
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.peers.peer_transport import PeerTransport

@@ -1,7 +1,7 @@
 """Restores and recoveries of a deployment, while a program with the real client keeps running.
 
 The main property is: tokens only grow. Also, no lease id repeats, and the program notices each new
-timeline. The steps are those of node/offline/, on simulated disks.
+timeline. The steps are those of offline/, on simulated disks.
 """
 
 from collections.abc import Iterator, Sequence
@@ -23,7 +23,7 @@ from metastore.engines.snapshots.snapshot_format import SnapshotReader
 from metastore.engines.store import Store
 from metastore.node.member_record import membership_of
 from metastore.node.membership.address_book import to_record
-from metastore.node.offline import recover, restore
+from metastore.offline import recover, restore
 
 Backup = tuple[SnapshotMeta, bytes]
 NOTICE_S_MAX = 7.0  # for an idle program, after the new timeline has served another one

@@ -12,11 +12,11 @@ import pytest
 from integration.support.hardware.open_directories import copy_open_directory
 from metastore.engines.contract import LogRecord
 from metastore.node.member_record import MemberRecord
-from metastore.node.offline.restore import opened_engine
-from metastore.node.offline.verify import CheckedPart, Integrity, verify_directory
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.storage.recovery import recover
 from metastore.node.tests.bootstrap import initial_members
+from metastore.offline.restore import opened_engine
+from metastore.offline.verify import CheckedPart, Integrity, verify_directory
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import (
     CompareResult,

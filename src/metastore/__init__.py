@@ -6,6 +6,7 @@
     testing/       the test kit
     cli/           the `metastore` command
     gateway/       the process that serves the etcd API and the dashboard for a node
+    offline/       tools for the data directory of a stopped node
     etcd/          the etcd v3 API
     dashboard/     the web dashboard
     node/          one node: Raft, and the loop that drives it

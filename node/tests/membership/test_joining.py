@@ -15,7 +15,6 @@ from metastore.engines.durable_log import DurableLog
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.store import Store
 from metastore.node.member_record import Membership
-from metastore.node.offline.restore import opened_engine
 from metastore.node.raft.messages import Message
 from metastore.node.raft.model import (
     Change,
@@ -33,6 +32,7 @@ from metastore.node.tests.bootstrap import bootstrapped_by, initial_members
 from metastore.node.tests.data_directories import ENGINES
 from metastore.node.tests.driven_node import Runtime, ask, put
 from metastore.node.tests.restarts import entries, entry, indexes
+from metastore.offline.restore import opened_engine
 
 LEADERS = bootstrapped_by(1, 2, 3)
 Opened: TypeAlias = AbstractContextManager[tuple[Store, DurableLog]]

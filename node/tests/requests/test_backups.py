@@ -15,7 +15,6 @@ from metastore.engines.memory.store import MemoryStore
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.store import Store
 from metastore.node.member_record import Membership
-from metastore.node.offline.restore import check_backup
 from metastore.node.requests.backups import (
     BACKUPS_MAX,
     IDLE_MS_MAX,
@@ -25,6 +24,7 @@ from metastore.node.requests.backups import (
 )
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX, BOOTSTRAP_TERM
 from metastore.node.tests.data_directories import CONTENTS, LAST_INDEX, REVISION, entries, quiet
+from metastore.offline.restore import check_backup
 from metastore.transport.protocol.envelope import BackupRequest, Fetch
 
 TICK_MS = 100

@@ -25,7 +25,6 @@ from metastore.engines.store import Store
 from metastore.engines.tests.rocksdb_files import binding_params
 from metastore.node import logs, opening
 from metastore.node.exit_codes import NodeExitCode, describe
-from metastore.node.offline.restore import opened_engine
 from metastore.node.raft.model import NO_LIMIT
 from metastore.node.settings.schema import NodeSettingsInvalid, Settings
 from metastore.node.settings.sources import load
@@ -50,6 +49,7 @@ from metastore.node.tests.data_directories import (
     entries,
     make_directory,
 )
+from metastore.offline.restore import opened_engine
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol import schema
 

@@ -11,8 +11,6 @@ import pytest
 from integration.support.hardware.open_directories import copy_open_directory
 from metastore.engines.contract import StorageDamaged
 from metastore.node import logs, opening
-from metastore.node.offline.restore import opened_engine
-from metastore.node.offline.verify import Integrity
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import SystemEnvironment
 from metastore.node.settings.schema import Settings
@@ -28,6 +26,8 @@ from metastore.node.tests.data_directories import (
     findings,
     make_directory,
 )
+from metastore.offline.restore import opened_engine
+from metastore.offline.verify import Integrity
 from metastore.transport.peers.peer_handshake import BootstrapId
 
 engines = pytest.mark.parametrize("engine", ENGINES)

@@ -24,8 +24,8 @@ from metastore.client import ops
 from metastore.client.cluster.backups import BackupFacts, NotCurrent, fetch_backup
 from metastore.client.errors import Unavailable
 from metastore.engines.contract import FromLaterRelease
-from metastore.node.offline.directory import BAD, is_damage
-from metastore.node.offline.restore import check_backup
+from metastore.offline.directory import BAD, is_damage
+from metastore.offline.restore import check_backup
 
 
 @click.command()

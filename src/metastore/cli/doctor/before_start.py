@@ -21,13 +21,13 @@ from metastore.cli.doctor.disk import check_disk
 from metastore.health.findings import CERTIFICATE_DAYS_MIN, ERROR, NOTE, WARNING, Finding
 from metastore.node.access.node_keys import read_security
 from metastore.node.etcd_gateway import check_installed
-from metastore.node.offline.directory import held
 from metastore.node.opening import check_engine
 from metastore.node.settings import this_machine
 from metastore.node.settings.checks import is_loopback
 from metastore.node.settings.schema import NodeSettingsInvalid, PackageMissing, Settings
 from metastore.node.settings.sources import from_flags, unknown_variables
 from metastore.node.storage.identity import DataDirectoryLocked, DataDirectoryUnusable
+from metastore.offline.directory import held
 from metastore.transport.addresses import check_listening, parse_bind_address
 from metastore.transport.errors import ListenFailed, SecretFileInvalid
 

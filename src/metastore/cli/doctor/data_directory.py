@@ -9,12 +9,12 @@ from metastore.base.trusted_paths import open_to_read
 from metastore.engines.contract import FromLaterRelease
 from metastore.engines.snapshots.snapshot_format import is_snapshot
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding, duration
-from metastore.node.offline.directory import NOT_READ, identity_of, text_of
-from metastore.node.offline.etcd.bolt import is_etcd_snapshot
-from metastore.node.offline.verify import Integrity, verify_directory, verify_file
 from metastore.node.opening import check_secret
 from metastore.node.settings.schema import NodeSettingsInvalid, Settings
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, DataDirectoryLocked
+from metastore.offline.directory import NOT_READ, identity_of, text_of
+from metastore.offline.etcd.bolt import is_etcd_snapshot
+from metastore.offline.verify import Integrity, verify_directory, verify_file
 
 _ADVICE = {
     Integrity.WARNING: "no action is needed: the node repairs this when it starts",

@@ -16,7 +16,7 @@ from metastore.cli.terminal.outputs import (
     report,
 )
 from metastore.cli.terminal.printing import progress_bar
-from metastore.node.offline.directory import (
+from metastore.offline.directory import (
     BAD,
     ProtobufMissing,
     check_protobuf,
@@ -47,7 +47,7 @@ def convert(ctx: click.Context, backup: Path, target: Path) -> None:
     except ProtobufMissing as error:
         click.echo(f"metastore: nothing was converted: {error}", err=True)
         ctx.exit(ExitCode.UNAVAILABLE)
-    from metastore.node.offline.etcd.export import export_snapshot
+    from metastore.offline.etcd.export import export_snapshot
 
     with output_file(target) as file:
         try:

@@ -1,4 +1,4 @@
-"""The commands for the data directory of a stopped node. The code is in node/offline.
+"""The commands for the data directory of a stopped node. The code is in metastore.offline.
 
 inspection  `metastore inspect` shows the contents, or verifies them
 restore     `metastore restore` creates a member of a new cluster from a backup, and

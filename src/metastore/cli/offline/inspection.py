@@ -17,10 +17,10 @@ from metastore.cli.terminal.printing import (
     progress_bar,
     write_item,
 )
-from metastore.node.offline.directory import BAD, NOT_READ, is_damage, text_of
-from metastore.node.offline.inspection import Selection, inspect_directory
-from metastore.node.offline.verify import Integrity, verify_directory, verify_file
 from metastore.node.settings.schema import parse_cluster_id
+from metastore.offline.directory import BAD, NOT_READ, is_damage, text_of
+from metastore.offline.inspection import Selection, inspect_directory
+from metastore.offline.verify import Integrity, verify_directory, verify_file
 
 
 @click.command(

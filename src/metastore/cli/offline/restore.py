@@ -23,16 +23,16 @@ from metastore.cli.options import TrustedPath, global_options
 from metastore.cli.terminal.outputs import InputPath
 from metastore.cli.terminal.printing import progress_bar
 from metastore.node.access.audit import leave_note
-from metastore.node.offline import liveness
-from metastore.node.offline.directory import BAD, NOT_READ, is_damage, text_of
-from metastore.node.offline.etcd.bolt import is_etcd_snapshot
-from metastore.node.offline.recover import RecoveryRefused, RecoveryUnfinished, open_recovery
-from metastore.node.offline.restore import RestoreRefused, initial_members_in, new_identity
-from metastore.node.offline.restore import restore as restore_backup
 from metastore.node.settings.checks import placed
 from metastore.node.settings.schema import NodeSettingsInvalid, Settings, parse_cluster_id
 from metastore.node.settings.sources import parse_sources, stored
 from metastore.node.settings.values import DEFAULT_CLUSTER
+from metastore.offline import liveness
+from metastore.offline.directory import BAD, NOT_READ, is_damage, text_of
+from metastore.offline.etcd.bolt import is_etcd_snapshot
+from metastore.offline.recover import RecoveryRefused, RecoveryUnfinished, open_recovery
+from metastore.offline.restore import RestoreRefused, initial_members_in, new_identity
+from metastore.offline.restore import restore as restore_backup
 from metastore.transport.limits import DEFAULT_LIMITS, SETTING_BYTES_MAX
 
 _OF_ETCD = ("name", "initial_cluster", "initial_cluster_token", "initial_advertise_peer_urls")

@@ -246,7 +246,7 @@ def test_recover_needs_a_confirmation_and_makes_the_node_the_only_member(
 def test_recover_is_refused_while_a_process_listens_at_another_voters_address(
     backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from metastore.node.offline import liveness
+    from metastore.offline import liveness
 
     monkeypatch.setattr(liveness, "TIMEOUT_S", 0.2)
     path = tmp_path / "data"

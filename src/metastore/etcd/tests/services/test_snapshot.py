@@ -18,7 +18,7 @@ from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.services import snapshot
 from metastore.etcd.services.snapshot import BLOB_BYTES, SnapshotFiles, convert
 from metastore.node.member_record import Membership
-from metastore.node.offline.etcd.bolt import BoltReader
+from metastore.offline.etcd.bolt import BoltReader
 from metastore.transport.protocol.results import RangeOk
 
 REVISION = 40

@@ -10,17 +10,17 @@ from msgspec.structs import replace
 from metastore.engines.files import Files
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_snapshot
 from metastore.node.member_record import MemberRecord, Membership, first_membership
-from metastore.node.offline.restore import (
-    RestoreRefused,
-    new_identity,
-    opened_engine,
-    restore,
-)
 from metastore.node.raft.model import ConfigurationState
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.storage.recovery import recover
 from metastore.node.tests.bootstrap import bootstrapped_by, initial_members
 from metastore.node.tests.data_directories import make_backup, quiet
+from metastore.offline.restore import (
+    RestoreRefused,
+    new_identity,
+    opened_engine,
+    restore,
+)
 from metastore.transport.protocol.member_ops import Role
 
 NEW_CLUSTER = 99

@@ -8,9 +8,9 @@ from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.records import KeyValue
 from metastore.engines.state import State
-from metastore.node.offline.contents import StoredState
-from metastore.node.offline.verify import check_state
 from metastore.node.tests.data_directories import quiet
+from metastore.offline.contents import StoredState
+from metastore.offline.verify import check_state
 
 A: KeyValue = (b"a", b"1", 2, 2, 1, 0)
 B: KeyValue = (b"b", b"1", 3, 3, 1, 0)

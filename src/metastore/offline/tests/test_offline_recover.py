@@ -17,13 +17,6 @@ from metastore.base.system import short_path
 from metastore.engines.contract import LogRecord
 from metastore.node.etcd_gateway import TEMPORARY_FOLDER
 from metastore.node.member_record import Membership, encode_edits
-from metastore.node.offline import recover as recover_module
-from metastore.node.offline.recover import (
-    RecoveryRefused,
-    RecoveryUnfinished,
-    open_recovery,
-)
-from metastore.node.offline.restore import opened_engine
 from metastore.node.raft.model import (
     Change,
     ChangeType,
@@ -51,7 +44,14 @@ from metastore.node.tests.data_directories import (
     make_directory,
     quiet,
 )
-from metastore.node.tests.recovering import (
+from metastore.offline import recover as recover_module
+from metastore.offline.recover import (
+    RecoveryRefused,
+    RecoveryUnfinished,
+    open_recovery,
+)
+from metastore.offline.restore import opened_engine
+from metastore.offline.tests.recovering import (
     AFTER_INDEX,
     ALL_OF_THEM,
     append,

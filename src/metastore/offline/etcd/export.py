@@ -21,10 +21,10 @@ from metastore.engines.sessions import REPLY_ROW, SESSION_ROW
 from metastore.engines.snapshots.snapshot_format import Order, SnapshotHeader, SnapshotReader
 from metastore.engines.state import State
 from metastore.etcd.protocol.messages import leasepb, mvcc
-from metastore.node.offline.contents import Progress, ReadingFiles
-from metastore.node.offline.etcd import buckets
-from metastore.node.offline.etcd.auth import write_auth
-from metastore.node.offline.etcd.bolt import BoltWriter, new_snapshot_file
+from metastore.offline.contents import Progress, ReadingFiles
+from metastore.offline.etcd import buckets
+from metastore.offline.etcd.auth import write_auth
+from metastore.offline.etcd.bolt import BoltWriter, new_snapshot_file
 
 _PROGRESS_CHANGES = 1000  # between two progress reports
 _Row = tuple[int, KeyValue]

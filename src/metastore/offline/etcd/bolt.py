@@ -28,7 +28,7 @@ from typing import BinaryIO, NamedTuple, Self, cast
 from metastore.base.atomic_files import Target, atomic_write
 from metastore.base.trusted_paths import open_path, open_to_read
 from metastore.engines.contract import StorageDamaged
-from metastore.node.offline.contents import Progress
+from metastore.offline.contents import Progress
 
 PAGE_BYTES = 4096  # of files that MetaStore writes
 PAGE_SIZES = [1 << bits for bits in range(9, 17)]  # of files that MetaStore can read

@@ -4,9 +4,6 @@ import resource
 from pathlib import Path
 
 from metastore.engines.contract import LogRecord
-from metastore.node.offline.restore import opened_engine
-from metastore.node.offline.rocksdb_contents import open_rocksdb
-from metastore.node.offline.verify import Integrity
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.tests.data_directories import (
     CLUSTER_ID,
@@ -21,6 +18,9 @@ from metastore.node.tests.data_directories import (
     make_directory,
     quiet,
 )
+from metastore.offline.restore import opened_engine
+from metastore.offline.rocksdb_contents import open_rocksdb
+from metastore.offline.verify import Integrity
 from metastore.transport.protocol import schema
 
 

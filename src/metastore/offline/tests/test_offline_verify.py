@@ -9,8 +9,6 @@ import pytest
 
 from metastore.engines.contract import LogRecord, SnapshotMeta
 from metastore.engines.memory.wal import WriteAheadLog
-from metastore.node.offline.restore import opened_engine
-from metastore.node.offline.verify import Integrity, verify_directory, verify_file
 from metastore.node.storage.identity import (
     DataDirectoryLocked,
     DataDirectoryUnusable,
@@ -34,6 +32,8 @@ from metastore.node.tests.data_directories import (
     make_unreadable,
     quiet,
 )
+from metastore.offline.restore import opened_engine
+from metastore.offline.verify import Integrity, verify_directory, verify_file
 
 engines = pytest.mark.parametrize("engine", ENGINES)
 

@@ -23,14 +23,7 @@ from metastore.engines.state import State
 from metastore.engines.store import Store
 from metastore.etcd.protocol.messages import auth
 from metastore.node.member_record import Membership
-from metastore.node.offline.etcd import adoption, buckets, export
-from metastore.node.offline.etcd.adoption import adopt_snapshot
-from metastore.node.offline.etcd.bolt import BoltReader, BoltWriter, check_hash, is_etcd_snapshot
-from metastore.node.offline.etcd.export import export_snapshot
-from metastore.node.offline.restore import RestoreRefused, opened_engine
-from metastore.node.offline.verify import Integrity, verify_directory, verify_file
 from metastore.node.storage.identity import open_data_directory
-from metastore.node.tests import etcd_snapshots as etcd
 from metastore.node.tests.data_directories import (
     CLUSTER_ID,
     LEASE,
@@ -39,7 +32,14 @@ from metastore.node.tests.data_directories import (
     make_backup,
     quiet,
 )
-from metastore.node.tests.etcd_snapshots import KEYS, LEASES, make
+from metastore.offline.etcd import adoption, buckets, export
+from metastore.offline.etcd.adoption import adopt_snapshot
+from metastore.offline.etcd.bolt import BoltReader, BoltWriter, check_hash, is_etcd_snapshot
+from metastore.offline.etcd.export import export_snapshot
+from metastore.offline.restore import RestoreRefused, opened_engine
+from metastore.offline.tests import etcd_snapshots as etcd
+from metastore.offline.tests.etcd_snapshots import KEYS, LEASES, make
+from metastore.offline.verify import Integrity, verify_directory, verify_file
 from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.operations import LeaseTimeToLive, Operation
 from metastore.transport.protocol.results import Code

@@ -8,14 +8,6 @@ import pytest
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.member_record import MemberRecord, encode_edits
-from metastore.node.offline.inspection import (
-    BYTES_SHOWN_MAX,
-    Selection,
-    in_words,
-    inspect_directory,
-    requests_of,
-    shown,
-)
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, EntryType
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.tests.data_directories import (
@@ -25,6 +17,14 @@ from metastore.node.tests.data_directories import (
     fingerprint,
     make_directory,
     quiet,
+)
+from metastore.offline.inspection import (
+    BYTES_SHOWN_MAX,
+    Selection,
+    in_words,
+    inspect_directory,
+    requests_of,
+    shown,
 )
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import (

@@ -20,9 +20,9 @@ from metastore.node.member_record import (
     membership_after,
     membership_of,
 )
-from metastore.node.offline.contents import Contents, Progress, StoredState
-from metastore.node.offline.directory import held, identity_of, open_contents
 from metastore.node.raft.model import ChangeType, ConfigurationChange, EntryType
+from metastore.offline.contents import Contents, Progress, StoredState
+from metastore.offline.directory import held, identity_of, open_contents
 from metastore.transport.protocol.auth_ops import (
     AuthChange,
     AuthRead,

@@ -13,8 +13,8 @@ from collections.abc import Iterable, Iterator
 
 from metastore.engines.auth.tables import AuthTables, Grant, User
 from metastore.etcd.protocol.messages import auth as authpb
-from metastore.node.offline.etcd import buckets
-from metastore.node.offline.etcd.bolt import BoltReader, BoltWriter
+from metastore.offline.etcd import buckets
+from metastore.offline.etcd.bolt import BoltReader, BoltWriter
 from metastore.transport.protocol.auth_ops import Permission
 from metastore.transport.protocol.rules import FIRST_AUTH_REVISION
 

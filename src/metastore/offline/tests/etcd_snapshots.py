@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from metastore.etcd.protocol.messages import leasepb, mvcc
-from metastore.node.offline.etcd import buckets
-from metastore.node.offline.etcd.bolt import BoltWriter
-from metastore.node.offline.restore import Restored, new_identity, restore
 from metastore.node.tests.bootstrap import initial_members
 from metastore.node.tests.data_directories import CLUSTER_ID, LEASE, NODE_ID, quiet
+from metastore.offline.etcd import buckets
+from metastore.offline.etcd.bolt import BoltWriter
+from metastore.offline.restore import Restored, new_identity, restore
 
 Items = list[tuple[bytes, bytes]]
 

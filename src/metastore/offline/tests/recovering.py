@@ -10,8 +10,6 @@ from msgspec.structs import replace
 from metastore.engines.contract import LogRecord
 from metastore.engines.store import Store
 from metastore.node.member_record import MemberRecord, encode_edits
-from metastore.node.offline.recover import RecoveryPlan, RecoveryResult, open_recovery
-from metastore.node.offline.restore import opened_engine
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, EntryType
 from metastore.node.storage.identity import open_data_directory, read_identity
 from metastore.node.storage.recovery import Recovered, recover
@@ -24,6 +22,8 @@ from metastore.node.tests.data_directories import (
     make_directory,
     quiet,
 )
+from metastore.offline.recover import RecoveryPlan, RecoveryResult, open_recovery
+from metastore.offline.restore import opened_engine
 from metastore.transport.protocol import schema
 
 ALL_OF_THEM = tuple(initial_members((1, 2, 3)))

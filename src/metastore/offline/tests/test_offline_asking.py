@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import zmq
 
 from metastore.node.member_record import MemberRecord
-from metastore.node.offline.liveness import Liveness, ProbedMember, ask, still_running
+from metastore.offline.liveness import Liveness, ProbedMember, ask, still_running
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.member_ops import Role
 

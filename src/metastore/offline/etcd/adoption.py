@@ -35,10 +35,10 @@ from metastore.engines.snapshots.snapshot_format import Order, SnapshotHeader, w
 from metastore.engines.state import State
 from metastore.etcd.protocol.messages import leasepb, mvcc
 from metastore.node.member_record import Membership
-from metastore.node.offline.contents import Progress
-from metastore.node.offline.etcd import buckets
-from metastore.node.offline.etcd.auth import read_auth
-from metastore.node.offline.etcd.bolt import BoltReader
+from metastore.offline.contents import Progress
+from metastore.offline.etcd import buckets
+from metastore.offline.etcd.auth import read_auth
+from metastore.offline.etcd.bolt import BoltReader
 from metastore.transport.protocol.rules import (
     FIRST_REVISION,
     KEY_BYTES_MAX,

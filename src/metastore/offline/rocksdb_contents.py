@@ -26,7 +26,7 @@ from metastore.engines.snapshots.directory import snapshot_name
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader
 from metastore.engines.snapshots.verification import verify
 from metastore.engines.state import State
-from metastore.node.offline.contents import KeptSnapshot, Progress, ReadingFiles, StoredState
+from metastore.offline.contents import KeptSnapshot, Progress, ReadingFiles, StoredState
 
 _BUFFERS_BYTES = 8 << 20
 _LINKED_SUFFIXES = (".sst", ".log")

@@ -14,8 +14,6 @@ from metastore.base import file_locks
 from metastore.base.trusted_paths import open_path
 from metastore.engines.contract import FromLaterRelease, StorageDamaged, StorageFailed
 from metastore.engines.rocksdb.binding import EngineMissing
-from metastore.node.offline.contents import Contents, MemoryContents, Progress
-from metastore.node.offline.rocksdb_contents import open_rocksdb
 from metastore.node.storage.identity import (
     IDENTITY_FILE,
     LOCK_FILE,
@@ -26,6 +24,8 @@ from metastore.node.storage.identity import (
     Identity,
     read_identity,
 )
+from metastore.offline.contents import Contents, MemoryContents, Progress
+from metastore.offline.rocksdb_contents import open_rocksdb
 
 
 class ProtobufMissing(Exception):

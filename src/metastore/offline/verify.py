@@ -22,13 +22,16 @@ from metastore.engines.snapshots.digests import hash_versions
 from metastore.engines.state import State, decode_entry
 from metastore.engines.store import Store
 from metastore.node.member_record import MemberRecord, Membership, decode_change, membership_of
-from metastore.node.offline.contents import (
+from metastore.node.raft.model import EntryType
+from metastore.node.storage.identity import DataDirectoryForeign, Identity
+from metastore.node.storage.recovery import recover
+from metastore.offline.contents import (
     Contents,
     KeptSnapshot,
     Progress,
     StoredState,
 )
-from metastore.node.offline.directory import (
+from metastore.offline.directory import (
     BAD,
     check_protobuf,
     held,
@@ -38,11 +41,8 @@ from metastore.node.offline.directory import (
     open_contents,
     text_of,
 )
-from metastore.node.offline.etcd.bolt import check_hash, is_etcd_snapshot
-from metastore.node.offline.restore import check_backup, check_header
-from metastore.node.raft.model import EntryType
-from metastore.node.storage.identity import DataDirectoryForeign, Identity
-from metastore.node.storage.recovery import recover
+from metastore.offline.etcd.bolt import check_hash, is_etcd_snapshot
+from metastore.offline.restore import check_backup, check_header
 
 
 class Integrity(Enum):
@@ -101,7 +101,7 @@ def verify_file(path: Path, progress: Progress) -> Iterator[CheckedPart]:
     try:
         if is_etcd_snapshot(path):
             check_protobuf()
-            from metastore.node.offline.etcd.adoption import check_snapshot
+            from metastore.offline.etcd.adoption import check_snapshot
 
             check_hash(path, progress)
             origin, header = "from etcd, ", check_snapshot(path, progress)

@@ -15,14 +15,6 @@ from metastore.engines.memory import segments
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.snapshots import snapshot_format
 from metastore.node.exit_codes import NodeExitCode, describe
-from metastore.node.offline.recover import open_recovery
-from metastore.node.offline.restore import (
-    initial_members_in,
-    new_identity,
-    opened_engine,
-    restore,
-)
-from metastore.node.offline.verify import Integrity, verify_file
 from metastore.node.raft.model import ConfigurationChange, EntryType
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.storage.recovery import recover
@@ -37,6 +29,14 @@ from metastore.node.tests.data_directories import (
     make_directory,
     quiet,
 )
+from metastore.offline.recover import open_recovery
+from metastore.offline.restore import (
+    initial_members_in,
+    new_identity,
+    opened_engine,
+    restore,
+)
+from metastore.offline.verify import Integrity, verify_file
 from metastore.transport.protocol import schema
 
 HEADER, META = 1, 4

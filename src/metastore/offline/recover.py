@@ -27,17 +27,17 @@ from metastore.engines.state import State
 from metastore.engines.store import Store
 from metastore.node.etcd_gateway import TEMPORARY_FOLDER
 from metastore.node.member_record import MemberRecord, Membership, membership_after, membership_of
-from metastore.node.offline.contents import Progress, ReadingFiles
-from metastore.node.offline.directory import held, identity_of, open_contents
-from metastore.node.offline.restore import (
+from metastore.node.raft.model import NO_LIMIT, ConfigurationState, Entry, EntryType
+from metastore.node.storage.identity import LOCK_FILE, Identity
+from metastore.node.storage.recovery import recover
+from metastore.offline.contents import Progress, ReadingFiles
+from metastore.offline.directory import held, identity_of, open_contents
+from metastore.offline.restore import (
     TimelineStart,
     install_state,
     opened_engine,
     write_new_timeline,
 )
-from metastore.node.raft.model import NO_LIMIT, ConfigurationState, Entry, EntryType
-from metastore.node.storage.identity import LOCK_FILE, Identity
-from metastore.node.storage.recovery import recover
 from metastore.transport.peers.peer_handshake import BootstrapId
 from metastore.transport.protocol.member_ops import Role
 

@@ -9,8 +9,8 @@ from struct import pack_into, unpack_from
 import pytest
 
 from metastore.engines.contract import StorageDamaged
-from metastore.node.offline.etcd import bolt
-from metastore.node.offline.etcd.bolt import (
+from metastore.offline.etcd import bolt
+from metastore.offline.etcd.bolt import (
     BRANCH,
     PAGE_BYTES,
     BoltReader,

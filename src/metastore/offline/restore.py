@@ -36,12 +36,12 @@ from metastore.engines.store import Store
 from metastore.engines.timeline import Timeline
 from metastore.node.member_record import MemberRecord, Membership, first_membership, membership_of
 from metastore.node.membership.address_book import to_record
-from metastore.node.offline.contents import Progress, ReadingFiles
-from metastore.node.offline.directory import LOG_FOLDERS, check_protobuf
-from metastore.node.offline.etcd.bolt import check_hash, is_etcd_snapshot
 from metastore.node.raft.model import NO_NODE
 from metastore.node.settings.values import NODE_ID_MAX, number_from, parse_member, split_list
 from metastore.node.storage.identity import DataDirectory, Identity, new_data_directory
+from metastore.offline.contents import Progress, ReadingFiles
+from metastore.offline.directory import LOG_FOLDERS, check_protobuf
+from metastore.offline.etcd.bolt import check_hash, is_etcd_snapshot
 from metastore.transport.protocol.member_ops import Role
 from metastore.transport.protocol.rules import TIME_US_MAX
 from metastore.transport.snapshots.partial_file import digest_of
@@ -117,7 +117,7 @@ def restore(
         with new_data_directory(data_dir, identity) as directory:
             return _fill(directory, backup, start, progress)
     check_protobuf()
-    from metastore.node.offline.etcd.adoption import adopt_snapshot
+    from metastore.offline.etcd.adoption import adopt_snapshot
 
     if not skip_hash_check:
         check_hash(backup, progress)

@@ -19,14 +19,6 @@ from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.meta_rows import SCALARS_ROW, decode_scalars
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_snapshot
 from metastore.engines.store import Store
-from metastore.node.offline.restore import (
-    Restored,
-    RestoreRefused,
-    new_identity,
-    opened_engine,
-    restore,
-)
-from metastore.node.offline.verify import Integrity, verify_directory
 from metastore.node.storage.identity import DataDirectoryForeign, open_data_directory, read_identity
 from metastore.node.storage.recovery import recover
 from metastore.node.tests.bootstrap import initial_members
@@ -44,6 +36,14 @@ from metastore.node.tests.data_directories import (
     make_directory,
     quiet,
 )
+from metastore.offline.restore import (
+    Restored,
+    RestoreRefused,
+    new_identity,
+    opened_engine,
+    restore,
+)
+from metastore.offline.verify import Integrity, verify_directory
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import CredentialsGet, ListUsers, TokenHeader, UserHeader
 from metastore.transport.protocol.failures import Reason
@@ -257,7 +257,7 @@ def test_a_revision_beyond_53_bits_is_refused(backup: Path, tmp_path: Path) -> N
 def test_a_failed_restore_leaves_an_empty_directory(
     backup: Path, tmp_path: Path, engine: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    import metastore.node.offline.restore as module
+    import metastore.offline.restore as module
 
     @contextmanager
     def full(*_: Any) -> Iterator[Any]:
