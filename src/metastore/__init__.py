@@ -2,7 +2,7 @@
 
     embedded/      `open`: a node for a folder, shared by the processes of an application
     client/        the client library; aio.py, members.py and ops.py export parts of it
-    integrations/  web servers, Django, APScheduler, Celery and pydantic-settings
+    integrations/  Django, APScheduler, Celery and pydantic-settings
     testing/       the test kit
     cli/           the `metastore` command
     gateway/       the process that serves the etcd API and the dashboard for a node

@@ -4,8 +4,7 @@ apscheduler        a job store whose jobs run in only one of many processes
 celery/            a broker, a result backend, and a scheduler for `celery beat` on every machine
 celery_plugin      registers the scheme metastore:// with Celery, also for the command `celery`
 last_runs          the part that both schedulers share: the election, and the times of the last runs
-django             a backend for its tasks, and fresh database connections for each run
-servers            starts jobs in the workers of gunicorn and uWSGI, and not in a reloader
+django             a backend for its tasks
 limits             storages for rate limits, for Flask-Limiter and slowapi
 expiry             leases that many results share
 waiting            lets a running task wait through an outage, and for space

@@ -10,6 +10,7 @@ calls       one call of a function, in a thread or in an event loop
 function    the name of a function; tick has its argument
 schedule    intervals and cron expressions
 servers     defers the start of jobs in the master of a server: `defer_jobs` and `start_jobs`
+frameworks  detects such masters, reloaders and Django; django_connections serves the latter
 
 See docs/decisions/0026-jobs.md for the design.
 """

@@ -28,11 +28,11 @@ from types import FrameType, TracebackType
 from typing import Any, ClassVar, Protocol
 
 from metastore.client.errors import ClientClosed, LeaseLost
+from metastore.client.jobs.frameworks import run_contexts
 from metastore.client.jobs.function import Function
 from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.lease_state import LeasedKey, LeaseInDoubt, Standing
 from metastore.client.recipes.leader import start_task
-from metastore.integrations.servers import run_contexts
 
 REASON_CHARACTERS_MAX = 1000
 TRACEBACK_CHARACTERS_MAX = 4000

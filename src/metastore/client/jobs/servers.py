@@ -1,7 +1,7 @@
 """Decides when, and in which process, the threaded client's jobs and consumers start.
 
 A server's master process must not run jobs, because it outlives each reload, and a fork would copy
-any locks that a job's threads hold. integrations/servers.py detects the well-known servers.
+any locks that a job's threads hold. frameworks.py detects the well-known servers.
 """
 
 import atexit
@@ -10,8 +10,8 @@ import os
 import threading
 
 from metastore.base import redirection
+from metastore.client.jobs import frameworks
 from metastore.client.jobs.dispatcher import LOG, Dispatcher, dispatchers
-from metastore.integrations import servers
 
 UNSTARTED_S = 60.0  # after this time, a job that no process has started causes a warning
 
@@ -71,12 +71,12 @@ def start_jobs() -> None:
 
 def start_or_defer(dispatcher: Dispatcher) -> None:
     """Starts a job or a consumer of the threaded client, unless this is the wrong process."""
-    if servers.is_reloader() or (redirection.active and redirection.active.holds(dispatcher)):
+    if frameworks.is_reloader() or (redirection.active and redirection.active.holds(dispatcher)):
         return
-    if servers.lacks_threads():
+    if frameworks.lacks_threads():
         LOG.warning("job cannot run; start uWSGI with --enable-threads: name=%r", dispatcher.name)
-    servers.call_before_reloading(_stop_without_waiting)
-    if _deferred is None and servers.call_in_workers(start_jobs):
+    frameworks.call_before_reloading(_stop_without_waiting)
+    if _deferred is None and frameworks.call_in_workers(start_jobs):
         defer_jobs()
     if _deferred is None:
         dispatcher.start()

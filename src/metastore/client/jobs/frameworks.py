@@ -1,6 +1,6 @@
 """Detects servers whose first process must not run jobs: gunicorn, uWSGI and reloaders.
 
-client/jobs/servers.py calls this module, which imports only libraries that the application has
+servers.py calls this module, which imports only libraries that the application has
 already loaded. An `os.register_at_fork` hook would not work, because it also runs in the children
 of a process pool, and before a gevent worker has patched the standard library.
 
@@ -128,6 +128,6 @@ def run_contexts() -> list[Any]:
     """Returns what the frameworks of this process need around each run."""
     if "django.db" not in sys.modules:
         return []
-    from metastore.integrations.django import FreshConnections
+    from metastore.client.jobs.django_connections import FreshConnections
 
     return [FreshConnections()]

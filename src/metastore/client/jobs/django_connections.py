@@ -1,0 +1,47 @@
+"""Fresh database connections for each run. Imported only if the application has loaded Django."""
+
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from typing import Any
+
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
+from django.conf import settings
+from django.db import connections
+
+
+class FreshConnections:
+    """Treats a run like a request: closes broken and old database connections before and after it.
+    Otherwise, a job would keep failing after the database restarts."""
+
+    @contextmanager
+    def around_function(self) -> Iterator[None]:
+        _close_old()
+        try:
+            yield
+        finally:
+            _close_old()
+
+    @asynccontextmanager
+    async def around_coroutine(self) -> AsyncIterator[None]:
+        # The ORM gets a new thread for this run, so that it closes no connection of another run.
+        async with ThreadSensitiveContext():
+            try:
+                yield
+            finally:
+                await sync_to_async(_close_all)()
+
+
+def _close_old() -> None:
+    for connection in _outside_transactions():
+        connection.close_if_unusable_or_obsolete()
+
+
+def _close_all() -> None:
+    for connection in _outside_transactions():
+        connection.close()
+
+
+def _outside_transactions() -> list[Any]:
+    """`once` runs in the thread of its caller, which can be inside `transaction.atomic`."""
+    opened = connections.all(initialized_only=True) if settings.configured else []
+    return [connection for connection in opened if not connection.in_atomic_block]
