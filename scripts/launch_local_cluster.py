@@ -12,7 +12,7 @@ Requires only Python 3.11 with venv. The script creates the .venv environment, a
 
 import sys
 
-import environment
+from support import environment
 
 
 def main() -> None:

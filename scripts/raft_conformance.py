@@ -11,7 +11,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-import environment
+from support import environment
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

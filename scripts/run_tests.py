@@ -13,7 +13,7 @@ exit code is 0 if every step passed.
 
 import argparse
 
-import environment
+from support import environment
 
 
 def main() -> int:
@@ -33,7 +33,7 @@ def main() -> int:
     options, arguments = parser.parse_known_args()
     is_default = not (options.all or options.extended or options.long or arguments)
     environment.enter(extras=("test" if is_default else "dev",))
-    import checks
+    from support import checks
 
     if options.long:
         steps = checks.long_tier(arguments)

@@ -17,7 +17,7 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any
 
-import environment
+from support import environment
 
 if TYPE_CHECKING:
     from metastore.client.connections.client_keys import ClientSecurity

@@ -11,7 +11,7 @@ LIKE_WINDOWS = "import sys; sys.platform = 'win32'; sys.modules.update(fcntl=Non
 SENTENCE = "MetaStore requires Linux or macOS. On Windows, run it in WSL (`wsl --install`)."
 
 
-@pytest.mark.parametrize("module", ["metastore", "metastore.cli.main", "environment"])
+@pytest.mark.parametrize("module", ["metastore", "metastore.cli.main", "support.environment"])
 def test_an_import_on_windows_names_wsl(module: str) -> None:
     command = [sys.executable, "-c", f"{LIKE_WINDOWS}; import {module}"]
     done = subprocess.run(command, cwd=SCRIPTS, capture_output=True, text=True)

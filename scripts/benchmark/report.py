@@ -20,7 +20,7 @@ import psutil
 from benchmark import comparison
 from benchmark.comparison import EARLIER, Samples
 from benchmark.contenders import Contender, EarlierMetaStore, Gateways, MetaStore, Row
-from environment import ROOT
+from support.environment import ROOT
 
 from metastore.base.system import sync_data
 

@@ -5,7 +5,7 @@ from importlib import import_module
 
 import pytest
 
-from scripts.tidy import COMMANDS, ROOT
+from scripts.support.tidy import COMMANDS, ROOT
 
 NEED_AN_EXTRA = {"plots"}  # matplotlib is only in the extra `bench`
 

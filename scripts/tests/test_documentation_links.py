@@ -8,7 +8,7 @@ import tokenize
 from collections.abc import Iterator
 from pathlib import Path
 
-from scripts import tidy
+from scripts.support import tidy
 
 ROOT = Path(__file__).resolve().parents[2]
 FOLDERS = (

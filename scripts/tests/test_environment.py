@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from scripts import environment
+from scripts.support import environment
 
 
 @pytest.mark.parametrize("error", [environment.PreparationFailed, KeyboardInterrupt])

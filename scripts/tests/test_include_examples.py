@@ -1,6 +1,6 @@
 """The pages show the programs of examples/ as they are."""
 
-from scripts.include_examples import BLOCK, ROOT, pages, with_examples
+from scripts.support.include_examples import BLOCK, ROOT, pages, with_examples
 
 
 def test_the_pages_have_the_current_programs() -> None:

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import metastore.testing
-from scripts import site_source
+from scripts.support import site_source
 
 ROOT = Path(__file__).resolve().parents[2]
 

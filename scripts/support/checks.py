@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from textwrap import shorten
 
-from environment import ROOT
+from support.environment import ROOT
 
 PACKAGES = ("node", "engines", "transport", "src")
 _KEEP_BYTECODE = {"PYTHONDONTWRITEBYTECODE": ""}
@@ -33,9 +33,9 @@ def static() -> Sequence[Step]:
         Step("format", _module("ruff", "format", "--check", "--quiet")),
         Step("lint", _module("ruff", "check", "--quiet")),
         Step("imports", (str(Path(sys.executable).with_name("lint-imports")), "--no-logo")),
-        Step("tidy", (sys.executable, "scripts/tidy.py")),
+        Step("tidy", (sys.executable, "scripts/support/tidy.py")),
         Step("types", _module("mypy")),
-        Step("example types", (sys.executable, "scripts/type_check_examples.py")),
+        Step("example types", (sys.executable, "scripts/support/type_check_examples.py")),
     )
 
 
@@ -94,7 +94,7 @@ def fixes() -> Sequence[Step]:
     return (
         Step("lint", _module("ruff", "check", "--fix", "--quiet", ".")),
         Step("format", _module("ruff", "format", "--quiet", ".")),
-        Step("examples", (sys.executable, "scripts/include_examples.py")),
+        Step("examples", (sys.executable, "scripts/support/include_examples.py")),
     )
 
 

@@ -30,7 +30,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 VENV = ROOT / ".venv"
 LOCK = "requirements-dev.txt"  # the exact versions of the dependency group "dev"
 OVERRIDE = "METASTORE_PYTHON"

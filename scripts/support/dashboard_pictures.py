@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Kills the leader of a real cluster, and takes screenshots of the dashboard. Requires Chromium.
 
-python3 scripts/dashboard_pictures.py               updates the screenshots in docs/operations
-python3 scripts/dashboard_pictures.py --all DIR     saves every screen at two widths, for review
+python3 scripts/support/dashboard_pictures.py            updates the screenshots in docs/operations
+python3 scripts/support/dashboard_pictures.py --all DIR  saves every screen at two widths
 """
 
 import argparse

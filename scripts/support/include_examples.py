@@ -7,7 +7,7 @@ after a comment such as `<!-- examples/flask/shop.py -->`. A test fails if a cop
 import re
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 BLOCK = re.compile(r"^(<!-- (examples/\S+) -->\n\n```(?:python|yaml)[^\n]*\n).*?^```", re.M | re.S)
 
 

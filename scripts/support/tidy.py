@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path, PurePosixPath
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 FOLDERS = ("src", "node", "engines", "transport", "integration", "scripts", "examples")
 # Python files without the extension .py
 COMMANDS = sorted(

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compiles the .proto files of the etcd API into the one descriptor file that the gateway loads.
 
-    python3 scripts/compile_protocol.py
+    python3 scripts/support/compile_protocol.py
 
 Run this after each change of a .proto file. A test checks that the descriptor file is current.
 """
