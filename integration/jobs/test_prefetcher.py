@@ -4,14 +4,18 @@ import threading
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
+from typing import Any
 
 import pytest
 
 from integration.jobs.job_runs import WAIT_S
-from metastore import Client, OutcomeUnknown, Queue, QueueMessage, ops
+from metastore import Client, OutcomeUnknown, ops
 from metastore.activity.queues import ConsumerRecord
 from metastore.client.queues import poison, prefetcher
+from metastore.client.queues.message import ClaimedMessage
+from metastore.client.queues.prefetch_machine import AWAITED, HELD, Event
 from metastore.client.queues.prefetcher import Prefetcher
+from metastore.client.queues.taking import Taker
 from metastore.client.watch import Feed
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
@@ -19,7 +23,7 @@ from metastore.transport.protocol.operations import Claim, Ending
 from metastore.transport.protocol.queue_keys import TIMED
 
 
-class WatchedQueue(Queue):
+class WatchedTaker(Taker):
     is_waiting = False
 
     async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:
@@ -30,11 +34,12 @@ class WatchedQueue(Queue):
 
 class Worker(Prefetcher):
     def __init__(self, client: Client, *, isolates: bool = False) -> None:
-        self.queue = WatchedQueue(client, "q", ttl_s=4, max_attempts=None, retry_delay_s=0)
-        self.messages: list[QueueMessage] = []
+        self.queue = client.queue("q", ttl_s=4, max_attempts=None, retry_delay_s=0)
+        self.taker = WatchedTaker(self.queue._backend, self.queue._rules)
+        self.messages: list[ClaimedMessage] = []
         self.is_back = threading.Event()
         super().__init__(
-            self.queue,
+            self.taker,
             ConsumerRecord(function="work", late_after_s=600),
             on_taken=self.messages.extend,
             on_return=self.is_back.set,
@@ -42,19 +47,19 @@ class Worker(Prefetcher):
         )
         if isolates:
             self.isolate_poison()
-        self.configure([self.queue], 8)
+        self.configure([self.taker], 8)
 
-    def receive(self, text: str) -> QueueMessage:
+    def receive(self, text: str) -> ClaimedMessage:
         self.queue.put(text)
         return self.wait_for(text)
 
-    def wait_for(self, text: str) -> QueueMessage:
+    def wait_for(self, text: str) -> ClaimedMessage:
         return eventually("it is taken", lambda: [m for m in self.messages if m.text == text])[0]
 
     def wait_until_idle(self) -> None:
-        eventually("it waits for messages", lambda: self.queue.is_waiting)
+        eventually("it waits for messages", lambda: self.taker.is_waiting)
 
-    def may_run(self, message: QueueMessage) -> bool:
+    def may_run(self, message: ClaimedMessage) -> bool:
         with self.running(message, acknowledges=True) as may_run:
             return may_run
 
@@ -108,7 +113,7 @@ def test_operators_see_the_process_that_has_a_message(first: Client, worker: Wor
 def test_a_worker_whose_lease_has_barely_survived_leaves_time_to_the_others(
     worker: Worker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    lease = worker.receive("own")._held.lease
+    lease = worker.receive("own").held.lease
     monkeypatch.setattr(prefetcher, "GRACE_S", 3600)
     with lease.lock:  # as if the renewal had come at the last moment
         lease.ends_at = lease.now() + 0.9 * lease.interval_s
@@ -124,7 +129,7 @@ def test_a_worker_whose_lease_has_barely_survived_leaves_time_to_the_others(
 def start_during_outage(worker: Worker, threads: ThreadPoolExecutor, text: str) -> Future[bool]:
     message = worker.wait_for(text)
     may_run = threads.submit(worker.may_run, message)
-    eventually("it waits", lambda: message in worker._starting)
+    eventually("it waits", lambda: message in worker._having(*AWAITED))
     return may_run
 
 
@@ -145,13 +150,13 @@ def test_only_one_message_is_acknowledged_and_not_started(
     worker: Worker, second: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     messages, left = [worker.receive(str(n)) for n in range(8)], list[int]()
-    let_start = worker._let_start
+    handle = worker._handle
 
-    def count_first(done: Sequence[QueueMessage], *, may_run: bool) -> None:
-        left.extend(second.queue("q").count() for _ in done)
-        let_start(done, may_run=may_run)
+    def count_first(event: Event, messages: Sequence[ClaimedMessage]) -> None:
+        left.extend(second.queue("q").count() for _ in messages if event is Event.START)
+        handle(event, messages)
 
-    monkeypatch.setattr(worker, "_let_start", count_first)
+    monkeypatch.setattr(worker, "_handle", count_first)
     with ThreadPoolExecutor(len(messages)) as threads:
         assert all(threads.map(worker.may_run, messages))
     assert left == [7, 6, 5, 4, 3, 2, 1, 0]
@@ -181,9 +186,9 @@ def test_after_a_refused_acknowledgement_a_message_runs_only_if_it_has_left_the_
     change = {
         "taken": ops.put(claim.key, "1", lease=other),
         "ready": ops.delete(claim.key),
-        "acknowledged": message._ending(message._held, Ending.DONE),
+        "acknowledged": message._ending(message.held, Ending.DONE),
     }
-    monkeypatch.setattr(message._held, "lose", lambda *_: None)  # the renewer has not noticed yet
+    monkeypatch.setattr(message.held, "lose", lambda *_: None)  # the renewer has not noticed yet
     first.batch([change[state]])
     is_gone = state == "acknowledged"
     assert (worker.may_run(message), worker.queue.count()) == (is_gone, int(not is_gone))
@@ -216,15 +221,15 @@ def test_after_a_failed_acknowledgement_a_message_runs_unless_another_worker_has
     message, other = worker.receive("early"), first.lease(600)
     (claim,) = first.range("_queues/q/#taken/", prefix=True)
 
-    def fail(*_: object, **__: object) -> None:
+    async def fail(*arguments: Any, **_: object) -> None:
         monkeypatch.undo()
         if is_taken:
             first.put(claim.key, "1", lease=other)
-        worker.queue.done_many([message])
+        await worker.taker.settle(arguments[-1])
         raise OutcomeUnknown("the reply was lost")
 
     worker.wait_until_idle()
-    monkeypatch.setattr(worker.queue, "_take", fail)
+    monkeypatch.setattr(worker.taker, "take", fail)
     assert (worker.may_run(message), worker.queue.count()) == (not is_taken, int(is_taken))
 
 
@@ -239,8 +244,8 @@ def test_a_worker_that_stops_in_an_outage_runs_only_what_it_may_have_acknowledge
     worker.receive("unsent")
     worker.wait_until_idle()
     with monkeypatch.context() as patch:  # a real outage could begin with another request
-        patch.setattr(worker.queue, "_take", fail)
-        patch.setattr(worker, "_check_store", fail)
+        patch.setattr(worker.taker, "take", fail)
+        patch.setattr(worker, "_read", fail)
         sent = start_during_outage(worker, threads, "sent")
         eventually("the request has failed", lambda: worker._has_outage)
         unsent = threads.submit(worker.may_run, worker.wait_for("unsent"))
@@ -282,8 +287,8 @@ def test_only_the_message_that_kills_its_workers_dies(first: Client, low_limit: 
         queue.put(text)
     company: list[int] = []
 
-    def held_with_poison() -> list[QueueMessage]:
-        held = list(worker._held)
+    def held_with_poison() -> list[ClaimedMessage]:
+        held = worker._having(*HELD)
         if any(message.text == "poison" for message in held):
             return held
         for message in held:
@@ -349,7 +354,7 @@ def test_a_last_attempt_starts_beside_nothing(
             worker.flush()
             worker.queue.put("last")
             interrupt(first, low_limit - 1)
-            worker.configure([worker.queue], 8)
+            worker.configure([worker.taker], 8)
             eventually(
                 "the message is postponed or taken",
                 lambda: (
@@ -370,7 +375,7 @@ def test_a_worker_that_is_killed_while_it_stops_interrupts_no_message(
         worker = Worker(first, isolates=True)
         running, prefetched = worker.wait_for("running"), worker.wait_for("prefetched")
         assert (running.attempts, prefetched.attempts) == (deployments + 1, 1)
-        assert running._past.interruptions == 0
+        assert running.past.interruptions == 0
         with worker.running(running, acknowledges=False):
             worker.stop()
             kill(first, worker)

@@ -9,11 +9,12 @@ import pytest
 from integration.simulator.options import Options
 from integration.simulator.run import Run
 from metastore.client.machines.follower import Follower
-from metastore.client.queues.message import BaseMessage
+from metastore.client.queues.message import ClaimedMessage
 from metastore.client.queues.queue import AsyncQueue
 from metastore.client.queues.waiting import Outlook
 from metastore.client.recipes.lock_queue import QueueView
 from metastore.engines import queues
+from metastore.transport.protocol.operations import Ending
 
 CALM = Options(fault_s=2.0, clients=0, watchers=0)
 
@@ -36,15 +37,15 @@ def test_workers_share_the_limit_of_a_queue() -> None:
     assert not first_violation(replace(CALM, size=1, recipes=("queue",), queue_limit=2), 2)
 
 
-async def _drop(message: BaseMessage, entry: Any, *_: object) -> None:
-    await message._finish(entry)
+async def _drop(message: ClaimedMessage, entry: Any, *_: object) -> None:
+    await message._settle(entry, message._ending(entry, Ending.DONE))
 
 
 @pytest.mark.parametrize(
     ("recipe", "defect", "expected"),
     [
         ("lock", (QueueView, "before", lambda *_: ()), "holders .* at once"),
-        ("queue", (BaseMessage, "_fail", _drop), "is lost"),
+        ("queue", (ClaimedMessage, "_fail", _drop), "is lost"),
         ("replica", (Follower, "_restore", lambda *_: None), "differ|not at place|twice"),
     ],
 )

@@ -2,11 +2,13 @@
 
     queue       the Queue class, for threads and for asyncio
     consumer    calls a function for each message; consumed.py has its argument
-    prefetcher  takes and settles messages for a library that has its own pool
+    prefetcher  takes and settles messages for a library that has its own pool;
+                prefetch_machine.py has the states of these messages
     poison      runs messages alone that have killed their worker
     message     a message that a worker has taken, and the ways to settle it
     retries     RetryAfter and DoNotRetry, and what an exception means for its message
     streaks     reports a queue whose messages all fail
+    taking      waits for messages in one or more queues, and claims them
     claims      claims and settles many messages in one request
     waiting     decides when an idle worker tries to claim again
     yielding    makes a worker that keeps failing leave its slots to others

@@ -6,16 +6,15 @@ does not count.
 """
 
 from collections.abc import Iterable, Sequence
-from typing import Generic, NamedTuple, TypeVar
 
 from metastore.client import ops
 from metastore.client.admission import exempt
 from metastore.client.comparisons import lease_of, version
 from metastore.client.leases.lease_state import LeasedKey
-from metastore.client.queues.message import BaseMessage, QueueRules
+from metastore.client.queues.message import ClaimedMessage, Ended, QueueRules
 from metastore.client.queues.waiting import Outlook
 from metastore.client.recipes.backend import Backend
-from metastore.client.recipes.holder import Holder, deletion_of
+from metastore.client.recipes.holder import Holder
 from metastore.client.results import (
     BatchResult,
     ClaimResult,
@@ -23,38 +22,17 @@ from metastore.client.results import (
     decode_only,
     raise_if_refused,
 )
-from metastore.transport.protocol.operations import Claim, Operation, Settle
-from metastore.transport.protocol.queue_keys import TAKEN
+from metastore.transport.protocol.operations import Claim, Operation
 from metastore.transport.protocol.rules import CLAIMED_MAX
 
 ENDINGS_MAX = 1000  # in one request
 NOTES_BYTES_MAX = 256 << 10  # a request takes no further ending after so many bytes
 
-AnyMessage = TypeVar("AnyMessage", bound=BaseMessage)
 
-
-class Ended(NamedTuple):
-    """A message that has given up its LeasedKey, and whose ending has not been sent."""
-
-    message: BaseMessage
-    leased: LeasedKey
-    ending: Settle
-
-
-def end(message: BaseMessage, leased: LeasedKey, ending: Settle) -> Ended:
-    """From now on, the renewer sends the ending unless the caller does so in time."""
-    leased.ending = ending
-    message._leased = None
-    return Ended(message, leased, ending)
-
-
-def give_back(messages: Iterable[BaseMessage]) -> None:
+def give_back(messages: Iterable[ClaimedMessage]) -> None:
     """Leaves messages that the application has not received to the renewer."""
     for message in messages:
-        leased, message._leased = message._leased, None
-        if leased is not None:
-            leased.ending = None
-            leased.abandon()
+        message.give_back()
 
 
 def first_request(ended: Sequence[Ended]) -> int:
@@ -67,17 +45,7 @@ def first_request(ended: Sequence[Ended]) -> int:
     return len(ended)
 
 
-def _attach_claim(message: BaseMessage, pending: LeasedKey, revision: int) -> LeasedKey:
-    leased = message._leased = LeasedKey(message, pending.lease, pending.caller)
-    message._lease_id = pending.lease.id
-    leased.confirm(message._rules.prefix + TAKEN + message._index_key, revision)
-    # Set before the checks, because the renewer does the same in the other order.
-    leased.is_held = True
-    pending.lease.leased_keys[leased] = None
-    return leased
-
-
-class Exchange(Holder, Generic[AnyMessage]):
+class Exchange(Holder):
     """One request that ends messages, claims others, or both. If it fails, the renewer repeats the
     endings.
 
@@ -91,7 +59,7 @@ class Exchange(Holder, Generic[AnyMessage]):
 
     def __init__(self, backend: Backend, ended: Sequence[Ended] = ()) -> None:
         super().__init__(backend)
-        self.taken: list[AnyMessage] = []
+        self.taken: list[ClaimedMessage] = []
         self.lost: list[Ended] = []
         self._ended = ended
 
@@ -100,9 +68,7 @@ class Exchange(Holder, Generic[AnyMessage]):
         if self._ended:
             await self._perform(())
 
-    async def claim(
-        self, kind: type[AnyMessage], count: int, outlook: Outlook, others: Sequence[Outlook] = ()
-    ) -> None:
+    async def claim(self, count: int, outlook: Outlook, others: Sequence[Outlook] = ()) -> None:
         """Claims at most `count` messages in the queue of `outlook`. Updates all outlooks."""
         rules = outlook.rules
 
@@ -118,7 +84,7 @@ class Exchange(Holder, Generic[AnyMessage]):
             claimed = [decode_only([result], ClaimResult) for result in results]
             if claimed[0].messages:
                 await leased.outlast_doubt(self._backend.sleep)
-            self._hold(leased, kind, rules, claimed[0])
+            self._hold(leased, rules, claimed[0])
             for one, result in zip((outlook, *others), claimed, strict=True):
                 one.on_claim(result, sent_at)
             return False  # the LeasedKey has only protected the claims while they were unknown
@@ -128,43 +94,37 @@ class Exchange(Holder, Generic[AnyMessage]):
         finally:
             self._abandon_endings()
 
-    async def reclaim(self, message: BaseMessage) -> None:
+    async def reclaim(self, message: ClaimedMessage) -> None:
         """Claims a message again after the loss of its lease, unless it is gone or another worker
         has it. The message then holds a LeasedKey. This counts as no attempt, and ignores the
         queue's limit."""
-        if message._new_timelines != self._renewer.new_timelines:
-            return  # its key can belong to another message now
-        rules = message._rules
-        index_key, key = (
-            rules.prefix + message._index_key,
-            rules.prefix + TAKEN + message._index_key,
-        )
+        if message.predates_restore:
+            return
+        rules, key = message.rules, message.claim_key
 
         async def claim(leased: LeasedKey) -> bool:
             def make() -> list[Operation]:
                 leased.lease.queues.add(rules.prefix)
-                put = exempt(ops.put(key, str(message._claimed_ms), lease=leased.lease))
+                put = exempt(ops.put(key, str(message.claimed_ms), lease=leased.lease))
                 # The cluster ends a lease later than its holder, so the old claim can still exist.
-                free_or_own = (version(key) == 0, lease_of(key) == message._lease_id)
-                return [ops.txn([version(index_key) > 0, one], [put]) for one in free_or_own]
+                free_or_own = (version(key) == 0, lease_of(key) == message.lease_id)
+                return [ops.txn([version(message.key) > 0, one], [put]) for one in free_or_own]
 
             results = await self._renewer.write(leased, make, self._perform)
             if done := [txn for one in results if (txn := decode_only([one], TxnResult))]:
-                held = _attach_claim(message, leased, done[-1].revision)
-                held.ending = deletion_of(held)
-                held.protect()
+                message.attach(leased, done[-1].revision)
+                message.count_attempt()
+                message.protect()
             leased.forget()
             return False
 
         await self._take(self._renewer.shared_lease(rules.ttl_s), claim)
 
-    def _hold(
-        self, pending: LeasedKey, kind: type[AnyMessage], rules: QueueRules, claimed: ClaimResult
-    ) -> None:
+    def _hold(self, pending: LeasedKey, rules: QueueRules, claimed: ClaimResult) -> None:
         for row in claimed.messages:
-            message = kind(self._backend, rules, row, claimed)
+            message = ClaimedMessage(self._backend, rules, row, claimed)
             self.taken.append(message)
-            _attach_claim(message, pending, claimed.revision)
+            message.attach(pending, claimed.revision)
         pending.forget()
         if claimed.messages:
             self._renewer.check_open()
@@ -179,7 +139,7 @@ class Exchange(Holder, Generic[AnyMessage]):
                 raise_if_refused(result)
                 leased.forget()
                 if result:
-                    message._on_settled(ending)
+                    message.on_settled(ending)
                 else:
                     self.lost.append(Ended(message, leased, ending))
             self._ended = ()

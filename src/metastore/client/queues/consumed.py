@@ -5,7 +5,7 @@ from typing import Any, Generic, TypeAlias, TypeVar
 
 from metastore.client.jobs.calls import AwaitableSignal, Call
 from metastore.client.leases.background import Signal
-from metastore.client.queues.message import BaseMessage
+from metastore.client.queues.message import ClaimedMessage
 from metastore.client.results import HasValue
 
 Stop = TypeVar("Stop")
@@ -14,7 +14,7 @@ Stop = TypeVar("Stop")
 class BaseConsumedMessage(HasValue, Generic[Stop]):
     """The common base of the arguments for regular and coroutine functions."""
 
-    def __init__(self, message: BaseMessage, call: Call, stop: Stop) -> None:
+    def __init__(self, message: ClaimedMessage, call: Call, stop: Stop) -> None:
         self._check = call.check
         self._verify_claim = call.leased.verify  # unlike `check`, it ignores a shutdown
         self.id = message.id
@@ -23,9 +23,9 @@ class BaseConsumedMessage(HasValue, Generic[Stop]):
         """The content of the message."""
         self.attempts = message.attempts
         """The number of attempts so far, including this one."""
-        self.postponements = message.postponements
+        self.postponements = message.past.postponements
         """How often RetryAfter has postponed the message. These calls do not count as attempts."""
-        self.failures = message.failures
+        self.failures = message.past.failures
         """The last 50 failures of earlier attempts, oldest first."""
         self.fencing_token = message.fencing_token
         """A number greater than the token of every earlier attempt at this message."""
@@ -66,5 +66,5 @@ ConsumerFunction: TypeAlias = (
 GivenConsumer = TypeVar("GivenConsumer", bound=ConsumerFunction)
 
 
-def make_argument(message: BaseMessage, call: Call, stop: Any) -> BaseConsumedMessage[Any]:
+def make_argument(message: ClaimedMessage, call: Call, stop: Any) -> BaseConsumedMessage[Any]:
     return (ConsumedMessage if stop is call.stop else AsyncConsumedMessage)(message, call, stop)

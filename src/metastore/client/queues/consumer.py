@@ -24,16 +24,16 @@ from metastore.client.jobs.function import Function
 from metastore.client.jobs.handles import AsyncHandle, BaseHandle, Handle
 from metastore.client.jobs.runner import RunnerWatch
 from metastore.client.leases.lease_state import LeasedKey
-from metastore.client.queues.claims import Ended, Exchange, end, first_request, give_back
+from metastore.client.queues.claims import Exchange, first_request, give_back
 from metastore.client.queues.consumed import make_argument
-from metastore.client.queues.message import BaseMessage, QueueRules
+from metastore.client.queues.message import ClaimedMessage, Ended, QueueRules
 from metastore.client.queues.poison import Isolation
 from metastore.client.queues.retries import Failure
 from metastore.client.queues.waiting import Outlook
-from metastore.client.recipes.backend import HasBackend
+from metastore.client.recipes.backend import Backend, HasBackend
 from metastore.client.recipes.holder import Holder
 from metastore.client.results import PutResult, decode_only
-from metastore.transport.protocol.operations import Ending, Operation, Settle
+from metastore.transport.protocol.operations import Ending, Operation
 from metastore.transport.protocol.queue_keys import BODIES, dead_key, stored_id
 
 CONCURRENCY_MAX = 10_000
@@ -49,6 +49,18 @@ class Presence(Holder):
     _protects_work = False
     _since_ms = 0
     record: ConsumerRecord | None = None  # the last one that was announced
+
+    def __init__(self, backend: Backend, report_loss: Callable[[], None]) -> None:
+        super().__init__(backend)
+        self._report = report_loss
+
+    @property
+    def is_kept(self) -> bool:
+        return self._is_kept
+
+    @property
+    def overdue_at(self) -> float:
+        return -math.inf if self._leased is None else self._leased.lease.overdue_at
 
     async def announce(self, rules: QueueRules, concurrency: int, record: ConsumerRecord) -> None:
         environment, self.record = self._renewer.environment, record
@@ -99,7 +111,7 @@ class MessageDispatcher(Dispatcher):
         self.concurrency = concurrency
         # If a service hangs, all calls exceed their time limit together.
         self.abandoned_max = max(self.abandoned_max, concurrency)
-        self._running: dict[Call, BaseMessage] = {}
+        self._running: dict[Call, ClaimedMessage] = {}
         self._ended: list[Ended] = []  # until the cluster has confirmed them
         self._watch: RunnerWatch | None = None
         self._watching = AsyncExitStack()
@@ -119,8 +131,8 @@ class MessageDispatcher(Dispatcher):
         return f"queue={self.name!r} id={self._running[call].id}"
 
     async def dispatch(self) -> None:
-        self._outlook, presence = Outlook(self.backend, self.rules), Presence(self.backend)
-        presence._report = self.wake
+        self._outlook = Outlook(self.backend, self.rules)
+        presence = Presence(self.backend, self.wake)
         try:
             while self.can_begin:
                 try:
@@ -147,11 +159,11 @@ class MessageDispatcher(Dispatcher):
             capacity = 0
         if presence.record is not self._record:
             presence.withdraw()
-        if not (presence._is_kept or self._ended):
+        if not (presence.is_kept or self._ended):
             await presence.announce(self.rules, self.concurrency, self._record)
             self._outlook.reset()
         elif self._ended or (capacity and self._outlook.claim_at <= now):
-            await self._exchange(capacity if presence._is_kept else 0)
+            await self._exchange(capacity if presence.is_kept else 0)
         elif capacity and self._watch is None:
             watch = self.backend.watch(*self._outlook.watched)
             self._watch = await self._watching.enter_async_context(watch)
@@ -219,7 +231,7 @@ class MessageDispatcher(Dispatcher):
         self.is_busy, self.idle_after = True, -1
         try:
             count = first_request(self._ended)
-            exchange = Exchange[BaseMessage](self.backend, self._ended[:count])
+            exchange = Exchange(self.backend, self._ended[:count])
             if capacity and count == len(self._ended) and self.can_begin:
                 await self._claim(exchange, capacity)
             else:
@@ -229,10 +241,10 @@ class MessageDispatcher(Dispatcher):
         finally:
             self.is_busy = bool(self._running or self._ended)
 
-    async def _claim(self, exchange: Exchange[BaseMessage], capacity: int) -> None:
+    async def _claim(self, exchange: Exchange, capacity: int) -> None:
         taken, count = exchange.taken, len(self._ended)
         try:
-            await exchange.claim(BaseMessage, capacity, self._outlook)
+            await exchange.claim(capacity, self._outlook)
             await self._confirm(exchange, count)
             if not taken and self._outlook.needs_watch:
                 self.idle_after = self._seen_refreshes
@@ -248,28 +260,27 @@ class MessageDispatcher(Dispatcher):
             self._outlook.reset()
             raise
         for message in taken:
-            if (leased := message._leased) is not None:
-                call = Call(self.function, partial(make_argument, message), leased)
-                message._report = partial(call.interrupt, cancels=True)
-                self._running[call] = message
-                self.begin(call, self._record.late_after_s)
+            call = Call(self.function, partial(make_argument, message), message.held)
+            message.report_loss_to(partial(call.interrupt, cancels=True))
+            self._running[call] = message
+            self.begin(call, self._record.late_after_s)
 
-    async def _confirm(self, exchange: Exchange[BaseMessage], count: int) -> None:
+    async def _confirm(self, exchange: Exchange, count: int) -> None:
         """Forgets the first `count` endings, which the exchange has sent."""
         for message, leased, ending in exchange.lost:
-            if message._new_timelines != self.renewer.new_timelines:
+            if message.predates_restore:
                 continue  # its key can belong to another message now
             if ending.ending == Ending.DONE:
                 # The next claim removes an index key without a body, so no further attempt begins.
                 message_id = stored_id(message.id)
                 body = self.rules.prefix + BODIES + message_id
-                dead = self.rules.prefix + dead_key(message_id, message._priority)
+                dead = self.rules.prefix + dead_key(message_id, message.priority)
                 await self.backend.txn(create_revision(dead) == 0, [ops.delete(body)])
             elif not leased.is_lost:  # an earlier request has ended it, without a reply
-                message._on_settled(ending)
+                message.on_settled(ending)
         del self._ended[:count]
 
-    def _running_elsewhere(self) -> Iterator[BaseMessage]:
+    def _running_elsewhere(self) -> Iterator[ClaimedMessage]:
         """The consumers of a client share one thread, so no lock is needed."""
         for other in dispatchers():
             if isinstance(other, MessageDispatcher) and other.renewer is self.renewer:
@@ -280,29 +291,29 @@ class MessageDispatcher(Dispatcher):
     def _collect(self) -> None:
         for call, failure in self.ended_calls():
             message, leased = self._running.pop(call), call.leased
-            message._report = None
+            message.report_loss_to(None)
             if call.has_begun and leased.is_lost:
                 text = (
                     "consumer lost its lease, so a message may be processed twice: queue=%r id=%s"
                 )
                 LOG.warning(text, self.name, message.id)
             if not call.has_begun:
-                self._end_message(message, leased, message._ending(leased, Ending.RELEASE))
+                self._ended.append(message.end(Ending.RELEASE))
             elif failure is None:
                 late_after_s = LATE_FACTOR * (call.duration_s or 0)
                 if late_after_s > self._record.late_after_s and self.time_limit_s == math.inf:
                     self._set_late_after(late_after_s)
-                self._end_message(message, leased, message._ending(leased, Ending.DONE))
+                self._ended.append(message.end(Ending.DONE))
             elif not (call.was_interrupted and (call.stop.is_set() or leased.is_lost)):
-                self._fail_message(message, leased, failure)
+                self._fail_message(message, failure)
             elif leased.is_lost:  # the next claim counts the attempt
-                give_back([message])
+                message.give_back()
                 self._outlook.reset()
             else:
-                self._end_message(message, leased, message._ending(leased, Ending.RELEASE))
+                self._ended.append(message.end(Ending.RELEASE))
         self.is_busy = bool(self._running or self._ended)
 
-    def _fail_message(self, message: BaseMessage, leased: LeasedKey, error: BaseException) -> None:
+    def _fail_message(self, message: ClaimedMessage, error: BaseException) -> None:
         failure, fields = Failure.of(error), (self.name, message.id, message.attempts)
         event = "postponed" if failure.is_postponement else "failed"
         text = f"message {event}: queue=%r id=%s attempt=%d"
@@ -310,10 +321,7 @@ class MessageDispatcher(Dispatcher):
             LOG.info(text + " reason=%.200s", *fields, failure.reason)
         else:
             LOG.error(text, *fields, exc_info=error)
-        self._end_message(message, leased, message._failure(leased, failure))
-
-    def _end_message(self, message: BaseMessage, leased: LeasedKey, ending: Settle) -> None:
-        self._ended.append(end(message, leased, ending))
+        self._ended.append(message.end_with_failure(failure))
 
 
 class BaseConsumer(BaseHandle[MessageDispatcher]):

@@ -1,10 +1,15 @@
-"""A message that a worker has taken, and the operations that settle its claim."""
+"""A message that a worker has taken, and the operations that settle its claim.
+
+This package works with ClaimedMessage. Applications get a QueueMessage, which wraps one and shows
+only the public API.
+"""
 
 import sys
 import warnings
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Self
+from typing import NamedTuple, Self
 
 from msgspec.structs import replace
 
@@ -22,15 +27,15 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.jobs.dispatcher import LOG
-from metastore.client.leases.lease_state import LeasedKey
-from metastore.client.process_bound import AsyncOnly
+from metastore.client.leases.lease_state import LeasedKey, Standing
+from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.queues.retries import Failure
 from metastore.client.queues.streaks import streak_of
 from metastore.client.recipes.backend import Backend
-from metastore.client.recipes.holder import Holder
+from metastore.client.recipes.holder import Holder, deletion_of
 from metastore.client.results import ClaimResult, HasValue
 from metastore.transport.protocol.operations import Ending, Operation, Settle
-from metastore.transport.protocol.queue_keys import join_value, parse_index_key, public_id
+from metastore.transport.protocol.queue_keys import TAKEN, join_value, parse_index_key, public_id
 
 RETRY_DELAY_S_MAX = 3600  # the delay stops growing here
 # Above the longest attempt record that workers write, and below one request.
@@ -96,26 +101,26 @@ class DeadLetter(HasValue):
     failures: tuple[FailedAttempt, ...] = ()
 
 
-class BaseMessage(Holder, HasValue):
-    """The common base of the threaded and asyncio messages."""
+class Ended(NamedTuple):
+    """A message that has given up its LeasedKey, and whose ending has not been sent."""
+
+    message: "ClaimedMessage"
+    leased: LeasedKey
+    ending: Settle
+
+
+class ClaimedMessage(Holder, HasValue):
+    """A message and this worker's claim on it. BaseMessage describes the common attributes.
+
+    The coroutines settle the claim with a request of their own. The methods that return Ended leave
+    the request to the caller, who can then send many endings together (claims.py).
+    """
 
     _kind = "message"
     _not_held = (
         "this message is already done, failed or released, or was taken before a fork; take the "
         "next one"
     )
-
-    queue: str
-    """The name of the queue."""
-    id: str
-    """The message ID, as returned by `put`."""
-    value: bytes
-    attempts: int
-    """The number of attempts so far, including this one."""
-    postponements: int
-    """How often RetryAfter has postponed the message. These calls do not count as attempts."""
-    fencing_token: int
-    """Greater than the tokens of all earlier workers of this message."""
 
     def __init__(
         self,
@@ -126,47 +131,91 @@ class BaseMessage(Holder, HasValue):
     ) -> None:
         """`row` is one of the messages of `claimed`."""
         super().__init__(backend)
-        self._rules = rules
+        self.rules = rules
         self._index_key, claims, note, self.value = row
-        self._past = self._stored_past = read_attempt_record(note) if note else _NO_ATTEMPTS
+        self.key = rules.prefix + self._index_key
+        self.claim_key = rules.prefix + TAKEN + self._index_key
+        self.past = self.stored_past = read_attempt_record(note) if note else _NO_ATTEMPTS
         # Whether the worker of the last attempt has ended without a result.
-        self._was_interrupted = claims > 1
-        if self._was_interrupted:
-            self._past = self._past.with_interruptions(claims - 1, self._wall_ms())
-        message_id, _, self._priority = parse_index_key(self._index_key) or (b"0", 0, 0)
+        self.was_interrupted = claims > 1
+        if self.was_interrupted:
+            self.past = self.past.with_interruptions(claims - 1, self._wall_ms())
+        message_id, _, self.priority = parse_index_key(self._index_key) or (b"0", 0, 0)
         self.id = public_id(message_id)
-        self.queue, self.attempts = rules.name, self._past.attempts + 1
-        self.postponements = self._past.postponements
+        self.queue, self.attempts = rules.name, self.past.attempts + 1
         self.fencing_token, self._is_store_full = claimed.revision, claimed.is_full
-        self._claimed_ms, self._lease_id = claimed.now_ms, 0
+        self.claimed_ms, self.lease_id = claimed.now_ms, 0
         self._new_timelines = self._renewer.new_timelines
 
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.id} attempts={self.attempts} {self._state_text}>"
+    def __str__(self) -> str:
+        return f"{self.id} attempts={self.attempts} {self._state_text}"
 
     @property
-    def failures(self) -> tuple[FailedAttempt, ...]:
-        """The last 50 failures of earlier attempts, oldest first."""
-        return self._past.failures
+    def held(self) -> LeasedKey:
+        """The LeasedKey, even if it was lost. Raises ClientMisused once the message has ended."""
+        return self._held
+
+    @property
+    def standing(self) -> Standing:
+        """LOST also once the message has ended. Never waits."""
+        return self._standing
+
+    @property
+    def is_kept(self) -> bool:
+        return self.standing is not Standing.LOST
 
     @property
     def is_held(self) -> bool:
-        """False once the message is done, failed or released, or if another worker may have it."""
         return self._is_valid
 
-    def check(self) -> None:
-        """Checks that this worker still holds the message.
+    @property
+    def predates_restore(self) -> bool:
+        """Whether the store has a new timeline, in which the keys can belong to another message."""
+        return self._new_timelines != self._renewer.new_timelines
 
-        Raises:
-            LeaseLost: Another worker may have taken the message.
-            Unavailable: The lease is in doubt; see `Acquisition.check`.
-        """
-        self._held.verify()
+    def attach(self, pending: LeasedKey, revision: int) -> None:
+        """Holds the claim that the request of `pending` has written."""
+        leased = self._leased = LeasedKey(self, pending.lease, pending.caller)
+        self.lease_id = pending.lease.id
+        leased.confirm(self.claim_key, revision)
+        # Set before the checks, because the renewer does the same in the other order.
+        leased.is_held = True
+        pending.lease.leased_keys[leased] = None
 
-    def _protect(self) -> None:
+    def count_attempt(self) -> None:
+        """From now on, the attempt counts if the message is dropped."""
+        self._held.ending = deletion_of(self._held)
+
+    def protect(self) -> None:
         """Must be called when the application receives the message."""
         if (leased := self._leased) is not None:
             leased.protect()
+
+    def report_loss_to(self, report: Callable[[], None] | None) -> None:
+        self._report = report
+
+    def give_back(self) -> None:
+        """Lets the renewer return the message to its queue, without counting the attempt."""
+        leased, self._leased = self._leased, None
+        if leased is not None:
+            leased.ending = None
+            leased.abandon()
+
+    def end(self, ending: Ending) -> Ended:
+        return self._hand_over(self._ending(self._held, ending))
+
+    def end_with_failure(self, failure: Failure) -> Ended:
+        return self._hand_over(self._failure(self._held, failure))
+
+    def end_unstarted(self, delay_s_min: float = 0, *, is_final: bool = False) -> Ended:
+        """Records the earlier attempts, and delays the message or makes it a dead letter."""
+        return self._hand_over(self._retry_or_bury(self._held, delay_s_min, is_final=is_final))
+
+    def _hand_over(self, ending: Settle) -> Ended:
+        """From now on, the renewer sends the ending unless the caller does so in time."""
+        leased = self._held
+        leased.ending, self._leased = ending, None
+        return Ended(self, leased, ending)
 
     def _wall_ms(self) -> int:
         return round(self._renewer.environment.wall_time() * 1000)
@@ -174,7 +223,7 @@ class BaseMessage(Holder, HasValue):
     def _ending(
         self, leased: LeasedKey, ending: Ending, delay_s: float = 0, note: bytes = b""
     ) -> Settle:
-        prefix, delay_ms = self._rules.prefix, round(delay_s * 1000)
+        prefix, delay_ms = self.rules.prefix, round(delay_s * 1000)
         return Settle(
             prefix, self._index_key, leased.lease.id, leased.revision, ending, delay_ms, note
         )
@@ -190,16 +239,16 @@ class BaseMessage(Holder, HasValue):
             host=host,
             pid=pid,
         )
-        return self._past.with_failure(attempt)
+        return self.past.with_failure(attempt)
 
     def _failure(self, leased: LeasedKey, failure: Failure) -> Settle:
         """Returns the ending of this attempt, which has failed or was postponed."""
-        if self._rules.limit:  # now, because the request that sends the ending can also claim
-            streak_of(self._renewer, self._rules.prefix).yielding.fail(self._renewer.now())
+        if self.rules.limit:  # now, because the request that sends the ending can also claim
+            streak_of(self._renewer, self.rules.prefix).yielding.fail(self._renewer.now())
         if failure.is_postponement:
-            self._past = self._past.with_postponement(failure.reason)
+            self.past = self.past.with_postponement(failure.reason)
         else:
-            self._past = self._past_with(failure)
+            self.past = self._past_with(failure)
         ending = self._retry_or_bury(leased, is_final=failure.is_final)
         if ending.ending == Ending.RETRY and failure.delay_s is not None:
             delay_s = max(failure.delay_s, 0.001)  # without a delay, it would stay at the front
@@ -210,70 +259,67 @@ class BaseMessage(Holder, HasValue):
         self, leased: LeasedKey, delay_s_min: float = 0, *, is_final: bool = False
     ) -> Settle:
         """Returns the ending that stores the attempt record, and lets the message wait or die."""
-        past = self._past.shortened() if self._is_store_full else self._past
+        past = self.past.shortened() if self._is_store_full else self.past
         attempts, note = past.attempts, _note_of(past)
-        if is_final or self._rules.is_last(attempts):
+        if is_final or self.rules.is_last(attempts):
             return self._ending(leased, Ending.DEAD, note=note)
         return self._ending(
-            leased, Ending.RETRY, max(delay_s_min, self._rules.delay_s(attempts)), note
+            leased, Ending.RETRY, max(delay_s_min, self.rules.delay_s(attempts)), note
         )
 
-    def _excuse(self, leased: LeasedKey, reason: str | None) -> Operation:
+    def excuse(self, reason: str | None) -> Operation:
         """Returns the operation after which the loss of this claim is no interruption. With a
         reason, it is an ordinary failure, and otherwise no attempt at all."""
-        past = self._past if reason is None else self._past_with(Failure(reason))
-        key = self._rules.prefix + self._index_key
-        put = ops.put(key, join_value(0, b"" if past == _NO_ATTEMPTS else _note_of(past)))
-        return ops.txn([*leased.ownership, version(key) > 0], [exempt(put)])
+        past = self.past if reason is None else self._past_with(Failure(reason))
+        put = ops.put(self.key, join_value(0, b"" if past == _NO_ATTEMPTS else _note_of(past)))
+        return ops.txn([*self._held.ownership, version(self.key) > 0], [exempt(put)])
 
-    def _on_settled(self, ending: Settle) -> None:
+    def on_settled(self, ending: Settle) -> None:
         if ending.ending == Ending.DEAD:
-            text, past = (
-                "message moved to dead letters: queue=%r id=%s attempts=%d reason=%.200s",
-                self._past,
-            )
-            LOG.error(text, self.queue, self.id, past.attempts, past.reason)
+            text = "message moved to dead letters: queue=%r id=%s attempts=%d reason=%.200s"
+            LOG.error(text, self.queue, self.id, self.past.attempts, self.past.reason)
         self._update_streak(ending)
 
     def _update_streak(self, ending: Settle) -> None:
-        streak, token = streak_of(self._renewer, self._rules.prefix), self.fencing_token
+        streak, token = streak_of(self._renewer, self.rules.prefix), self.fencing_token
         if ending.ending == Ending.DONE:
             streak.succeed(self._renewer, token)
-        elif ending.ending == Ending.RELEASE or self._past.postponed_reason:
+        elif ending.ending == Ending.RELEASE or self.past.postponed_reason:
             return  # no sign of a fault
         elif streak.includes(self.id, self.attempts, token):
             delay_s = None if ending.ending == Ending.DEAD else ending.delay_ms / 1000
-            streak.fail(self._renewer, self.id, self._past.reason, delay_s)
+            streak.fail(self._renewer, self.id, self.past.reason, delay_s)
 
     async def _settle(self, leased: LeasedKey, ending: Settle) -> None:
         if not await self._end(leased, ending):
             leased.lose()
             leased.check()
-        self._on_settled(ending)
+        self.on_settled(ending)
 
-    async def _finish(self, leased: LeasedKey, ending: Ending = Ending.DONE) -> None:
+    async def finish(self, ending: Ending) -> None:
+        leased = self._detach()
         await self._settle(leased, self._ending(leased, ending))
+
+    async def fail(self, cause: object) -> None:
+        await self._fail(self._detach(), cause)
 
     async def _fail(self, leased: LeasedKey, cause: object) -> None:
         await self._settle(leased, self._failure(leased, Failure.of(cause)))
 
-    async def _reject(self, leased: LeasedKey, reason: str, rejections_max: int) -> None:
+    async def reject(self, reason: str, rejections_max: int) -> None:
         """Fails the message. Its rejection number `rejections_max` makes it a dead letter."""
-        count = self._past.rejections + 1
-        self._past = replace(self._past, rejections=count)
+        leased, count = self._detach(), self.past.rejections + 1
+        self.past = replace(self.past, rejections=count)
         reason = f"rejection {count} of {rejections_max}: {reason}"
         failure = Failure(reason, is_final=count >= rejections_max)
         await self._settle(leased, self._failure(leased, failure))
 
-    def _begin_block(self) -> None:
-        self._held.is_in_block = True
-
-    async def _end_block(self, leased: LeasedKey | None, error: BaseException | None) -> None:
+    async def end_block(self, leased: LeasedKey | None, error: BaseException | None) -> None:
         if (leased := self._own(leased)) is None:  # the block has ended the message itself
             return
         if error is None:
             try:
-                await self._finish(leased)
+                await self._settle(leased, self._ending(leased, Ending.DONE))
             except (Unavailable, OutcomeUnknown, LeaseLost) as problem:
                 # The work is done, so an exception would only end the loop of the worker.
                 text = (
@@ -297,6 +343,51 @@ class BaseMessage(Holder, HasValue):
         )
 
 
+class BaseMessage(ProcessBound, HasValue):
+    """The common base of the threaded and asyncio messages."""
+
+    queue: str
+    """The name of the queue."""
+    id: str
+    """The message ID, as returned by `put`."""
+    value: bytes
+    attempts: int
+    """The number of attempts so far, including this one."""
+    postponements: int
+    """How often RetryAfter has postponed the message. These calls do not count as attempts."""
+    fencing_token: int
+    """Greater than the tokens of all earlier workers of this message."""
+
+    def __init__(self, backend: Backend, claimed: ClaimedMessage) -> None:
+        self._backend, self._claimed = backend, claimed
+        self.queue, self.id, self.value = claimed.queue, claimed.id, claimed.value
+        self.attempts, self.postponements = claimed.attempts, claimed.past.postponements
+        self.fencing_token = claimed.fencing_token
+        claimed.protect()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._claimed}>"
+
+    @property
+    def failures(self) -> tuple[FailedAttempt, ...]:
+        """The last 50 failures of earlier attempts, oldest first."""
+        return self._claimed.past.failures
+
+    @property
+    def is_held(self) -> bool:
+        """False once the message is done, failed or released, or if another worker may have it."""
+        return self._claimed.is_held
+
+    def check(self) -> None:
+        """Checks that this worker still holds the message.
+
+        Raises:
+            LeaseLost: Another worker may have taken the message.
+            Unavailable: The lease is in doubt; see `Acquisition.check`.
+        """
+        self._claimed.held.verify()
+
+
 class QueueMessage(BaseMessage):
     """A message that this client has taken from a queue.
 
@@ -313,7 +404,7 @@ class QueueMessage(BaseMessage):
 
     def done(self) -> None:
         """Acknowledges the message, which removes it from the queue."""
-        run(self._finish(self._detach()))
+        run(self._claimed.finish(Ending.DONE))
 
     def fail(self, reason: str | BaseException = "") -> None:
         """Records a failed attempt, and schedules a retry after the queue's backoff.
@@ -325,19 +416,19 @@ class QueueMessage(BaseMessage):
                 RetryAfter to postpone the message without counting this attempt, or a DoNotRetry to
                 make a dead letter at once.
         """
-        run(self._fail(self._detach(), reason))
+        run(self._claimed.fail(reason))
 
     def release(self) -> None:
         """Returns the message to the queue immediately, without counting this attempt."""
-        run(self._finish(self._detach(), Ending.RELEASE))
+        run(self._claimed.finish(Ending.RELEASE))
 
     def __enter__(self) -> Self:
-        self._begin_block()
+        self._claimed.held.is_in_block = True
         return self
 
     def __exit__(self, _: object, error: BaseException | None, *__: object) -> None:
-        leased, self._leased = self._leased, None
-        run(self._end_block(leased, error))
+        leased, self._claimed._leased = self._claimed._leased, None  # not a call; see holder.py
+        run(self._claimed.end_block(leased, error))
 
 
 class AsyncQueueMessage(BaseMessage, AsyncOnly):
@@ -345,23 +436,23 @@ class AsyncQueueMessage(BaseMessage, AsyncOnly):
 
     async def done(self) -> None:
         """Acknowledges the message, which removes it from the queue."""
-        await self._finish(self._detach())
+        await self._claimed.finish(Ending.DONE)
 
     async def fail(self, reason: str | BaseException = "") -> None:
         """Records a failed attempt, and schedules a retry after the queue's backoff.
 
         See `metastore.QueueMessage.fail` for details.
         """
-        await self._fail(self._detach(), reason)
+        await self._claimed.fail(reason)
 
     async def release(self) -> None:
         """Returns the message to the queue immediately, without counting this attempt."""
-        await self._finish(self._detach(), Ending.RELEASE)
+        await self._claimed.finish(Ending.RELEASE)
 
     async def __aenter__(self) -> Self:
-        self._begin_block()
+        self._claimed.held.is_in_block = True
         return self
 
     async def __aexit__(self, _: object, error: BaseException | None, *__: object) -> None:
-        leased, self._leased = self._leased, None
-        await self._end_block(leased, error)
+        leased, self._claimed._leased = self._claimed._leased, None  # not a call; see holder.py
+        await self._claimed.end_block(leased, error)

@@ -10,14 +10,13 @@ A worker keeps such a message only if it can start it at once. The message there
 further attempts while it waits.
 """
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable
 from weakref import WeakSet
 
 from metastore.activity.queues import NO_RESULT, AttemptRecord
 from metastore.client.jobs.dispatcher import LOG
-from metastore.client.queues.claims import Ended, end
-from metastore.client.queues.message import BaseMessage
-from metastore.transport.protocol.operations import Ending, Settle
+from metastore.client.queues.message import ClaimedMessage, Ended
+from metastore.transport.protocol.operations import Ending
 
 # Most crashes are not caused by a message, so one interruption does not mark it as poison.
 POISON_INTERRUPTIONS = 2
@@ -31,9 +30,9 @@ class Isolation:
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
         self.alone_until: float | None = None  # while the next message is probably poison
-        self._overdue = WeakSet[BaseMessage]()  # the worker has already waited for them in vain
+        self._overdue = WeakSet[ClaimedMessage]()  # the worker has already waited for them in vain
 
-    def capacity(self, free: int, running: Collection[BaseMessage]) -> int:
+    def capacity(self, free: int, running: Collection[ClaimedMessage]) -> int:
         """Returns how many of its `free` slots the worker can fill now."""
         if self.alone_until is None:
             return free
@@ -43,46 +42,46 @@ class Isolation:
 
     def set_aside(
         self,
-        taken: Sequence[BaseMessage],
-        running: Collection[BaseMessage],
-        running_elsewhere: Callable[[], Iterable[BaseMessage]] = tuple,
+        taken: list[ClaimedMessage],
+        running: Collection[ClaimedMessage],
+        running_elsewhere: Callable[[], Iterable[ClaimedMessage]] = tuple,
     ) -> list[Ended]:
-        """Ends the claims of the messages that must not start now. Send the endings before the
-        other messages start, because one of them can kill the process."""
+        """Ends the claims of the messages that must not start now, and removes them from `taken`.
+        Send the endings before the others start, because one of them can kill the process."""
         is_alone = len(taken) == 1 and (not running or self.alone_until is not None)
         self.alone_until = None
         ended = []
         for message in taken:
-            if not message.failures:
+            if not message.past.failures:
                 continue
-            leased, attempts, ending = message._held, message._past.attempts, None
-            if message._was_interrupted:
+            attempts = message.past.attempts
+            if message.was_interrupted:
                 text = "message interrupted: queue=%r id=%s attempt=%d reason=%s"
                 LOG.warning(text, message.queue, message.id, attempts, NO_RESULT)
-            if message._was_interrupted or message._rules.is_last(attempts):
-                ending = self._after_last_failure(message)
+            if message.was_interrupted or message.rules.is_last(attempts):
+                ended.append(self._after_last_failure(message))
             elif not _is_poison(message):
                 continue
             elif any(map(_is_poison, running_elsewhere())):
-                ending = message._retry_or_bury(leased, POISON_RETRY_S)
+                ended.append(message.end_unstarted(POISON_RETRY_S))
             elif self._endangers_last_attempt(message, running, is_alone=is_alone):
-                ending = message._retry_or_bury(leased, ALONE_S_MAX)
+                ended.append(message.end_unstarted(ALONE_S_MAX))
             else:
                 self.alone_until = self._now() + ALONE_S_MAX
                 if not is_alone:
-                    ending = message._ending(leased, Ending.RELEASE)
-            if ending is not None:
-                ended.append(end(message, leased, ending))
+                    ended.append(message.end(Ending.RELEASE))
+        for one in ended:
+            taken.remove(one.message)
         return ended
 
-    def _after_last_failure(self, message: BaseMessage) -> Settle:
+    def _after_last_failure(self, message: ClaimedMessage) -> Ended:
         """Returns the ending that records the failure, and lets the message wait or die."""
-        return message._retry_or_bury(message._held)
+        return message.end_unstarted()
 
     def _endangers_last_attempt(
-        self, message: BaseMessage, running: Collection[BaseMessage], *, is_alone: bool
+        self, message: ClaimedMessage, running: Collection[ClaimedMessage], *, is_alone: bool
     ) -> bool:
-        return any(one._rules.is_last(one.attempts) for one in running)
+        return any(one.rules.is_last(one.attempts) for one in running)
 
 
 class StrictIsolation(Isolation):
@@ -96,31 +95,31 @@ class StrictIsolation(Isolation):
         super().__init__(now)
         self._interruptions_max = interruptions_max
 
-    def capacity(self, free: int, running: Collection[BaseMessage]) -> int:
-        if self.alone_until is not None and any(self._is_last(one._past) for one in running):
+    def capacity(self, free: int, running: Collection[ClaimedMessage]) -> int:
+        if self.alone_until is not None and any(self._is_last(one.past) for one in running):
             return 0
         return super().capacity(free, running)
 
-    def _after_last_failure(self, message: BaseMessage) -> Settle:
+    def _after_last_failure(self, message: ClaimedMessage) -> Ended:
         # The stored record tells how the interrupted attempt ran. The new one can also count the
         # interruptions of workers that isolate nothing.
-        stored = message._stored_past
+        stored = message.stored_past
         delay_s = POISON_RETRY_S if stored.interruptions >= POISON_INTERRUPTIONS else 0
-        return message._retry_or_bury(message._held, delay_s, is_final=self._is_last(stored))
+        return message.end_unstarted(delay_s, is_final=self._is_last(stored))
 
     def _endangers_last_attempt(
-        self, message: BaseMessage, running: Collection[BaseMessage], *, is_alone: bool
+        self, message: ClaimedMessage, running: Collection[ClaimedMessage], *, is_alone: bool
     ) -> bool:
         # With running messages, `is_alone` means that the worker has waited for them in vain.
-        return is_alone and bool(running) and self._is_last(message._past)
+        return is_alone and bool(running) and self._is_last(message.past)
 
     def _is_last(self, past: AttemptRecord) -> bool:
         """Returns whether the attempt that follows these is the last one."""
         return past.no_result and past.interruptions + 1 >= self._interruptions_max
 
 
-def _is_poison(message: BaseMessage) -> bool:
-    past = message._past
+def _is_poison(message: ClaimedMessage) -> bool:
+    past = message.past
     return past.no_result and (
-        past.interruptions >= POISON_INTERRUPTIONS or message._rules.is_last(message.attempts)
+        past.interruptions >= POISON_INTERRUPTIONS or message.rules.is_last(message.attempts)
     )

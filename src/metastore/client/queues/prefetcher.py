@@ -1,7 +1,8 @@
 """Takes and settles messages in a thread, for a library such as Celery that has its own pool.
 
 Each request removes all messages that were acknowledged since the last one, and takes as many as
-the prefetch count allows, so batches grow with the load.
+the prefetch count allows, so batches grow with the load. prefetch_machine.py has the states of a
+message.
 
 Such a library runs a prefetched message even if its lease has been lost. After an outage, the
 prefetcher therefore reclaims its messages, and gives the other workers time to do the same.
@@ -13,10 +14,8 @@ library then calls `isolate_poison` once, `running` for each message, and `stop`
 import math
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import Future
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
-from typing import Literal, TypeAlias
 
 from metastore.activity.queues import ConsumerRecord
 from metastore.client import ops
@@ -32,21 +31,27 @@ from metastore.client.errors import (
 from metastore.client.jobs.dispatcher import LOG
 from metastore.client.queues.claims import Exchange, give_back
 from metastore.client.queues.consumer import Presence
-from metastore.client.queues.message import BaseMessage, QueueMessage, QueueRules
+from metastore.client.queues.message import ClaimedMessage
 from metastore.client.queues.poison import StrictIsolation
-from metastore.client.queues.queue import Queue
-from metastore.client.queues.retries import MalformedMessage
+from metastore.client.queues.prefetch_machine import (
+    AWAITED,
+    HELD,
+    SENT,
+    UNSENT,
+    Event,
+    Outcome,
+    PrefetchMachine,
+    State,
+)
+from metastore.client.queues.taking import Taker
 from metastore.client.results import RangeResult, decode_only
-from metastore.transport.protocol.queue_keys import BODIES, TAKEN, stored_id
+from metastore.transport.protocol.operations import Ending
+from metastore.transport.protocol.queue_keys import BODIES, stored_id
 
-# "reject", "requeue" and "release" all return a message to its queue. The first two count as
-# an attempt, and only "reject" counts towards the delivery limit.
-Outcome: TypeAlias = Literal["done", "reject", "requeue", "release"] | MalformedMessage
 DELIVERY_LIMIT = 20  # as in RabbitMQ's quorum queues
 REJECTED = "the task killed its process, exceeded its time limit, or raised Reject"
 STOPPED = "the worker was told to stop while the task was running"
 EXCUSES_MAX = 50  # in one request, each with an attempt record
-UNDELIVERED_MAX = 100  # without a prefetch count, so many messages wait for the event loop
 RETRY_S = 0.5
 GRACE_S = 3.0  # after an outage, until all workers have claimed their messages again
 
@@ -64,62 +69,52 @@ class Prefetcher:
 
     def __init__(
         self,
-        any_queue: Queue,
+        any_queue: Taker,
         record: ConsumerRecord,
         *,
-        on_taken: Callable[[list[QueueMessage]], object],
+        on_taken: Callable[[list[ClaimedMessage]], object],
         on_return: Callable[[], object],
         on_error: Callable[[Exception], object],
     ) -> None:
-        self._any_queue, self._backend, self._record = any_queue, any_queue._backend, record
+        self._any_queue, self._backend, self._record = any_queue, any_queue.backend, record
         self._on_taken, self._on_return, self._on_error = on_taken, on_return, on_error
         self._changed = threading.Condition()
-        self._queues: Sequence[Queue] = ()
-        self._in_order = False
-        self._prefetch_count = 0
-        self._held: set[QueueMessage] = set()
-        self._undelivered: set[QueueMessage] = set()
-        self._ended: dict[QueueMessage, Outcome] = {}
-        self._running: set[QueueMessage] = set()  # also those that are already acknowledged
+        self._machine = PrefetchMachine()
+        self._queues: Sequence[Taker] = ()
+        self._prefetch_count, self._in_order = 0, False
         self._start_gate = threading.Lock()  # held from an acknowledgement until the start
-        self._starting: dict[QueueMessage, Future[bool]] = {}  # waiting for an acknowledgement
-        self._unexcused: set[QueueMessage] = set()  # see `stop`
         self._isolation: StrictIsolation | None = None
-        self._taking: Queue | None = None
+        self._taking: Taker | None = None
         # The thread counts the calls of `flush` whose changes it has carried out.
         self._flushes = self._flushed = 0
         self._is_stopping = self._is_closed = False
         self._is_woken = self._has_outage = False
         # Only the thread changes the rest. The presences share the lease of the messages.
         self._presences: dict[str, Presence] = {}
-        self._unconfirmed: list[QueueMessage] = []  # done, but possibly still in their queue
         self._grace_ends_at = -math.inf
         threading.Thread(target=self._run, name="metastore-prefetcher", daemon=True).start()
 
     def configure(
-        self, queues: Sequence[Queue], prefetch_count: int, *, in_order: bool = False
+        self, queues: Sequence[Taker], prefetch_count: int, *, in_order: bool = False
     ) -> None:
         """With `in_order`, takes from a queue only if the earlier queues have no ready message."""
         with self._changed:
             self._queues, self._prefetch_count, self._in_order = queues, prefetch_count, in_order
             self._wake()
 
-    def hold(self, message: QueueMessage) -> None:
+    def hold(self, message: ClaimedMessage) -> None:
         """Records that the application has received the message."""
-        message._protect()
+        message.protect()
         with self._changed:
-            self._held.add(message)
-            self._undelivered.discard(message)
-            if not self._prefetch_count and not self._undelivered:
+            self._machine.add([message])  # the library can also take a message itself
+            self._machine.handle(Event.DELIVER, [message])
+            if not self._prefetch_count and self._capacity():
                 self._changed.notify_all()
 
-    def end(self, message: QueueMessage, outcome: Outcome) -> None:
+    def end(self, message: ClaimedMessage, outcome: Outcome) -> None:
         with self._changed:
-            if message in self._held:
-                self._held.remove(message)
-                self._undelivered.discard(message)
-                self._ended[message] = outcome
-                self._wake()
+            self._machine.end(message, outcome)
+            self._wake()
 
     def isolate_poison(self) -> None:
         """Makes a dead letter of a message that keeps killing this process."""
@@ -127,7 +122,7 @@ class Prefetcher:
             self._isolation = self._isolation or StrictIsolation(self._backend.now, DELIVERY_LIMIT)
 
     @contextmanager
-    def running(self, message: QueueMessage, *, acknowledges: bool) -> Iterator[bool]:
+    def running(self, message: ClaimedMessage, *, acknowledges: bool) -> Iterator[bool]:
         """Surrounds the work on a message. Yields False if the message must not run here, because
         it has returned to its queue.
 
@@ -137,38 +132,37 @@ class Prefetcher:
         message that is acknowledged but has not started.
         """
         try:
-            with self._start_gate if acknowledges else nullcontext():
-                may_run = self._request_start(message, acknowledges=acknowledges).result()
+            with self._start_gate if acknowledges else nullcontext(), self._changed:
+                may_run = self._start(message, acknowledges=acknowledges)
             yield may_run
         finally:
             with self._changed:
-                self._running.discard(message)
+                self._machine.end_run(message)
                 if self._is_isolating:
                     self._changed.notify_all()
 
-    def _request_start(self, message: QueueMessage, *, acknowledges: bool) -> Future[bool]:
-        may_run = Future[bool]()
-        with self._changed:
-            self._running.add(message)
-            is_own = message in self._held and not self._is_closed
-            if is_own and acknowledges:
-                self._starting[message] = may_run
-                self.end(message, "done")
-                self._give_up_starts_if_futile()
-            else:
-                may_run.set_result(is_own)
-                if self._is_stopping:
-                    self._unexcused.add(message)
-                    self._wake()
-        return may_run
+    def _start(self, message: ClaimedMessage, *, acknowledges: bool) -> bool:
+        if self._is_closed or not (record := self._machine.begin_run(message)):
+            return False
+        if acknowledges:
+            self._machine.handle(Event.EARLY_ACK, [message])
+            self._wake()
+            self._changed.wait_for(lambda: record.state not in AWAITED or self._has_given_up())
+            if record.state in AWAITED:  # it runs if its acknowledgement may have reached the store
+                self._machine.handle(Event.START if record.state in SENT else Event.SKIP, [message])
+        elif self._is_stopping:
+            self._wake()  # the message needs another excuse
+        return record.is_running
+
+    def _has_given_up(self) -> bool:
+        """A worker that stops does not wait for the end of an outage."""
+        return self._is_closed or (self._has_outage and (self._is_stopping or not self._queues))
 
     def stop(self) -> None:
         """Takes no more messages. A deployment can kill the process next, so the store learns that
         the remaining messages are not to blame. A signal handler can call this."""
         with self._changed:
             self._is_stopping = True
-            self._unexcused |= self._held
-            self._give_up_starts_if_futile()
             self._wake()
 
     def flush(self, *, even_in_outage: bool = False) -> None:
@@ -189,9 +183,9 @@ class Prefetcher:
         self.configure((), 0)
         self.flush()
         with self._changed:
-            for message in list(self._held):
+            for message in self._machine.having(*HELD):
                 self.end(message, "release")
-            has_endings = bool(self._ended or self._unconfirmed)
+            has_endings = bool(self._machine.having(*UNSENT, *SENT))
         self.flush(even_in_outage=has_endings)
         with self._changed:
             self._is_closed = True
@@ -208,13 +202,10 @@ class Prefetcher:
     def _capacity(self) -> int:
         if not self._queues or self._is_stopping:
             return 0
-        if self._prefetch_count:
-            free = max(0, self._prefetch_count - len(self._held))
-        else:
-            free = 0 if self._undelivered else UNDELIVERED_MAX
+        free = self._machine.free_slots(self._prefetch_count)
         if self._isolation is None or not self._is_isolating:
             return free
-        return self._isolation.capacity(free, self._held | self._running)
+        return self._isolation.capacity(free, self._machine.active())
 
     @property
     def _is_isolating(self) -> bool:
@@ -222,6 +213,8 @@ class Prefetcher:
 
     def _has_work(self) -> bool:
         return bool(self._is_closed or self._is_woken or self._capacity())
+
+    # The thread
 
     def _run(self) -> None:
         try:
@@ -232,7 +225,6 @@ class Prefetcher:
                     LOG.warning("cannot take or settle messages, retrying: error=%s", error)
                     with self._changed:
                         self._has_outage = True
-                        self._give_up_starts_if_futile()
                         self._changed.notify_all()
                         self._changed.wait_for(lambda: self._flushes > self._flushed, RETRY_S)
                         self._is_woken = True
@@ -245,7 +237,6 @@ class Prefetcher:
             self._withdraw(set(self._presences))
             with self._changed:
                 self._is_closed = True
-                self._give_up_starts()
                 self._changed.notify_all()
 
     def _step(self) -> None:
@@ -261,143 +252,111 @@ class Prefetcher:
                 self._recover()
             self._announce(queues)
             self._exchange(queues)
-            self._excuse()
+            while self._is_stopping and (excuses := self._next_excuses()):
+                run(self._backend.perform(excuses))
         finally:
             with self._changed:
                 self._taking, self._flushed = None, flushes
                 self._changed.notify_all()
 
-    def _exchange(self, queues: Sequence[Queue]) -> None:
+    def _having(self, *states: State) -> list[ClaimedMessage]:
         with self._changed:
-            ended, self._ended = self._ended, {}
+            return list(self._machine.having(*states))
+
+    def _handle(self, event: Event, messages: Sequence[ClaimedMessage]) -> None:
+        if messages:
+            with self._changed:
+                self._machine.handle(event, messages)
+                self._changed.notify_all()
+
+    def _exchange(self, queues: Sequence[Taker]) -> None:
+        """Sends the outcomes, and fills the free slots. Waits for messages until `_wake`."""
+        with self._changed:
             is_current = queues is self._queues and self._flushes == self._flushed
             capacity = self._capacity() if is_current and self._may_take() else 0
             self._taking = queues[0] if capacity else None
-            awaited = [message for message in ended if message in self._starting]
-        # If the lease is in doubt, the reply to the acknowledgement decides.
-        for lost in [message for message in awaited if not message._is_kept]:
-            ended[lost] = "release"
-            self._skip(lost)
-        done = [message for message, outcome in ended.items() if outcome == "done"]
-        for lost in (message for message in done if not message._is_kept):
-            text = "message lease lost, so the message may be processed again: queue=%r id=%s"
-            LOG.warning(text, lost.queue, lost.id)
-        self._unconfirmed += done
-        _return_unfinished(ended)
-        taken: list[QueueMessage] = []
-        refused: set[BaseMessage] = set()
+        done = [message.end(Ending.DONE) for message in self._collect_outcomes()]
+        taken, refused = list[ClaimedMessage](), set[ClaimedMessage]()
         if capacity:
-            take = partial(
-                queues[0]._take, is_prefetch=True, in_order=self._in_order, on_lost=refused.update
-            )
-            taken = run(take(capacity, 0 if awaited else None, queues[1:], done))
+            take = partial(queues[0].take, in_order=self._in_order, on_lost=refused.update)
+            timeout_s = 0 if self._having(State.START_SENT) else None
+            taken = run(take(capacity, timeout_s, queues[1:], done))
         else:
-            refused.update(self._any_queue.done_many(done))
+            refused = run(self._any_queue.settle(done))
         try:
-            self._skip_refused(refused)
+            self._decide_starts(refused)
+            if not self._may_take():  # a worker may still be running what this call has taken
+                _return_to_queues(dict.fromkeys(taken, "release"))
+                return
+            self._handle(Event.CONFIRM, self._having(State.DONE_SENT))
+            if capacity:
+                self._deliver(taken)
         except OperationalError:
             give_back(taken)
             raise
-        self._let_start(done, may_run=True)
-        if not self._may_take():  # a worker may still be running what this call has taken
-            _return_unfinished(dict.fromkeys(taken, "release"))
-            return
-        self._unconfirmed = []
-        if capacity:
-            self._set_aside(taken)
+
+    def _collect_outcomes(self) -> list[ClaimedMessage]:
+        """Sends the unfinished messages back, and returns the messages to acknowledge."""
         with self._changed:
-            self._held.update(taken)
-            self._undelivered.update(taken)
-            if self._is_stopping:
-                self._unexcused.update(taken)
+            # If the lease is only in doubt, the reply to the acknowledgement decides.
+            lost = [one for one in self._having(State.STARTING) if not one.is_kept]
+            self._handle(Event.SKIP, lost)
+            returning = self._machine.having(State.RETURNING)
+            done = self._having(State.STARTING, State.DONE)
+            self._machine.handle(Event.SEND, [*returning, *done])
+        _warn_of_loss(lost)
+        _warn_of_loss([one for one in done if not one.is_kept], "may be processed again")
+        _return_to_queues({message: record.outcome for message, record in returning.items()})
+        return done
+
+    def _decide_starts(self, refused: Collection[ClaimedMessage]) -> None:
+        """A refused message still runs if it has left the store, because the renewer can have sent
+        the same acknowledgement first."""
+        self._skip_if(lambda message: message in refused and self._is_stored(message))
+        self._handle(Event.START, self._having(State.START_SENT))
+
+    def _skip_if(self, is_lost: Callable[[ClaimedMessage], bool]) -> None:
+        lost = list(filter(is_lost, self._having(State.START_SENT)))
+        self._handle(Event.SKIP, lost)
+        _warn_of_loss(lost)
+
+    def _deliver(self, taken: list[ClaimedMessage]) -> None:
+        if self._isolation is not None:
+            with self._changed:
+                ended = self._isolation.set_aside(taken, self._machine.active())
+            run(self._any_queue.settle(ended))
+        with self._changed:
+            self._machine.add(taken)
             self._on_taken(taken)
 
-    def _let_start(self, messages: Iterable[QueueMessage], *, may_run: bool) -> None:
+    def _next_excuses(self) -> list[ops.Operation]:
         with self._changed:
-            for message in messages:
-                if waiting := self._starting.pop(message, None):
-                    waiting.set_result(may_run)
+            due = self._machine.excuse(EXCUSES_MAX)
+            return [one.excuse(STOPPED if record.is_running else None) for one, record in due]
 
-    def _skip(self, message: QueueMessage) -> None:
-        text = "message lease lost, so the message is left to other workers: queue=%r id=%s"
-        LOG.warning(text, message.queue, message.id)
-        self._let_start([message], may_run=False)
-
-    def _skip_refused(self, refused: Collection[BaseMessage]) -> None:
-        """A message that has left the store still runs, because the renewer can have sent the same
-        acknowledgement first."""
-        for message in [one for one in self._unconfirmed if one in refused]:
-            if message in self._starting and self._is_stored(message):
-                self._unconfirmed.remove(message)
-                self._skip(message)
-
-    def _give_up_starts_if_futile(self) -> None:
-        """A worker that stops does not wait for the end of an outage."""
-        if self._has_outage and (self._is_stopping or not self._queues):
-            self._give_up_starts()
-
-    def _give_up_starts(self) -> None:
-        """Lets only those messages run whose acknowledgement may have reached the store."""
-        unsent = self._starting.keys() & self._ended.keys()
-        self._ended.update(dict.fromkeys(unsent, "release"))
-        self._let_start(unsent, may_run=False)
-        self._let_start(list(self._starting), may_run=True)
-
-    def _set_aside(self, taken: list[QueueMessage]) -> None:
-        """Returns the messages that must not start now to their queues, and removes them."""
-        with self._changed:
-            if self._isolation is None:
-                return
-            ended = self._isolation.set_aside(taken, self._held | self._running)
-        taken[:] = [message for message in taken if message._leased is not None]
-        try:
-            run(self._any_queue._settle(ended))
-        except OperationalError:
-            give_back(taken)
-            raise
-
-    def _excuse(self) -> None:
-        while self._unexcused:
-            with self._changed:
-                messages = [self._unexcused.pop() for _ in range(EXCUSES_MAX) if self._unexcused]
-                excuses = [
-                    one._excuse(leased, STOPPED if one in self._running else None)
-                    for one in messages
-                    if one in self._held and (leased := one._leased)
-                ]
-            if excuses:
-                self._perform(excuses)
-
-    def _perform(self, operations: Sequence[ops.Operation]) -> None:
-        run(self._backend.perform(operations))
-
-    def _announce(self, queues: Sequence[Queue]) -> None:
-        wanted = {queue._rules.name: queue._rules for queue in queues}
+    def _announce(self, queues: Sequence[Taker]) -> None:
+        wanted = {queue.rules.name: queue.rules for queue in queues}
         if ended := self._presences.keys() - wanted.keys():
-            with self._changed:  # a worker that stops still runs its last messages
-                ended -= {message.queue for message in self._held}
-            self._withdraw(ended)
+            # A worker that stops still runs its last messages.
+            self._withdraw(ended - {message.queue for message in self._having(*HELD)})
         for name in wanted.keys() - self._presences.keys():
-            self._add_presence(wanted[name])
-
-    def _add_presence(self, rules: QueueRules) -> None:
-        presence = Presence(self._backend)
-        presence._report = self._wake
-        run(presence.announce(rules, self._prefetch_count or 1, self._record))
-        self._presences[rules.name] = presence
+            presence = Presence(self._backend, self._wake)
+            run(presence.announce(wanted[name], self._prefetch_count or 1, self._record))
+            self._presences[name] = presence
 
     def _withdraw(self, names: set[str]) -> None:
         for name in names:
             self._presences.pop(name).withdraw()
 
+    # Outages
+
     @property
     def _has_lost_lease(self) -> bool:
-        return any(one._leased and one._leased.is_lost for one in self._presences.values())
+        return not all(one.is_kept for one in self._presences.values())
 
     def _extend_grace(self) -> None:
         for presence in self._presences.values():
-            if leased := presence._leased:
-                self._grace_ends_at = max(self._grace_ends_at, leased.lease.overdue_at + GRACE_S)
+            self._grace_ends_at = max(self._grace_ends_at, presence.overdue_at + GRACE_S)
 
     def _is_in_grace(self) -> bool:
         self._extend_grace()
@@ -409,54 +368,46 @@ class Prefetcher:
     def _recover(self) -> None:
         """Runs when the store is back. It runs again during the grace, because another worker can
         have taken a message for a moment."""
-        self._check_store()
+        with suppress(PermissionDenied):
+            self._read(self._any_queue.rules.prefix)  # raises Unavailable during the outage
         with self._changed:
             self._has_outage, has_lost_lease = False, self._has_lost_lease
-        self._reclaim()
+        for message in self._having(*SENT, *HELD, *UNSENT):
+            if not message.is_kept:
+                run(Exchange(self._backend).reclaim(message))
         self._on_return()
-        for message in [one for one in self._unconfirmed if one in self._starting]:
-            if self._is_taken_by_another(message):
-                self._unconfirmed.remove(message)
-                self._skip(message)
-        kept = [one for one in self._unconfirmed if one._is_kept]
-        self._skip_refused(self._any_queue.done_many(kept))
-        self._let_start(self._unconfirmed, may_run=True)
+        self._skip_if(self._is_taken_by_another)
+        done = [one.end(Ending.DONE) for one in self._having(*SENT) if one.is_kept]
+        self._decide_starts(run(self._any_queue.settle(done)))
         if has_lost_lease:
             self._extend_grace()
             self._withdraw(set(self._presences))
 
-    def _reclaim(self) -> None:
-        with self._changed:
-            messages = [*self._unconfirmed, *self._held, *self._ended]
-        for message in messages:
-            if not message._is_kept:
-                run(Exchange(self._backend).reclaim(message))
+    def _is_taken_by_another(self, message: ClaimedMessage) -> bool:
+        return any(claim.lease != message.lease_id for claim in self._read(message.claim_key))
 
-    def _is_taken_by_another(self, message: QueueMessage) -> bool:
-        get = ops.get(message._rules.prefix + TAKEN + message._index_key)
-        claims = decode_only(run(self._backend.perform([get])), RangeResult)
-        return any(claim.lease != message._lease_id for claim in claims)
+    def _is_stored(self, message: ClaimedMessage) -> bool:
+        return self._read(message.rules.prefix + BODIES + stored_id(message.id)).count > 0
 
-    def _is_stored(self, message: QueueMessage) -> bool:
-        get = ops.range(message._rules.prefix + BODIES + stored_id(message.id), count_only=True)
-        return decode_only(run(self._backend.perform([get])), RangeResult).count > 0
-
-    def _check_store(self) -> None:
-        """Raises Unavailable during an outage."""
-        with suppress(PermissionDenied):
-            self._perform([ops.get(self._any_queue._prefix)])
+    def _read(self, key: bytes) -> RangeResult:
+        results = run(self._backend.perform([ops.range(key, keys_only=True)]))
+        return decode_only(results, RangeResult)
 
 
-def _return_unfinished(ended: Mapping[QueueMessage, Outcome]) -> None:
+def _warn_of_loss(lost: Iterable[ClaimedMessage], effect: str = "is left to other workers") -> None:
+    text = f"message lease lost, so the message {effect}: queue=%r id=%s"
+    for message in lost:
+        LOG.warning(text, message.queue, message.id)
+
+
+def _return_to_queues(outcomes: Mapping[ClaimedMessage, Outcome]) -> None:
     # During an outage, the client returns the other messages when they are dropped.
     with suppress(Unavailable, OutcomeUnknown):
-        for message, outcome in ended.items():
+        for message, outcome in outcomes.items():
             with suppress(LeaseLost):
                 if outcome == "release":
-                    message.release()
+                    run(message.finish(Ending.RELEASE))
                 elif outcome == "reject":
-                    run(message._reject(message._detach(), REJECTED, DELIVERY_LIMIT))
-                elif outcome == "requeue":
-                    message.fail("it was requeued")
-                elif isinstance(outcome, MalformedMessage):
-                    message.fail(outcome)
+                    run(message.reject(REJECTED, DELIVERY_LIMIT))
+                else:
+                    run(message.fail("it was requeued" if outcome == "requeue" else outcome))

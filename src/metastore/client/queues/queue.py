@@ -3,13 +3,11 @@
 Adding, taking and settling messages each take one request, however many clients do so concurrently.
 """
 
-import asyncio
-import math
 import os
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
-from typing import Any, Generic, Self, overload
+from typing import Any, Generic, Self, TypeVar, overload
 
 from metastore.client import ops
 from metastore.client.activity.dead_letters import end_dead_letters, to_message_id
@@ -25,39 +23,24 @@ from metastore.client.arguments import (
 )
 from metastore.client.comparisons import create_revision
 from metastore.client.coroutine_runner import run
-from metastore.client.errors import (
-    Compacted,
-    InvalidRequest,
-    LeaseLost,
-    OutcomeUnknown,
-    ResponseTooLarge,
-    Unavailable,
-)
-from metastore.client.jobs.dispatcher import LOG, RETRY_S
+from metastore.client.errors import Compacted, InvalidRequest, ResponseTooLarge
 from metastore.client.paging import read_latest, scan_pages
 from metastore.client.process_bound import ProcessBound
-from metastore.client.queues.claims import (
-    AnyMessage,
-    Ended,
-    Exchange,
-    end,
-    first_request,
-    give_back,
-)
+from metastore.client.queues.claims import give_back
 from metastore.client.queues.consumed import ConsumerFunction, GivenConsumer
 from metastore.client.queues.consumer import AsyncConsumer, Consumer, consume
 from metastore.client.queues.message import (
     AsyncQueueMessage,
     BaseMessage,
     DeadLetter,
+    Ended,
     QueueMessage,
     QueueRules,
     read_attempt_record,
 )
-from metastore.client.queues.waiting import WatchingOutlook
+from metastore.client.queues.taking import AsyncTaker, Taker
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import TTL_S
-from metastore.client.recipes.holder import deletion_of
 from metastore.client.results import (
     CancelResult,
     KeyValue,
@@ -66,7 +49,6 @@ from metastore.client.results import (
     TxnResult,
     decode_only,
 )
-from metastore.client.watch import Feed
 from metastore.transport.protocol.operations import Cancel, Ending, Operation
 from metastore.transport.protocol.queue_keys import (
     BODIES,
@@ -88,12 +70,14 @@ ATTEMPTS_MAX = 10
 RETRY_DELAY_S = 2
 MESSAGES_PER_REQUEST = 200  # that are purged, or whose bodies are read
 
+AnyMessage = TypeVar("AnyMessage", bound=BaseMessage)
+
 
 class BaseQueue(ProcessBound, Generic[AnyMessage]):
     """The common base of the threaded and asyncio queues."""
 
     _message_class: type[AnyMessage]
-    _is_interrupted = False
+    _taker_class = Taker
 
     def __init__(
         self,
@@ -117,13 +101,10 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
         self._prefix = self._backend.namespace.whole_key(to_queue_prefix(name))
         text = os.fsdecode(to_name(name))
         self._rules = QueueRules(text, self._prefix, ttl_s, max_attempts, retry_delay_s, limit)
+        self._taker = self._taker_class(self._backend, self._rules)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._name!r}>"
-
-    async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:
-        """Waits until one of several watches may have something to read."""
-        raise NotImplementedError
 
     async def _put(self, operation: Operation) -> str:
         namespace = self._backend.namespace
@@ -140,131 +121,29 @@ class BaseQueue(ProcessBound, Generic[AnyMessage]):
         timeout_s: float | timedelta | None,
         others: Sequence[Self] = (),
         done: Sequence[AnyMessage] = (),
-        *,
-        is_prefetch: bool = False,
-        in_order: bool = False,
-        on_lost: Callable[[Iterable[BaseMessage]], object] = lambda _: None,
     ) -> list[AnyMessage]:
-        """A prefetched message does not protect its lease until it is delivered. `on_lost` gets
-        the messages of `done` that another worker may have taken. `in_order` prefers the earlier
-        queues."""
         check_number("count", count, minimum=1)
         timeout_s = to_timeout(timeout_s)
         self._check_own("others", others, type(self))
-        backend, has_warned = self._backend, False
-        deadline = math.inf if timeout_s is None else backend.now() + timeout_s
-        outlooks = [WatchingOutlook(queue._backend, queue._rules) for queue in (self, *others)]
-        ended = self._end_as_done("done", done)
-        if first_request(ended) < len(ended):
-            on_lost(await self._settle(ended))
-            ended.clear()
-        # The claim follows even at the deadline, because no result would mean an empty queue.
-        pause_s = min(deadline, *(one.yields_until for one in outlooks)) - backend.now()
-        if pause_s > 0 and not done:
-            await backend.sleep(pause_s)
-        while True:
-            try:
-                return await self._take_until(
-                    count, outlooks, deadline, ended, is_prefetch, in_order, on_lost
-                )
-            except (Unavailable, OutcomeUnknown, LeaseLost) as error:
-                was_interrupted, self._is_interrupted = self._is_interrupted, False
-                is_late = backend.now() + RETRY_S >= deadline
-                if backend.renewer.is_closing or is_late or was_interrupted:
-                    raise
-                if not has_warned:
-                    has_warned = True
-                    LOG.warning(
-                        "waiting for the cluster: queue=%r error=%s", self._rules.name, error
-                    )
-            await backend.sleep(RETRY_S)
-
-    async def _take_until(
-        self,
-        count: int,
-        outlooks: Sequence[WatchingOutlook],
-        deadline: float,
-        ended: list[Ended],
-        is_prefetch: bool,
-        in_order: bool,
-        on_lost: Callable[[Iterable[BaseMessage]], object],
-    ) -> list[AnyMessage]:
-        """The first request sends `ended`, and empties this list."""
-        backend, taken = self._backend, list[AnyMessage]()
+        ended = list(self._end_as_done("done", done).values())
+        taken = await self._taker.take(count, timeout_s, [taker_of(one) for one in others], ended)
         try:
-            while not taken and (due := await self._next_due(outlooks, deadline)):
-                if in_order:  # a backoff must not let a later queue overtake
-                    chosen, *due = (one for one in outlooks if one in due or one.expects_message)
-                else:  # a random choice, so that a busy queue does not starve the others
-                    chosen = due.pop(backend.renewer.environment.randbelow(len(due)))
-                exchange = Exchange[AnyMessage](chosen.backend, ended[:])
-                ended.clear()
-                taken = exchange.taken
-                await exchange.claim(self._message_class, count, chosen, due)
-                on_lost([one.message for one in exchange.lost])
-                if taken:
-                    chosen.reset()  # burying a message frees its slot
-                await self._bury_exhausted(taken)
-            self._is_interrupted = False
-            for outlook in outlooks:
-                outlook.reset()
-            for message in taken:  # from now on, the attempt counts
-                message._held.ending = deletion_of(message._held)
-                if not is_prefetch:
-                    message._protect()
+            return [self._message_class(self._backend, one) for one in taken]
         except BaseException:
             give_back(taken)
-            for outlook in outlooks:
-                outlook.reset()
             raise
-        return taken
 
-    async def _next_due(
-        self, outlooks: Sequence[WatchingOutlook], deadline: float
-    ) -> list[WatchingOutlook]:
-        """Waits until a claim is due in one of the queues. Returns [] if the wait is over."""
-        now = self._backend.now
-        while not (due := [one for one in outlooks if one.claim_at <= now()]) and now() < deadline:
-            if self._is_interrupted:
-                break
-            try:
-                feeds = [await outlook.watch() for outlook in outlooks]
-                until = min(deadline, *(outlook.claim_at for outlook in outlooks))
-                await self._wait_for_one_of(feeds, until)
-                for outlook in outlooks:
-                    outlook.read()
-            except Compacted:
-                for outlook in outlooks:
-                    outlook.reset()
-        return due
-
-    async def _bury_exhausted(self, taken: list[AnyMessage]) -> None:
-        """Removes the messages whose last attempt had no result, and makes them dead letters."""
-        exhausted = [one for one in taken if one._rules.is_last(one.attempts - 1)]
-        ended = [end(one, one._held, one._retry_or_bury(one._held)) for one in exhausted]
-        taken[:] = [one for one in taken if one._leased is not None]
-        await self._settle(ended)
-
-    def _end_as_done(self, argument: str, messages: Sequence[AnyMessage]) -> list[Ended]:
-        self._check_own(argument, messages, self._message_class)
+    def _end_as_done(self, name: str, messages: Sequence[AnyMessage]) -> dict[AnyMessage, Ended]:
+        self._check_own(name, messages, self._message_class)
+        claims = {message: message._claimed for message in messages}
         with self._backend.renewer.lock:
-            leased_keys = {message: message._held for message in messages}
-            return [
-                end(one, held, one._ending(held, Ending.DONE)) for one, held in leased_keys.items()
-            ]
+            _ = [one.held for one in claims.values()]  # raises before any message has ended
+            return {message: one.end(Ending.DONE) for message, one in claims.items()}
 
     async def _done_many(self, messages: Sequence[AnyMessage]) -> list[AnyMessage]:
-        lost = await self._settle(self._end_as_done("messages", messages))
-        return [message for message in dict.fromkeys(messages) if message in lost]
-
-    async def _settle(self, ended: Sequence[Ended]) -> set[BaseMessage]:
-        """Returns the messages that another worker may have taken."""
-        lost: set[BaseMessage] = set()
-        while count := first_request(ended):
-            exchange, ended = Exchange[AnyMessage](self._backend, ended[:count]), ended[count:]
-            await exchange.settle()
-            lost.update(one.message for one in exchange.lost)
-        return lost
+        ended = self._end_as_done("messages", messages)
+        lost = await self._taker.settle(list(ended.values()))
+        return [message for message, one in ended.items() if one.message in lost]
 
     def _check_own(self, argument: str, objects: Sequence[Any], kind: type[Any]) -> None:
         if not isinstance(objects, list | tuple) or not all(
@@ -484,8 +363,7 @@ class Queue(BaseQueue[QueueMessage]):
 
         If no such call is in progress on this object, the next one does not wait.
         """
-        self._is_interrupted = True
-        self._backend.renewer.driver.wake()
+        self._taker.interrupt()
 
     def done_many(self, messages: Sequence[QueueMessage]) -> list[QueueMessage]:
         """Acknowledges messages from any of this client's queues with one request.
@@ -526,19 +404,12 @@ class Queue(BaseQueue[QueueMessage]):
         """Deletes a dead letter, given as a DeadLetter or an ID. Returns False if there is none."""
         return run(self._end_dead(message, is_requeued=False))
 
-    async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:
-        await feeds[0].wait(
-            deadline, lambda: self._is_interrupted or any(feed.has_updates() for feed in feeds)
-        )
-        for feed in feeds:
-            if feed.has_updates():
-                await feed.wait(deadline)  # returns at once, or raises the error of the watch
-
 
 class AsyncQueue(BaseQueue[AsyncQueueMessage]):
     """The asyncio version of Queue, whose methods are coroutines."""
 
     _message_class = AsyncQueueMessage
+    _taker_class = AsyncTaker
 
     async def put(
         self,
@@ -647,14 +518,7 @@ class AsyncQueue(BaseQueue[AsyncQueueMessage]):
         """Deletes a dead letter, given as a DeadLetter or an ID. Returns False if there is none."""
         return await self._end_dead(message, is_requeued=False)
 
-    async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:
-        if not feeds[1:]:
-            await feeds[0].wait(deadline)
-            return
-        waits = [asyncio.ensure_future(feed.wait(deadline)) for feed in feeds]
-        try:
-            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            errors = [wait.exception() for wait in waits if not wait.cancel()]
-        for error in filter(None, errors):
-            raise error
+
+def taker_of(queue: BaseQueue[Any]) -> Taker:
+    """Returns the queue's internal interface. A method would become part of the public API."""
+    return queue._taker

@@ -22,11 +22,13 @@ import metastore
 from metastore.activity.findings import LATE_S
 from metastore.activity.queues import ConsumerRecord
 from metastore.client.client import TIMEOUT_S, Client
+from metastore.client.coroutine_runner import run
 from metastore.client.errors import OutcomeUnknown, Unavailable
 from metastore.client.leases.lease_state import Standing
-from metastore.client.queues.message import QueueMessage
-from metastore.client.queues.prefetcher import Outcome, Prefetcher
-from metastore.client.queues.queue import Queue
+from metastore.client.queues.message import ClaimedMessage
+from metastore.client.queues.prefetch_machine import Outcome
+from metastore.client.queues.prefetcher import Prefetcher
+from metastore.client.queues.queue import Queue, taker_of
 from metastore.client.queues.retries import MalformedMessage
 from metastore.client.recipes.contender import TTL_S
 from metastore.integrations.celery import expiring, malformed, pools, sending, stores
@@ -53,7 +55,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         super().__init__(connection, **options)
         self._transport = connection
         self._subscriptions: dict[str, Subscription] = {}
-        self._unacknowledged: dict[str, QueueMessage] = {}
+        self._unacknowledged: dict[str, ClaimedMessage] = {}
         self._delivering = ""  # the tag of the message whose callback is running
         self._prefetch_count = 0
         self._drops_events_until = 0.0
@@ -224,8 +226,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         self._flush()
         self._transport.expiring.use(queue)
-        while (taken := self._transport.queue(queue).take(timeout_s=0)) is not None:
-            if (message := self._receive(taken, no_ack)) is not None:
+        while taken := run(taker_of(self._transport.queue(queue)).take(1, timeout_s=0)):
+            if (message := self._receive(taken[0], no_ack)) is not None:
                 return message
         return None
 
@@ -275,7 +277,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if self._prefetcher is None:
             transport = self._transport
             self._prefetcher = Prefetcher(
-                transport.queue("celery"),
+                taker_of(transport.queue("celery")),
                 ConsumerRecord(function="celery worker", late_after_s=transport.late_after_s),
                 on_taken=partial(self._on_taken, transport.inbox),
                 on_return=transport.bind_again,
@@ -288,20 +290,21 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         transport, order = self._transport, self._transport.queue_order
         names = [n for n in dict.fromkeys(self.consumed_queues()) if n not in transport.listeners]
         if names or self._prefetcher is not None:
-            queues = [transport.queue(n) for n in (sorted(names) if order == "sorted" else names)]
+            names = sorted(names) if order == "sorted" else names
+            queues = [taker_of(transport.queue(name)) for name in names]
             self._started().configure(queues, self._prefetch_count, in_order=order != "round_robin")
 
     def _flush(self) -> None:
         if self._prefetcher is not None and self._transport.is_own:
             self._prefetcher.flush()
 
-    def _on_taken(self, inbox: Inbox, messages: list[QueueMessage]) -> None:
+    def _on_taken(self, inbox: Inbox, messages: list[ClaimedMessage]) -> None:
         inbox.add([Delivery(self, one.queue, partial(self._deliver, one)) for one in messages])
 
-    def _deliver(self, taken: QueueMessage) -> None:
+    def _deliver(self, taken: ClaimedMessage) -> None:
         subscription = self.subscription_or_none(taken.queue)
         # The event loop must not wait for the end of a doubt, and the task has not started.
-        if subscription is None or taken._standing is not Standing.VALID:
+        if subscription is None or taken.standing is not Standing.VALID:
             self._started().end(taken, "release")
         elif (message := self._receive(taken, subscription.no_ack)) is not None:
             self._call(subscription, message)
@@ -333,7 +336,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         finally:
             self._delivering = ""
 
-    def _receive(self, taken: QueueMessage, no_ack: bool) -> Any:
+    def _receive(self, taken: ClaimedMessage, no_ack: bool) -> Any:
         self._started().hold(taken)
         # After the loss of a lease, this channel can have two deliveries of one message.
         delivery_tag = str(uuid.uuid4())

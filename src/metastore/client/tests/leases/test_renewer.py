@@ -193,7 +193,7 @@ def test_ctrl_c_at_any_point_leaves_nothing_held(
             if name.startswith("lock"):
                 is_at_boundary = entered is not None and entered.is_held
             else:
-                edges = ("__enter__", "_begin_block", "_held", "_own", "__exit__")
+                edges = ("__enter__", "_begin_block", "held", "_held", "_own", "__exit__")
                 is_at_boundary = used is not None and error.args[0] in edges
             if is_at_boundary:
                 used.__exit__(None, None, None)

@@ -196,7 +196,7 @@ def test_many_messages_are_taken_and_ended_with_one_request_each(
     queue, requests = client.queue("mails"), count_requests(client)
     messages = queue.take_many(4)
     assert [message.text for message in messages] == ["0", "1", "2", "3"]
-    client.delete(messages[1]._held.key)
+    client.delete(messages[1]._claimed.claim_key)
     assert (queue.done_many(messages), requests()) == ([messages[1]], 3)
     assert queue.count() == 2
 

@@ -6,12 +6,15 @@ from integration.simulator.simulated import SimulatedCluster
 from metastore import Queue, ops
 from metastore.client.coroutine_runner import run
 from metastore.client.queues import waiting
+from metastore.client.queues.queue import taker_of
 from metastore.client.tests.failing_requests import count_requests
+from metastore.transport.protocol.operations import Ending
 
 
 def take_in_order(queues: list[Queue], count: int = 1) -> list[str]:
-    messages = run(queues[0]._take(count, 60, queues[1:], in_order=True))
-    queues[0].done_many(messages)
+    first, *others = map(taker_of, queues)
+    messages = run(first.take(count, 60, others, in_order=True))
+    run(first.settle([message.end(Ending.DONE) for message in messages]))
     return [message.text for message in messages]
 
 

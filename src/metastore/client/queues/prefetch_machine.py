@@ -1,0 +1,128 @@
+"""The state of each message that a prefetcher has taken. prefetcher.py has the I/O and the lock.
+
+A message usually passes through TAKEN, DELIVERED, DONE, DONE_SENT and SETTLED. If it must be
+acknowledged before it runs, STARTING and START_SENT take the place of DONE.
+
+The library's threads race with the prefetcher's thread, so a state ignores the events that its row
+does not list. No transition leads back, and therefore only the first outcome of a message counts.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Literal, TypeAlias
+
+from metastore.client.queues.message import ClaimedMessage
+from metastore.client.queues.retries import MalformedMessage
+
+# "reject", "requeue" and "release" all return a message to its queue. The first two count as
+# an attempt, and only "reject" counts towards the delivery limit.
+Outcome: TypeAlias = Literal["done", "reject", "requeue", "release"] | MalformedMessage
+UNDELIVERED_MAX = 100  # without a prefetch count, so many messages wait for the event loop
+
+
+class State(Enum):
+    TAKEN = auto()  # waits for the library's event loop
+    DELIVERED = auto()
+    RETURNING = auto()  # has an outcome other than "done", which has not been sent
+    STARTING = auto()  # a thread waits to run it, and its acknowledgement has not been sent
+    START_SENT = auto()  # the thread still waits, and the store may have removed the message
+    DONE = auto()  # its acknowledgement has not been sent
+    DONE_SENT = auto()  # may still be in its queue, so a recovery acknowledges it again
+    SETTLED = auto()  # is forgotten, unless it is still running
+
+
+class Event(Enum):
+    DELIVER = auto()
+    ACK = auto()
+    EARLY_ACK = auto()  # the library wants to run the message once the store has removed it
+    RETURN = auto()
+    SEND = auto()  # a request is about to carry the outcome
+    START = auto()  # the waiting thread runs the message
+    SKIP = auto()  # the waiting thread leaves the message to other workers
+    CONFIRM = auto()  # the lease has outlasted the request
+
+
+_ENDINGS = {Event.ACK: State.DONE, Event.EARLY_ACK: State.STARTING, Event.RETURN: State.RETURNING}
+TRANSITIONS: dict[State, dict[Event, State]] = {
+    State.TAKEN: {Event.DELIVER: State.DELIVERED, **_ENDINGS},
+    State.DELIVERED: _ENDINGS,
+    State.RETURNING: {Event.SEND: State.SETTLED},
+    State.STARTING: {Event.SEND: State.START_SENT, Event.SKIP: State.RETURNING},
+    State.START_SENT: {Event.START: State.DONE_SENT, Event.SKIP: State.SETTLED},
+    State.DONE: {Event.SEND: State.DONE_SENT},
+    State.DONE_SENT: {Event.CONFIRM: State.SETTLED},
+    State.SETTLED: {},
+}
+HELD = (State.DELIVERED, State.TAKEN)  # these count towards the prefetch count; oldest first
+UNSENT = (State.RETURNING, State.STARTING, State.DONE)
+SENT = (State.START_SENT, State.DONE_SENT)
+AWAITED = (State.STARTING, State.START_SENT)
+
+
+@dataclass(slots=True)
+class Record:
+    state: State = State.TAKEN
+    outcome: Outcome = "release"  # for RETURNING
+    # Whether a thread of this process runs the message or waits to do so. This is independent of
+    # the state, because the library can settle a message before, during or after its run.
+    is_running: bool = False
+    is_excused: bool = False  # see `Prefetcher.stop`
+
+
+class PrefetchMachine:
+    def __init__(self) -> None:
+        self._records: dict[ClaimedMessage, Record] = {}
+        # An index, so that a request costs no more if the worker holds thousands of messages.
+        self._by_state = {state: dict[ClaimedMessage, Record]() for state in State}
+
+    def having(self, *states: State) -> dict[ClaimedMessage, Record]:
+        return {one: record for state in states for one, record in self._by_state[state].items()}
+
+    def active(self) -> list[ClaimedMessage]:
+        """Returns the messages that a crash of this process would interrupt."""
+        return [key for key, one in self._records.items() if one.is_running or one.state in HELD]
+
+    def free_slots(self, prefetch_count: int) -> int:
+        if not prefetch_count:
+            return 0 if self._by_state[State.TAKEN] else UNDELIVERED_MAX
+        return max(0, prefetch_count - sum(len(self._by_state[state]) for state in HELD))
+
+    def add(self, messages: Iterable[ClaimedMessage]) -> None:
+        for message in messages:
+            if message not in self._records:
+                self._records[message] = self._by_state[State.TAKEN][message] = Record()
+
+    def handle(self, event: Event, messages: Iterable[ClaimedMessage]) -> None:
+        for message in messages:
+            record = self._records.get(message)
+            if record and (following := TRANSITIONS[record.state].get(event)):
+                del self._by_state[record.state][message]
+                record.state, self._by_state[following][message] = following, record
+                if event is Event.SKIP or not record.is_running:
+                    self.end_run(message)
+
+    def end(self, message: ClaimedMessage, outcome: Outcome) -> None:
+        if (record := self._records.get(message)) and record.state in HELD:
+            record.outcome = outcome
+            self.handle(Event.ACK if outcome == "done" else Event.RETURN, [message])
+
+    def begin_run(self, message: ClaimedMessage) -> Record | None:
+        """Returns None if the message already has an outcome, and so must not run."""
+        if (record := self._records.get(message)) and record.state in HELD:
+            record.is_running, record.is_excused = True, False
+            return record
+        return None
+
+    def end_run(self, message: ClaimedMessage) -> None:
+        if record := self._records.get(message):
+            record.is_running = False
+            if record.state is State.SETTLED:
+                del self._records[message], self._by_state[State.SETTLED][message]
+
+    def excuse(self, count: int) -> list[tuple[ClaimedMessage, Record]]:
+        """Marks at most `count` more of the held messages as excused, and returns them."""
+        due = [(key, one) for key, one in self.having(*HELD).items() if not one.is_excused][:count]
+        for _, record in due:
+            record.is_excused = True
+        return due

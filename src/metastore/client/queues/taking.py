@@ -1,0 +1,167 @@
+"""Waits for messages in one or more queues, and claims them."""
+
+import asyncio
+import math
+from collections.abc import Callable, Iterable, Sequence
+
+from metastore.client.errors import (
+    Compacted,
+    LeaseLost,
+    OutcomeUnknown,
+    Unavailable,
+)
+from metastore.client.jobs.dispatcher import LOG, RETRY_S
+from metastore.client.queues.claims import Exchange, first_request, give_back
+from metastore.client.queues.message import (
+    ClaimedMessage,
+    Ended,
+    QueueRules,
+)
+from metastore.client.queues.waiting import WatchingOutlook
+from metastore.client.recipes.backend import Backend
+from metastore.client.watch import Feed
+
+
+class Taker:
+    """Takes the messages of one queue, for a Queue or for the prefetcher."""
+
+    def __init__(self, backend: Backend, rules: QueueRules) -> None:
+        self.backend, self.rules = backend, rules
+        self._is_interrupted = False
+
+    def interrupt(self) -> None:
+        """Ends the wait of the current `take`, or else of the next one."""
+        self._is_interrupted = True
+        self.backend.renewer.driver.wake()
+
+    async def settle(self, ended: Sequence[Ended]) -> set[ClaimedMessage]:
+        """Sends endings of any queue. Returns the messages that another worker may have taken."""
+        lost: set[ClaimedMessage] = set()
+        while count := first_request(ended):
+            exchange, ended = Exchange(self.backend, ended[:count]), ended[count:]
+            await exchange.settle()
+            lost.update(one.message for one in exchange.lost)
+        return lost
+
+    async def take(
+        self,
+        count: int,
+        timeout_s: float | None,
+        others: Sequence["Taker"] = (),
+        ended: Sequence[Ended] = (),
+        *,
+        in_order: bool = False,
+        on_lost: Callable[[Iterable[ClaimedMessage]], object] = lambda _: None,
+    ) -> list[ClaimedMessage]:
+        """Works like `Queue.take_many`. The first request also sends `ended`, and `on_lost` gets
+        what `settle` would return. `in_order` prefers the earlier queues."""
+        backend, unsent, has_warned = self.backend, list(ended), False
+        deadline = math.inf if timeout_s is None else backend.now() + timeout_s
+        outlooks = [WatchingOutlook(one.backend, one.rules) for one in (self, *others)]
+        if first_request(ended) < len(ended):
+            on_lost(await self.settle(ended))
+            unsent.clear()
+        # The claim follows even at the deadline, because no result would mean an empty queue.
+        pause_s = min(deadline, *(one.yields_until for one in outlooks)) - backend.now()
+        if pause_s > 0 and not ended:
+            await backend.sleep(pause_s)
+        while True:
+            try:
+                return await self._take_until(count, outlooks, deadline, unsent, in_order, on_lost)
+            except (Unavailable, OutcomeUnknown, LeaseLost) as error:
+                was_interrupted, self._is_interrupted = self._is_interrupted, False
+                is_late = backend.now() + RETRY_S >= deadline
+                if backend.renewer.is_closing or is_late or was_interrupted:
+                    raise
+                if not has_warned:
+                    has_warned, text = True, "waiting for the cluster: queue=%r error=%s"
+                    LOG.warning(text, self.rules.name, error)
+            await backend.sleep(RETRY_S)
+
+    async def _take_until(
+        self,
+        count: int,
+        outlooks: Sequence[WatchingOutlook],
+        deadline: float,
+        unsent: list[Ended],
+        in_order: bool,
+        on_lost: Callable[[Iterable[ClaimedMessage]], object],
+    ) -> list[ClaimedMessage]:
+        """The first request sends `unsent`, and empties this list."""
+        taken: list[ClaimedMessage] = []
+        try:
+            while not taken and (due := await self._next_due(outlooks, deadline)):
+                if in_order:  # a backoff must not let a later queue overtake
+                    chosen, *due = (one for one in outlooks if one in due or one.expects_message)
+                else:  # a random choice, so that a busy queue does not starve the others
+                    chosen = due.pop(self.backend.renewer.environment.randbelow(len(due)))
+                exchange = Exchange(chosen.backend, unsent[:])
+                unsent.clear()
+                taken = exchange.taken
+                await exchange.claim(count, chosen, due)
+                on_lost([one.message for one in exchange.lost])
+                if taken:
+                    chosen.reset()  # burying a message frees its slot
+                await self._bury_exhausted(taken)
+            self._is_interrupted = False
+            for outlook in outlooks:
+                outlook.reset()
+            for message in taken:
+                message.count_attempt()
+        except BaseException:
+            give_back(taken)
+            for outlook in outlooks:
+                outlook.reset()
+            raise
+        return taken
+
+    async def _bury_exhausted(self, taken: list[ClaimedMessage]) -> None:
+        """Removes the messages whose last attempt had no result, and makes them dead letters."""
+        ended = [one.end_unstarted() for one in taken if one.rules.is_last(one.attempts - 1)]
+        for one in ended:
+            taken.remove(one.message)
+        await self.settle(ended)
+
+    async def _next_due(
+        self, outlooks: Sequence[WatchingOutlook], deadline: float
+    ) -> list[WatchingOutlook]:
+        """Waits until a claim is due in one of the queues. Returns [] if the wait is over."""
+        now = self.backend.now
+        while not (due := [one for one in outlooks if one.claim_at <= now()]) and now() < deadline:
+            if self._is_interrupted:
+                break
+            try:
+                feeds = [await outlook.watch() for outlook in outlooks]
+                until = min(deadline, *(outlook.claim_at for outlook in outlooks))
+                await self._wait_for_one_of(feeds, until)
+                for outlook in outlooks:
+                    outlook.read()
+            except Compacted:
+                for outlook in outlooks:
+                    outlook.reset()
+        return due
+
+    async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:
+        """Waits until one of several watches may have something to read."""
+        await feeds[0].wait(
+            deadline, lambda: self._is_interrupted or any(feed.has_updates() for feed in feeds)
+        )
+        for feed in feeds:
+            if feed.has_updates():
+                await feed.wait(deadline)  # returns at once, or raises the error of the watch
+
+
+class AsyncTaker(Taker):
+    """The asyncio version of Taker, which is cancelled instead of interrupted."""
+
+    async def _wait_for_one_of(self, feeds: Sequence[Feed], deadline: float) -> None:
+        if not feeds[1:]:
+            await feeds[0].wait(deadline)
+            return
+        waits = [asyncio.ensure_future(feed.wait(deadline)) for feed in feeds]
+        try:
+            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            errors = [wait.exception() for wait in waits if not wait.cancel()]
+        for error in filter(None, errors):
+            raise error
