@@ -2,11 +2,13 @@
 
 import json
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import kombu
 import pytest
 from celery import Celery
+from celery.concurrency.base import BasePool
 from celery.worker import state
 
 from integration.frameworks.test_celery import ALONE, WAIT_S, application, runs
@@ -16,6 +18,7 @@ from metastore.activity.queue_listing import with_messages
 from metastore.client.activity.reading import RequestReader
 from metastore.client.coroutine_runner import run
 from metastore.client.queues import prefetcher
+from metastore.integrations.celery import internals
 from metastore.testing.waiting import eventually
 from metastore.transport.protocol.operations import Claim
 
@@ -122,10 +125,10 @@ def test_only_the_rejections_of_a_running_worker_count_towards_the_delivery_limi
             message.requeue()
             consumer.cancel()
 
-        if is_worker:
-            on_message.__module__ = "celery.worker.consumer.consumer"
         with idle.connection() as connection:
             consumer = kombu.Consumer(connection, [kombu.Queue("celery")], on_message=on_message)
+            worker = SimpleNamespace(task_consumer=consumer, pool=BasePool())
+            monkeypatch.setattr(internals, "_consuming_workers", lambda: [worker] * is_worker)
             consumer.consume()
             connection.drain_events(timeout=WAIT_S)
 

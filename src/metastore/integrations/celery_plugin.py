@@ -6,12 +6,17 @@ works without an application. This happens with every broker, so import nothing 
 
 from importlib import import_module
 from typing import Any
+from weakref import WeakSet
 
 from celery.app.backends import BACKEND_ALIASES
-from celery.signals import beat_init
+from celery.signals import beat_init, worker_init
 from kombu.transport import TRANSPORT_ALIASES
 
 _PACKAGE = "metastore.integrations.celery"
+
+# The workers of this process. They are recorded here, because a worker with greenlets can load the
+# integration after it has sent `worker_init`.
+workers: WeakSet[Any] = WeakSet()
 
 
 def __getattr__(name: str) -> Any:
@@ -24,6 +29,10 @@ def __getattr__(name: str) -> Any:
     return purge
 
 
+def _on_worker_init(sender: Any, **_: object) -> None:
+    workers.add(sender)
+
+
 def _on_beat_init(sender: Any, **_: object) -> None:
     if str(sender.app.conf.broker_write_url).startswith("metastore://"):
         import_module(f"{_PACKAGE}.beat").replace_default_scheduler(sender)
@@ -32,3 +41,4 @@ def _on_beat_init(sender: Any, **_: object) -> None:
 TRANSPORT_ALIASES["metastore"] = f"{_PACKAGE}.transport:Transport"
 BACKEND_ALIASES["metastore"] = f"{_PACKAGE}.results:ResultBackend"
 beat_init.connect(_on_beat_init)
+worker_init.connect(_on_worker_init)

@@ -8,7 +8,7 @@
     sending     adds a message to its queues, and revokes countdowns
     outages     who waits for the cluster, and who gets an error
     inbox       hands received messages to Celery's event loop
-    pools       starts the tasks of the threads, gevent and solo pools
+    internals   uses Celery's private names, and checks them when a worker starts
     malformed   recognizes malformed messages, which become dead letters
     results     the result backend
     chords      counts the finished tasks of a chord, and keeps their results

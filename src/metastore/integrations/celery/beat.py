@@ -69,12 +69,13 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]
 
     def _lead(self, runs: LastRuns) -> None:
         self.app.set_current()
-        self._runs, self._heap = runs, None
+        self._runs = runs
         for name, entry in self.schedule.items():
             if name in runs.times:  # a crontab reads the hour of this time
                 entry.last_run_at = runs.times[name].astimezone(self.app.timezone)
         # The wait for the first run of a new entry must not begin again at each hand-over.
         runs.record({name: one.last_run_at for name, one in self.schedule.items()}, self.schedule)
+        self.populate_heap()
         self.logger.info("beat: This process is now the leader.")
         runs.check_clock(self.schedule)
         while not runs.lost.wait(min(max(super().tick() or 0, 0), CLOCK_CHECK_S)):

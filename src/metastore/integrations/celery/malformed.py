@@ -7,22 +7,19 @@ fields, it inspects an error's traceback to tell whether the worker failed to ha
 
 import pickle
 import sys
-import traceback
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from types import FrameType
 from typing import Any
 
-from celery.worker import state
 from kombu import exceptions
 
 from metastore.client.errors import OperationalError
 from metastore.client.jobs.calls import reason_of
 from metastore.client.queues.retries import MalformedMessage
+from metastore.integrations.celery import internals
 
 NESTING_MARGIN = 30  # the pool pickles a task with more frames on the stack than the check
-_WORKER = "celery.worker.consumer.consumer"
 _NOT_CAUSED_BY_MESSAGES = (OperationalError, exceptions.OperationalError, OSError, MemoryError)
 
 
@@ -32,25 +29,10 @@ def check_message(message: Any) -> None:
         raise message.errors[0][1]
 
 
-def worker_consumer_or_none(callback: object) -> Any:
-    """Returns kombu's consumer of the callback if Celery's worker gets its tasks through it."""
-    consumer = getattr(callback, "__self__", None)
-    is_worker = getattr(getattr(consumer, "on_message", None), "__module__", "") == _WORKER
-    return consumer if is_worker else None
-
-
-def is_shutting_down() -> bool:
-    """Each flag of the worker is None, False, or an exit code, which can be 0."""
-    flags = (state.should_stop, state.should_terminate)
-    return any(flag is not None and flag is not False for flag in flags)
-
-
-def check_task(message: Any, callback: object) -> None:
-    """Raises MalformedMessage if `callback` belongs to a worker, whose pool would fail at the
-    message. After such a failure, a process of the pool would never get another task."""
-    if (consumer := worker_consumer_or_none(callback)) is None:
-        return
-    message.accept, parts, payload = consumer.accept, [message.headers], None
+def check_task(message: Any, accept: object) -> None:
+    """Raises MalformedMessage if a worker's pool would fail at the message. After such a failure,
+    a process of the pool would never get another task. `accept` has the allowed content types."""
+    message.accept, parts, payload = accept, [message.headers], None
     with suppress(exceptions.DecodeError, exceptions.ContentDisallowed):  # Celery reports these
         if isinstance(payload := message.payload, dict):  # protocol 1 has all fields in the body
             parts.append(payload)
@@ -101,16 +83,13 @@ def _is_list_of(value: object, is_item: Callable[[object], bool]) -> bool:
 def is_caused_by_message(error: Exception) -> bool:
     """Returns whether Celery's worker has failed at a message. The errors of other consumers of
     kombu belong to their application, and after an outage the message must run as usual."""
-    modules = (_module_of(frame) for frame, _ in traceback.walk_tb(error.__traceback__))
-    is_of_worker = any(name.startswith("celery.worker.") for name in modules)
-    return is_of_worker and not isinstance(error, _NOT_CAUSED_BY_MESSAGES)
+    return internals.is_raised_in_worker(error) and not isinstance(error, _NOT_CAUSED_BY_MESSAGES)
 
 
 def rejection_or_none() -> MalformedMessage | None:
     """Returns the reason if Celery's worker is discarding a message that it cannot run. The worker
     does so in an `except` block, and passes no reason to the transport."""
-    _, error, frames = sys.exc_info()
-    if error and frames and _module_of(frames.tb_frame) == _WORKER:
+    if (error := sys.exception()) and internals.is_caught_by_task_handler(error):
         return as_malformed(error, "Celery cannot decode the message, or does not know its task")
     return None
 
@@ -123,7 +102,3 @@ def as_malformed(error: BaseException, text: str) -> MalformedMessage:
 
 def _is_time_limit(seconds: object) -> bool:
     return seconds is None or (isinstance(seconds, int | float) and abs(seconds) <= sys.maxsize)
-
-
-def _module_of(frame: FrameType) -> str:
-    return str(frame.f_globals.get("__name__"))

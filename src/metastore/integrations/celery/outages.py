@@ -7,10 +7,11 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
-from celery import _state, signals
+from celery import signals
 from celery.worker import state
 
 from metastore.client.errors import OutcomeUnknown, Unavailable
+from metastore.integrations.celery.internals import current_requests
 from metastore.integrations.waiting import persist
 from metastore.transport.protocol.operations import Flag
 
@@ -31,10 +32,7 @@ def _on_worker_ready(**_: object) -> None:
 
 def is_in_task() -> bool:
     """Returns whether a worker runs a task in this thread. That task may be calling another one."""
-    requests = (
-        request for task in _state._task_stack.stack for request in task.request_stack.stack
-    )
-    return any(not (request.called_directly or request.is_eager) for request in requests)
+    return any(not (request.called_directly or request.is_eager) for request in current_requests())
 
 
 def admission_of_caller(*, ends_task: bool = False) -> int:

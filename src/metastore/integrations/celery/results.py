@@ -34,6 +34,7 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.integrations.celery.chords import Chord, Counts
+from metastore.integrations.celery.internals import cache_result
 from metastore.integrations.celery.outages import (
     LOG,
     admission_of_caller,
@@ -156,7 +157,7 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
         self, result: Any, callback: Any = None, propagate: bool = True, **options: Any
     ) -> Any:
         for _, meta in self.get_many([result.id], **options):
-            result._maybe_set_cache(meta)
+            cache_result(result, meta)
         if on_interval := options.get("on_interval"):
             on_interval()  # raises the error of a parent, instead of the ChordError that it causes
         return result.maybe_throw(propagate=propagate, callback=callback)

@@ -31,7 +31,7 @@ from metastore.client.queues.prefetcher import Prefetcher
 from metastore.client.queues.queue import Queue, taker_of
 from metastore.client.queues.retries import MalformedMessage
 from metastore.client.recipes.contender import TTL_S
-from metastore.integrations.celery import expiring, malformed, pools, sending, stores
+from metastore.integrations.celery import expiring, internals, malformed, sending, stores
 from metastore.integrations.celery.inbox import Delivery, Inbox
 from metastore.integrations.celery.outages import LOG, PROBE_S, attempts_of, is_in_task
 from metastore.integrations.celery.routing import Exchange, Listener, pattern_of
@@ -46,6 +46,7 @@ class Subscription(NamedTuple):
     queue: str
     no_ack: bool
     callback: Callable[[virtual.Message], object]
+    worker: Any  # None unless a Celery worker gets its tasks through the subscription
 
 
 class Channel(virtual.Channel):  # type: ignore[misc]
@@ -193,12 +194,12 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Any, consumer_tag: str, **_: Any
     ) -> None:
-        transport = self._transport
+        transport, worker = self._transport, internals.worker_or_none(self, queue)
         transport.expiring.use(queue)
-        self._subscriptions[consumer_tag] = Subscription(queue, no_ack, callback)
+        self._subscriptions[consumer_tag] = Subscription(queue, no_ack, callback, worker)
         for listener in transport.listeners.get(queue, {}).values():
             listener.start(partial(transport.on_broadcast, transport.inbox, queue))
-        if pools.wrap_if_in_process(callback):
+        if worker and internals.wrap_pool(worker.pool):
             self._started().isolate_poison()
             signals.worker_shutting_down.connect(self._on_shutdown, dispatch_uid=id(self))
         self._configure()
@@ -242,8 +243,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         the signal, which can also end the processes of the pool."""
         taken = self._unacknowledged.get(delivery_tag)
         subscription = taken and self.subscription_or_none(taken.queue)
-        is_of_worker = subscription and malformed.worker_consumer_or_none(subscription.callback)
-        return "reject" if is_of_worker and not malformed.is_shutting_down() else "requeue"
+        is_of_worker = subscription and subscription.worker
+        return "reject" if is_of_worker and not internals.is_shutting_down() else "requeue"
 
     def basic_recover(self, requeue: bool = False) -> None:
         for delivery_tag in list(self._unacknowledged):
@@ -321,7 +322,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def _call(self, subscription: Subscription, message: Any) -> None:
         self._delivering = message.delivery_tag
         try:
-            malformed.check_task(message, subscription.callback)
+            if subscription.worker:
+                malformed.check_task(message, subscription.worker.task_consumer.accept)
             subscription.callback(message)
         except MalformedMessage as error:
             self._end(message.delivery_tag, error)
@@ -331,7 +333,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             LOG.exception("worker cannot handle a message: queue=%r", subscription.queue)
             reason = malformed.as_malformed(error, "Celery cannot handle the message")
             # At a shutdown, the error can come from Celery's signal handler.
-            outcome: Outcome = "release" if malformed.is_shutting_down() else reason
+            outcome: Outcome = "release" if internals.is_shutting_down() else reason
             self._end(str(message.delivery_tag), outcome)
         finally:
             self._delivering = ""
