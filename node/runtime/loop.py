@@ -233,8 +233,8 @@ class NodeLoop:
     def _carry_out_ready(self, ticks: int) -> bool:
         """Carries out the work of the core. Returns whether some is left."""
         node, core = self.node, self.node.core
-        is_new_interval = core.ticks_to_heartbeat() == core.config.heartbeat_ticks
-        if ticks and core.role is RaftRole.LEADER and is_new_interval:
+        is_new_interval = ticks and core.ticks_to_heartbeat() == core.config.heartbeat_ticks
+        if is_new_interval and core.role is RaftRole.LEADER:
             node.monitoring.round_trips.is_due = True  # this turn sends heartbeats
         has_more = node.replication.effects.carry_out_some()
         # The previous read index may just have arrived. Perhaps nothing else wakes this node soon.
@@ -248,9 +248,8 @@ class NodeLoop:
     def _send(self) -> None:
         """Sends the messages and the replies."""
         node = self.node
-        if (
-            node.replication.outbox.is_awaited
-        ):  # new entries first, so that the disks of the peers start early
+        # New entries come first, so that the disks of the peers start early.
+        if node.replication.outbox.is_awaited:
             node.send_messages()
         node.replies.flush()
         node.send_messages()

@@ -315,6 +315,8 @@ class WatchService:
     def flush(self) -> bool:
         """Sends events to watches that are behind, up to a limit. Called once per turn. Returns
         whether there is more to send at once."""
+        if not self.table.count:
+            return False
         self.publish()
         self.report_past(self._store.compacted_revision)
         budget = SendBudget()
