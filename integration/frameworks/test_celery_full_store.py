@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import kombu
 import pytest
-from celery import chord, group, states
+from celery import VERSION, chord, group, states
 from celery.app.task import Context
 
 import metastore
@@ -25,7 +25,7 @@ from integration.support.opened_folders import Programs, node_of
 from metastore import Client, RequestRefused
 from metastore.client.arguments import to_queue_prefix
 from metastore.testing.waiting import eventually
-from metastore.transport.protocol.queue_keys import BODIES
+from metastore.transport.protocol.queue_keys import BODIES, TAKEN
 
 WAIT_S = 90
 QUOTA_BYTES = 500_000
@@ -38,6 +38,8 @@ import metastore.integrations.celery
 ROOT = pathlib.Path(__file__).parent
 app = Celery("tasks", broker=f"metastore://{ROOT}/data", backend=f"metastore://{ROOT}/data")
 app.conf.update(task_acks_late=True)
+if __name__ == "tasks":  # a worker has fewer connections than tasks
+    app.conf.broker_pool_limit = 1
 
 @app.task(name="step", shared=False)
 def step(name="", result_bytes=0, ballast=""):
@@ -58,6 +60,15 @@ def flaky(self):
     step.delay("retry")
     if not self.request.retries:
         raise self.retry(countdown=0)
+
+@app.task(name="report", shared=False)
+def report(request, error, traceback):
+    app.send_task("elsewhere", queue="callbacks")
+
+@app.task(name="large", shared=False, reject_on_worker_lost=True)
+def large():
+    (ROOT / "pid").write_text(str(os.getpid()))
+    return "r" * 100_000
 
 @app.task(name="crash", shared=False)
 def crash():
@@ -154,6 +165,7 @@ def test_at_the_ceiling_tasks_wait_and_only_a_cold_shutdown_ends_them(
     wanted = shop.send_workflows()
     shop.fill(2.1)
     shop.workers.wait_for_log(cold := shop.start(pool), WAITING)
+    assert pool == "solo" or shop.app.control.ping(["celery@w0"], WAIT_S)
     cold.send_signal(signal.SIGQUIT)
     cold.wait(WAIT_S)
 
@@ -164,13 +176,37 @@ def test_at_the_ceiling_tasks_wait_and_only_a_cold_shutdown_ends_them(
     assert warm.wait(WAIT_S) == 0
     assert first.state == states.SUCCESS
     shop.start(pool)
-    assert shop.steps_at_end() == wanted
+    steps = shop.steps_at_end()
+    # Celery 5.4 does not acknowledge the tasks of greenlets that end during its shutdown.
+    assert steps >= wanted if pool == "gevent" and VERSION < (5, 5) else steps == wanted
+
+
+@pytest.mark.long
+def test_a_chord_survives_a_process_that_is_killed_after_its_result(shop: Shop) -> None:
+    chord([shop.step(), shop.task("large")], shop.step("body")).delay()
+    shop.fill(1.9)
+    shop.workers.wait_for_log(shop.start(), "cannot count a task of a chord")
+    os.kill(int((shop.workers.root / "pid").read_text()), signal.SIGKILL)
+    shop.store.delete("old")
+    assert shop.steps_at_end() == {"body": 1}
+
+
+@pytest.mark.long
+def test_time_limits_end_only_the_tasks_that_the_worker_has_already_taken(shop: Shop) -> None:
+    results = [shop.step().apply_async(time_limit=3) for _ in range(6)]
+    shop.fill(2.1)
+    shop.workers.start("-c", "1", "--prefetch-multiplier", "2", "--without-mingle")
+    results[1].get(WAIT_S, propagate=False)
+    taken = to_queue_prefix("celery") + TAKEN
+    eventually("the worker is idle", lambda: not shop.store.range(taken, prefix=True), WAIT_S)
+    shop.store.delete("old")
+    assert [one.get(WAIT_S) for one in results[2:]] == [""] * 4
 
 
 def test_the_main_process_ends_tasks_at_the_ceiling_without_waiting(shop: Shop) -> None:
     body = chord([shop.step().set(expires=0.001)] * 2, shop.step("body")).delay()
     unknown = shop.app.send_task("unknown")
-    callback = shop.app.signature("elsewhere", queue="callbacks")
+    callback = shop.app.tasks["report"].s()
     crashed = shop.task("crash").on_error(callback).delay()
     shop.fill(2.1)
     shop.start()

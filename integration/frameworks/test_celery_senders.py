@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -88,7 +89,7 @@ def test_a_sender_with_more_retries_outlasts_an_outage(tmp_path: Path) -> None:
 def test_only_a_worker_waits_to_store_a_result(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(outages, "_main_process_ids", set())
+    monkeypatch.setattr(outages, "_is_worker", threading.Event())
     with ThreadPoolExecutor() as threads, LocalCluster(1) as cluster:
         options = {"secret_url": cluster.endpoints[0]}
         with application(tmp_path, broker_transport_options=options) as app:

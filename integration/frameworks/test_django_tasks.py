@@ -275,7 +275,6 @@ from shop.tasks import add, fan_out
 
 store, logged = add.get_backend()._store.client, []
 logging.getLogger("metastore.jobs").addFilter(lambda record: logged.append(record.getMessage()))
-logging.getLogger("metastore.jobs").setLevel("INFO")
 
 def wait_for_log(text):
     eventually(text, lambda: any(text in line for line in logged), 60)
@@ -296,9 +295,17 @@ fill("above the quota", "above the ceiling")
 first.stop(timeout_s=0)  # a warm shutdown
 pathlib.Path("end").touch()
 wait_for_log("cannot send a task, waiting for space")
+add.get_backend()._options["time_limit_s"] = 60
 start_workers()
 wait_for_log("cannot start a task, waiting for space")
-wait_for_log("message postponed")
+claims = set()
+
+def is_released():
+    found = store.range("_queues/", prefix=True)
+    claims.update(one.create_revision for one in found if b"taken/" in one.key)
+    return len(claims) > 2
+
+eventually("a task with a time limit returns to its queue", is_released, 30)
 for _ in range(600):  # more writes than a session allows after one that has no reply
     with store.lock("locks keep working"):
         pass

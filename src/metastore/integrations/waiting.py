@@ -16,22 +16,22 @@ T = TypeVar("T")
 _next_warnings: dict[str, float] = {}
 
 
-def persist(what: str, call: Callable[[], T], log: logging.Logger, check: Callable[[], None]) -> T:
-    """Repeats the call until the store serves it, or `check` raises. `what` names it in the log."""
+def persist(
+    what: str, call: Callable[[], T], log: logging.Logger, check: Callable[[Exception], None]
+) -> T:
+    """Repeats the call until the store serves it. `check` gets each error, and can end the wait by
+    raising. `what` names the call in the log."""
     while True:
         try:
             return call()
         except (Unavailable, OutcomeUnknown) as error:
+            check(error)
             log.warning("cannot %s, retrying: error=%s", what, error)
         except RequestRefused as error:
-            warn_if_full_else_raise(what, error, log)
-        check()
+            if error.code != Code.RESOURCE_EXHAUSTED:
+                raise
+            check(error)
+            if (now := time.monotonic()) >= _next_warnings.get(what, now):
+                _next_warnings[what] = now + WARNING_INTERVAL_S
+                log.warning("cannot %s, waiting for space: error=%s", what, error)
         time.sleep(RETRY_S)
-
-
-def warn_if_full_else_raise(what: str, error: RequestRefused, log: logging.Logger) -> None:
-    if error.code != Code.RESOURCE_EXHAUSTED:
-        raise error
-    if (now := time.monotonic()) >= _next_warnings.get(what, now):
-        _next_warnings[what] = now + WARNING_INTERVAL_S
-        log.warning("cannot %s, waiting for space: error=%s", what, error)

@@ -19,6 +19,7 @@ from functools import partial
 
 from metastore.activity.queues import ConsumerRecord
 from metastore.client import ops
+from metastore.client.admission import admitted_as
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import (
     ClientClosed,
@@ -26,6 +27,7 @@ from metastore.client.errors import (
     OperationalError,
     OutcomeUnknown,
     PermissionDenied,
+    RequestRefused,
     Unavailable,
 )
 from metastore.client.jobs.dispatcher import LOG
@@ -45,7 +47,7 @@ from metastore.client.queues.prefetch_machine import (
 )
 from metastore.client.queues.taking import Taker
 from metastore.client.results import RangeResult, decode_only
-from metastore.transport.protocol.operations import Ending
+from metastore.transport.protocol.operations import Ending, Flag
 from metastore.transport.protocol.queue_keys import BODIES, stored_id
 
 DELIVERY_LIMIT = 20  # as in RabbitMQ's quorum queues
@@ -88,7 +90,7 @@ class Prefetcher:
         # The thread counts the calls of `flush` whose changes it has carried out.
         self._flushes = self._flushed = 0
         self._is_stopping = self._is_closed = False
-        self._is_woken = self._has_outage = False
+        self._is_woken = self._has_outage = self._is_paused = False
         # Only the thread changes the rest. The presences share the lease of the messages.
         self._presences: dict[str, Presence] = {}
         self._grace_ends_at = -math.inf
@@ -165,6 +167,12 @@ class Prefetcher:
             self._is_stopping = True
             self._wake()
 
+    def pause_at_ceiling(self) -> None:
+        """Takes no more messages until the store is below its ceiling."""
+        with self._changed:
+            self._is_paused = True
+            self._wake()
+
     def flush(self, *, even_in_outage: bool = False) -> None:
         """Waits until the thread has tried the endings, and has seen the last configuration. A
         worker that stops calls this often, so it does not wait during a known outage."""
@@ -200,7 +208,7 @@ class Prefetcher:
                 taking.interrupt()
 
     def _capacity(self) -> int:
-        if not self._queues or self._is_stopping:
+        if not self._queues or self._is_stopping or self._is_paused:
             return 0
         free = self._machine.free_slots(self._prefetch_count)
         if self._isolation is None or not self._is_isolating:
@@ -245,12 +253,15 @@ class Prefetcher:
             if is_recovering:
                 self._changed.wait_for(lambda: self._flushes > self._flushed, RETRY_S)
             else:
-                self._changed.wait_for(self._has_work, RETRY_S if self._is_isolating else None)
+                polls = self._is_isolating or self._is_paused
+                self._changed.wait_for(self._has_work, RETRY_S if polls else None)
             flushes, queues, self._is_woken = self._flushes, self._queues, False
         try:
             if self._has_lost_lease or self._has_outage or is_recovering:
                 self._recover()
             self._announce(queues)
+            if self._is_paused and queues:
+                self._is_paused = self._is_at_ceiling(queues[0])
             self._exchange(queues)
             while self._is_stopping and (excuses := self._next_excuses()):
                 run(self._backend.perform(excuses))
@@ -258,6 +269,15 @@ class Prefetcher:
             with self._changed:
                 self._taking, self._flushed = None, flushes
                 self._changed.notify_all()
+
+    def _is_at_ceiling(self, queue: Taker) -> bool:
+        """Asks with a write in a branch that is never taken."""
+        probe = admitted_as(Flag.ACCEPTED_WORK, ops.txn([], [], [ops.put(queue.rules.prefix, "")]))
+        try:
+            run(self._backend.perform([probe]))
+        except RequestRefused:
+            return True
+        return False
 
     def _having(self, *states: State) -> list[ClaimedMessage]:
         with self._changed:

@@ -7,10 +7,11 @@ error for each protection that it lacks.
 import inspect
 import logging
 import pkgutil
+import sys
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import cache, partial
+from functools import partial
 from typing import Any
 from weakref import WeakSet
 
@@ -21,10 +22,13 @@ from celery.worker import state
 from celery.worker.request import Request
 
 from metastore.integrations.celery_plugin import workers
+from metastore.transport.protocol.operations import Flag
 
 LOG = logging.getLogger("metastore.celery")
 
 _HANDLER_MODULE = "celery.worker.consumer.consumer"
+_TASK_HANDLING = ("celery.worker.request", "celery.worker.strategy", "celery.worker.control")
+_TRACERS = ("fast_trace_task", "trace_task_ret")  # a pool runs each task through one of them
 _KILLED = (False, None, None)  # what the gevent pool reports for a greenlet that it has killed
 
 _STARTS = "acknowledging a task before it starts, and isolating poison tasks"
@@ -36,8 +40,9 @@ _RESULTS = "storing and reading results"
 _NEEDS = (
     (_STARTS, "celery.worker.state", "task_ready active_requests"),
     (_STARTS, "celery.worker.request:Request", "message task on_success"),
-    (_WAITING, "celery._state:_task_stack", "stack"),
-    (_WAITING, "celery:Task", "request_stack"),
+    (_WAITING, "celery.app.trace", " ".join(_TRACERS)),
+    (_WAITING, f"{_HANDLER_MODULE}:Consumer", "on_unknown_task"),
+    *((_WAITING, module, "__file__") for module in _TASK_HANDLING),
     ("obeying a shutdown", "celery.worker.state", "should_stop should_terminate maybe_shutdown"),
     (_RESULTS, "celery.result:AsyncResult", "_maybe_set_cache"),
     (_RESULTS, "celery.backends.base:Backend", "_get_result_meta _ensure_not_eager"),
@@ -74,7 +79,6 @@ def _missing_protections(worker: Any) -> Iterator[tuple[str, str]]:
         yield _STARTS, f"it is unknown how {type(worker.pool)} starts a task"
 
 
-@cache
 def _resolve_or_none(name: str) -> Any:
     with suppress(ImportError, AttributeError):
         return pkgutil.resolve_name(name)
@@ -95,10 +99,34 @@ def worker_or_none(channel: object, queue: str) -> Any:
     return None
 
 
-def current_requests() -> list[Any]:
-    """Returns the requests of all tasks on this thread's stack."""
-    tasks = getattr(_resolve_or_none("celery._state:_task_stack"), "stack", ())
-    return [request for task in tasks for request in task.request_stack.stack]
+def admission_of_caller() -> int:
+    """Returns how a full store admits the writes of this thread, which depends on who calls.
+
+    A running task does accepted work. The worker's own handling of a task that expired or crashed
+    is exempt, because the main process sends the acknowledgements and must never wait for space.
+    Anything else is new work, even in a worker's process."""
+    task = celery.current_app.current_worker_task
+    if task is not None and not task.request.is_eager:
+        return Flag.ACCEPTED_WORK
+    for frame, _ in traceback.walk_stack(sys._getframe()):
+        module, function = frame.f_globals.get("__name__"), frame.f_code.co_name
+        if function in _TRACERS:  # the task has called an eager one, or failed after its body
+            return Flag.ACCEPTED_WORK
+        if module in _TASK_HANDLING or function == "on_unknown_task":
+            return Flag.EXEMPT
+    return Flag.NEW_WORK
+
+
+def repeat_lost_chord_tasks(backend_type: type) -> None:
+    """Since 5.7, Celery acknowledges a task whose process died after storing a success. But the
+    chord counts that task only afterwards, so its body would never run."""
+    if was_stored := getattr(Request, "_success_was_stored", None):
+
+        def is_finished(request: Any) -> Any:
+            is_in_chord = request.chord and isinstance(request.task.backend, backend_type)
+            return not is_in_chord and was_stored(request)
+
+        Request._success_was_stored = is_finished
 
 
 def cache_result(result: Any, meta: object) -> None:

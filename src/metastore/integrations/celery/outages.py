@@ -1,7 +1,7 @@
 """Waits for the store where an error would lose an accepted task, and bounds all other waits."""
 
 import logging
-import os
+import threading
 import time
 from collections.abc import Callable
 from typing import Any, TypeVar
@@ -9,9 +9,10 @@ from weakref import WeakKeyDictionary
 
 from celery import signals
 from celery.worker import state
+from kombu.utils.compat import detect_environment
 
-from metastore.client.errors import OutcomeUnknown, Unavailable
-from metastore.integrations.celery.internals import current_requests
+from metastore.client.errors import OutcomeUnknown, RequestRefused, Unavailable
+from metastore.integrations.celery.internals import admission_of_caller
 from metastore.integrations.waiting import persist
 from metastore.transport.protocol.operations import Flag
 
@@ -22,44 +23,34 @@ PROBING_S = 5.0  # covers the four reconnects of Celery's default retry policy
 
 T = TypeVar("T")
 
-_main_process_ids: set[int] = set()  # the processes of a pool can inherit it
+_is_worker = threading.Event()
 
 
 @signals.worker_ready.connect  # type: ignore[untyped-decorator]
 def _on_worker_ready(**_: object) -> None:
-    _main_process_ids.add(os.getpid())
+    _is_worker.set()
 
 
 def is_in_task() -> bool:
-    """Returns whether a worker runs a task in this thread. That task may be calling another one."""
-    return any(not (request.called_directly or request.is_eager) for request in current_requests())
-
-
-def admission_of_caller(*, ends_task: bool = False) -> int:
-    """Returns how a full store admits a write of this thread.
-
-    `ends_task` marks what Celery writes when a task ends: its state, its part of a chord and its
-    error callbacks. The main process does this for a task that expired or crashed, and must never
-    wait for space, because it sends the acknowledgements."""
-    if is_in_task():
-        return Flag.ACCEPTED_WORK
-    return Flag.EXEMPT if ends_task and os.getpid() in _main_process_ids else Flag.NEW_WORK
+    """Returns whether a worker runs a task in this thread."""
+    return admission_of_caller() == Flag.ACCEPTED_WORK
 
 
 def through_outage(what: str, call: Callable[[], T]) -> T:
-    """Repeats the call until the store is available and has space. `what` names it in the log."""
-    try:
-        return persist(what, call, LOG, _obey_shutdown)
-    except NotImplementedError:
-        # A cold shutdown of the solo pool raises it in the task, which would then count as failed.
-        _obey_shutdown()
-        raise
+    """Repeats the call until the store is available, and in a task also until it has space. `what`
+    names the call in the log."""
+    return persist(what, call, LOG, _check_waiting)
 
 
-def _obey_shutdown() -> None:
-    """A warm shutdown waits for a task. The flag of a cold one can be the exit code 0."""
+def _check_waiting(error: Exception) -> None:
+    if not is_in_task():
+        if isinstance(error, RequestRefused):
+            raise error
+        state.maybe_shutdown()  # the event loop of a worker must still obey signals
+    # A cold shutdown cannot kill a thread, so the task ends itself. In a greenlet, the exception
+    # would also strike the main greenlet while it returns the worker's messages.
     is_cold = state.should_terminate is not None and state.should_terminate is not False
-    if is_cold or not is_in_task():
+    if is_cold and detect_environment() == "default":
         state.maybe_shutdown()
 
 
@@ -67,6 +58,11 @@ def through_outage_in_task(what: str, call: Callable[[], T]) -> T:
     """Celery drops a task that cannot send its retry or its successor. Other senders, such as a web
     request, get the error."""
     return through_outage(what, call) if is_in_task() else call()
+
+
+def through_outage_in_worker(what: str, call: Callable[[], T]) -> T:
+    """The main process of a worker also stores results, such as that of an expired task."""
+    return through_outage(what, call) if _is_worker.is_set() else through_outage_in_task(what, call)
 
 
 class Attempts:

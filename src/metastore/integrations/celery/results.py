@@ -34,12 +34,16 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.integrations.celery.chords import Chord, Counts
-from metastore.integrations.celery.internals import cache_result
+from metastore.integrations.celery.internals import (
+    admission_of_caller,
+    cache_result,
+    repeat_lost_chord_tasks,
+)
 from metastore.integrations.celery.outages import (
     LOG,
-    admission_of_caller,
     through_outage,
     through_outage_in_task,
+    through_outage_in_worker,
 )
 from metastore.integrations.celery.stores import KEYS, check, inherit, shown, store_of
 from metastore.integrations.waiting import RETRY_S
@@ -121,7 +125,7 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
         request, key = options.get("request"), self.get_key_for_task(task_id)
         meta = self._get_result_meta(result, state, traceback, request)
         value = self.encode({**meta, "task_id": str(task_id)})
-        admission = admission_of_caller(ends_task=True)
+        admission = admission_of_caller()
         if not admission and request is not None:  # an eager task, or a thread of a task
             admission = Flag.ACCEPTED_WORK
 
@@ -136,10 +140,7 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
                 revision = found.items[0].mod_revision if found.items else 0
 
         try:
-            if admission_of_caller(ends_task=True) == Flag.NEW_WORK:
-                self._write(self.expires, replace)
-            else:
-                through_outage("store a result", lambda: self._write(self.expires, replace))
+            through_outage_in_worker("store a result", lambda: self._write(self.expires, replace))
         except RequestRefused as error:
             if request is None:
                 raise
@@ -237,9 +238,8 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
             return float(self.prepare_expires(given))
         return max(self.expires, CHORD_S_MIN) if self.expires else None
 
-    def _chord(self, group_id: str, admission: int | None = None) -> Chord:
-        prefix = self.get_key_for_chord(group_id, "/")
-        return Chord(self.store, prefix, admission or admission_of_caller())
+    def _chord(self, group_id: str) -> Chord:
+        return Chord(self.store, self.get_key_for_chord(group_id, "/"), admission_of_caller())
 
     def _write_for_chord(self, write: Callable[[int], object]) -> None:
         through_outage_in_task("write a chord", lambda: self._write(self._chord_s, write))
@@ -268,8 +268,7 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
         )
 
         def add_part(lease: int) -> Counts:
-            admission = admission_of_caller(ends_task=True) or Flag.ACCEPTED_WORK
-            return self._chord(request.group, admission).add_part(request.id, part, lease)
+            return self._chord(request.group).add_part(request.id, part, lease)
 
         try:
             counts = through_outage(
@@ -318,6 +317,9 @@ class ResultBackend(KeyValueStoreBackend):  # type: ignore[misc]
                 raise _chord_error(f"Dependency {task_id} raised {value!r}", value)
             values.append(value)
         return values
+
+
+repeat_lost_chord_tasks(ResultBackend)
 
 
 def _by_position(part: Sequence[Any]) -> float:

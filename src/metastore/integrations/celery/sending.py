@@ -27,14 +27,14 @@ from metastore.client.client import Client
 from metastore.client.comparisons import version
 from metastore.client.errors import OperationalError, OutcomeUnknown
 from metastore.client.results import PutResult
+from metastore.integrations.celery.internals import admission_of_caller
 from metastore.integrations.celery.outages import (
     LOG,
-    admission_of_caller,
-    is_in_task,
     through_outage,
 )
 from metastore.integrations.celery.stores import KEYS
 from metastore.integrations.urls import SharedStore
+from metastore.transport.protocol.operations import Flag
 
 LONG_COUNTDOWN_S = 60  # a shorter one is not worth a second request
 DAY_S = 86_400
@@ -47,10 +47,10 @@ def send(store: SharedStore, queues: Sequence[str], message: Any) -> None:
     value = json.dumps(_label_of(message) | message)
     eta = _eta_or_none(message)
     puts = [ops.enqueue(queue, value, at=eta, priority=_priority_of(message)) for queue in queues]
-    admission = admission_of_caller(ends_task=_follows_task(message))
+    admission = admission_of_caller()
     puts = [admitted_as(admission, put) for put in puts]
     try:
-        if is_in_task():
+        if admission == Flag.ACCEPTED_WORK:
             # Within one call, the client repeats a request without the risk of a second message.
             add = functools.partial(store.client.txn, [], puts, timeout_s=math.inf)
             added = through_outage("send a task", add)
@@ -62,13 +62,6 @@ def send(store: SharedStore, queues: Sequence[str], message: Any) -> None:
     if eta is not None and (task_id := message["headers"].get("id")):
         keys = [cast(PutResult, result).key or b"" for result in added.results]
         _index(store, task_id, keys, (eta - datetime.now(UTC)).total_seconds())
-
-
-def _follows_task(message: Any) -> bool:
-    """Returns whether the message is the callback of a task, or its result in the RPC backend."""
-    if "task" in message["headers"]:
-        return bool(message["headers"].get("parent_id"))
-    return bool(message["properties"].get("correlation_id"))
 
 
 def revoked_by(channel: Any, message: Any, exchange: str) -> list[object]:

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from celery import signals
+from celery.exceptions import TimeLimitExceeded
 from kombu import exceptions
 from kombu.transport import base, virtual
 from kombu.utils import json
@@ -199,10 +200,17 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self._subscriptions[consumer_tag] = Subscription(queue, no_ack, callback, worker)
         for listener in transport.listeners.get(queue, {}).values():
             listener.start(partial(transport.on_broadcast, transport.inbox, queue))
+        if worker:
+            signals.task_failure.connect(self._on_task_failure, dispatch_uid=id(self))
         if worker and internals.wrap_pool(worker.pool):
             self._started().isolate_poison()
             signals.worker_shutting_down.connect(self._on_shutdown, dispatch_uid=id(self))
         self._configure()
+
+    def _on_task_failure(self, exception: object = None, **_: object) -> None:
+        """At the ceiling, a time limit would otherwise fail the backlog task by task."""
+        if isinstance(exception, TimeLimitExceeded) and self._transport.is_own:
+            self._started().pause_at_ceiling()
 
     def _on_shutdown(self, **_: object) -> None:
         if self._transport.is_own:

@@ -20,6 +20,7 @@ import os
 import re
 import secrets
 import socket
+import time
 import traceback
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -43,15 +44,14 @@ from metastore.client.comparisons import version
 from metastore.client.errors import (
     InvalidRequest,
     OperationalError,
-    RequestRefused,
     Unavailable,
 )
 from metastore.client.queues.consumed import ConsumedMessage
 from metastore.client.queues.consumer import Consumer
-from metastore.client.queues.retries import MalformedMessage, RetryAfter
+from metastore.client.queues.retries import MalformedMessage
 from metastore.client.results import KeyValue, PutResult, RangeResult
 from metastore.integrations.urls import SCHEME, SharedStore, shared_store
-from metastore.integrations.waiting import RETRY_S, persist, warn_if_full_else_raise
+from metastore.integrations.waiting import RETRY_S, persist
 from metastore.transport.protocol.operations import Flag
 from metastore.transport.protocol.queue_keys import BODIES, stored_id
 from metastore.transport.protocol.rules import PRIORITY_MAX, PRIORITY_MIN
@@ -347,18 +347,22 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
 
         def write(lease: int) -> Sequence[KeyValue]:
             put = admitted_as(Flag.ACCEPTED_WORK, ops.put(run, json=start, lease=lease))
-            try:
-                done = client.txn(version(keys + "end") == 0, [put, read], [read])
-            except RequestRefused as error:
-                warn_if_full_else_raise("start a task", error, LOG)
-                # The message keeps its place. Waiting here would use up the time limit and the
-                # attempts of one task after another.
-                limit_s = to_seconds(self._options["time_limit_s"] or math.inf)
-                message.stop.wait(min(RETRY_S, limit_s / 4))
-                raise RetryAfter(0, "the store is full") from None
+            done = client.txn(version(keys + "end") == 0, [put, read], [read])
             return cast(RangeResult, done.results[-1]).items
 
-        items = self._write(message, max(self._options["result_ttl_s"], DAY_S), write)
+        def check(_: Exception) -> None:
+            # The wait must not use up the time limit and the attempts of one task after another.
+            # After a stop, the message returns to its place, and the attempt does not count.
+            if time.monotonic() >= gives_up_at:
+                message.stop.set()
+            with suppress(Unavailable):  # the lease is in doubt
+                message.check()
+
+        gives_up_at = time.monotonic() + (RETRY_S if self._options["time_limit_s"] else math.inf)
+        ttl_s = max(self._options["result_ttl_s"], DAY_S)
+        items = persist(
+            "start a task", lambda: self._store.leases.write(KEYS, ttl_s, write), LOG, check
+        )
         return None if _end_or_none(items) else [json.loads(item.value) for item in items]
 
     def _finish(self, message: ConsumedMessage, result_id: str, record: Record) -> None:
@@ -388,7 +392,7 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
 def _persist(what: str, message: ConsumedMessage, call: Callable[[], T]) -> T:
     """Waits for the store for as long as this worker holds the message."""
 
-    def check() -> None:
+    def check(_: Exception) -> None:
         with suppress(Unavailable):  # the lease is in doubt
             message._verify_claim()
 
