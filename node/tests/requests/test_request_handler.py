@@ -323,7 +323,7 @@ def test_only_copies_of_large_values_are_spread_over_turns(
 
 
 @pytest.mark.parametrize("size_bytes", [1, LARGE_BYTES])
-def test_only_copies_of_large_values_are_refused_while_the_history_is_too_large(
+def test_only_copies_of_large_values_wait_while_the_history_is_too_large(
     node: Runtime, size_bytes: int
 ) -> None:
     ask(node, 1, schema.encode_request([schema.put(b"k0", bytes(size_bytes))]))
@@ -332,8 +332,7 @@ def test_only_copies_of_large_values_are_refused_while_the_history_is_too_large(
     node.services.retention.is_overflowing = lambda is_deleting: True
     ask(node, 2, schema.encode_request([schema.txn((), [KEEP])]))
     node.settle()
-    [reply] = node.answers()
-    assert isinstance(reply, Results) if size_bytes == 1 else reply.code == ErrorCode.UNAVAILABLE
+    assert results(node) == ([2] if size_bytes == 1 else [])
 
 
 def test_a_new_leader_checks_writes_only_after_it_has_applied_all_older_entries(

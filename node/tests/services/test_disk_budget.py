@@ -7,10 +7,14 @@ import pytest
 
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.snapshots import Saved
-from metastore.node.tests.driven_node import Runtime, ask, errors, put, results
+from metastore.node.tests.driven_node import Runtime, ask, put, results
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.operations import ExtendedPut, Flag, Operation
+from metastore.transport.protocol.operations import (
+    ExtendedPut,
+    Flag,
+    LeaseKeepAlive,
+    Operation,
+)
 
 KIB, MIB = 1 << 10, 1 << 20
 SMALL_BYTES = 24 * MIB  # a quota of 1.6 MiB, a log of 1 MiB, and bursts of 256 KiB
@@ -80,8 +84,7 @@ def test_writes_wait_while_the_log_outruns_a_snapshot(node: Runtime) -> None:
     assert not write(node, schema.put(b"a", bytes(600 * KIB)))
     saved = write(node, schema.put(b"b", bytes(300 * KIB)))
     assert saved
-    ask(node, 2, schema.encode_request([schema.put(b"large", bytes(2 * KIB))]))
-    assert [error.code for error in errors(node)] == [ErrorCode.UNAVAILABLE]
+    assert node.services.is_overflowing()
 
     for number in range(130):
         ask(node, number, schema.encode_request([schema.put(b"%d" % number, bytes(1000))]))
@@ -89,6 +92,11 @@ def test_writes_wait_while_the_log_outruns_a_snapshot(node: Runtime) -> None:
     node.settle()
     ask(node, 3, put(1))
     assert not is_proposed(node)
+    node.answers()
+    ask(node, 4, schema.encode_request([LeaseKeepAlive(7)]))
+    assert is_proposed(node), "a lease must not expire meanwhile"
+    node.settle()
+    assert results(node) == [4]
     node.inbox.put(saved)
     assert is_proposed(node)
 

@@ -8,7 +8,7 @@ import pytest
 
 from metastore.node.services import capacity
 from metastore.node.settings.schema import Settings
-from metastore.node.tests.driven_node import Runtime, ask, errors, put, results
+from metastore.node.tests.driven_node import Runtime, ask, put, results
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.operations import (
@@ -24,7 +24,7 @@ from metastore.transport.protocol.operations import (
 LARGE = schema.encode_request([schema.put(b"key", bytes(4_000))])
 
 
-def test_only_large_writes_are_refused_until_a_history_above_the_quota_is_deleted(
+def test_only_large_writes_wait_until_a_history_above_the_quota_is_deleted(
     settings: Settings, tmp_path: Path
 ) -> None:
     node = Runtime(replace(settings, quota_bytes=10_000), tmp_path)
@@ -35,18 +35,17 @@ def test_only_large_writes_are_refused_until_a_history_above_the_quota_is_delete
     assert results(node) == [0, 1, 2]
 
     ask(node, 3, LARGE)
-    assert [error.code for error in errors(node)] == [ErrorCode.UNAVAILABLE]
-    ask(node, 4, put(1))
+    ask(node, 4, put(1))  # must not overtake the earlier write of its connection
+    node.requests.request(b"other", envelope.Request(9, envelope.ReadLevel.LINEARIZABLE, put(2)))
     node.settle()
-    assert results(node) == [4]
+    assert results(node) == [9]
 
     for _ in range(2):
         node.services.leader_tasks.on_tick()
         node.settle()
         node.services.continue_work(is_idle=True)
-    ask(node, 5, LARGE)
     node.settle()
-    assert results(node) == [5]
+    assert results(node) == [3, 4]
     assert not node.store.alarms
 
 
