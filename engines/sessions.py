@@ -69,6 +69,15 @@ class SessionTable:
     def get(self, session_id: int) -> StoredSession | None:
         return self._sessions.get(session_id)
 
+    def largest_beyond(self, bytes_max: int) -> Iterator[int]:
+        """Yields the fewest sessions without which the stored replies fit into `bytes_max`."""
+        if (excess_bytes := self.bytes_kept - bytes_max) > 0:
+            sizes = sorted((one.bytes_kept, number) for number, one in self._sessions.items())
+            while excess_bytes > 0:
+                size_bytes, session_id = sizes.pop()
+                excess_bytes -= size_bytes
+                yield session_id
+
     def open(self, session_id: int, used: tuple[int, int], owner: str | None) -> None:
         """Opens a session. If the session is already open, only its last use changes. `used` is the
         log position of the operation."""

@@ -333,6 +333,7 @@ class State:
             QuarantineChange: self._change_quarantine,
             NewTimeline: self._start_timeline,
             ComputeDigest: self._ask_for_digest,
+            SessionClose: self._close_session,
             Compact: self.keys.compact,
         }
 

@@ -333,6 +333,9 @@ class Store(ABC):
         `read` calls this function for LeaseTimeToLive."""
         self._state.remaining_s = remaining_s
 
+    def largest_sessions_beyond(self, bytes_max: int) -> Iterator[int]:
+        return self._state.sessions.largest_beyond(bytes_max)
+
     def lease_renewed_at(self, lease: int) -> int:
         """Returns the index of the entry that granted the lease or last renewed it, or 0 if none.
 

@@ -46,7 +46,7 @@ class DiskBudget(NamedTuple):
     quota_bytes: int  # the largest quota whose ceiling fits
     history_bytes: int  # of a full store, while its compaction is behind
     log_bytes: int  # after the newest complete snapshot
-    burst_bytes: int  # of a batch of writes, and of the unapplied ones
+    burst_bytes: int  # of a batch of writes, of the unapplied ones, and of their stored replies
     write_buffer_bytes: int  # of RocksDB, which the sizes of its WAL and files follow
 
 

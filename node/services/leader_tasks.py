@@ -6,6 +6,7 @@ the entry.
 """
 
 from collections.abc import Callable, Sequence
+from itertools import islice
 
 from metastore.engines.store import Store
 from metastore.node.raft.model import ProposalDropped, RaftRole
@@ -21,6 +22,7 @@ from metastore.transport.protocol.operations import (
     LeaseExpire,
     NewTimeline,
     Operation,
+    SessionClose,
     Stamp,
 )
 
@@ -132,6 +134,9 @@ class LeaderTasks:
             return
         compaction = self._retention.compaction(is_deleting=self.is_behind)
         operations = [*self._lease_operations(), *self._quota.alarm(), *compaction]
+        # Stored replies are in every snapshot, but no user can delete them.
+        sessions = self._store.largest_sessions_beyond(self._quota.capacity.disk.burst_bytes)
+        operations += map(SessionClose, islice(sessions, EXPIRATIONS_MAX))
         if not operations:
             return
         self._propose_waiting()

@@ -811,4 +811,5 @@ InternalOperation: TypeAlias = (
     | LeaseStamp
     | LeaseResume
     | NewTimeline
+    | SessionClose
 )

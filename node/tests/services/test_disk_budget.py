@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from metastore import ops
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.snapshots import Saved
 from metastore.node.tests.driven_node import Runtime, ask, put, results
@@ -14,6 +15,8 @@ from metastore.transport.protocol.operations import (
     Flag,
     LeaseKeepAlive,
     Operation,
+    SessionHeader,
+    SessionOpen,
 )
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -129,3 +132,16 @@ def test_the_history_of_a_full_store_is_limited_by_the_disk(node: Runtime) -> No
         write_and_save(node, ExtendedPut(b"a", bytes(500 * KIB), 0, Flag.EXEMPT, 0))
         assert node.services.is_overflowing() == is_overflowing
     assert node.store.alarms
+
+
+def test_the_replies_that_a_dead_client_has_left_do_not_fill_the_disk(node: Runtime) -> None:
+    write(node, schema.put(b"a", bytes(60 * KIB)))
+    read = schema.txn([], [ops.get("a"), ops.put("b", "")])
+    for session, count in ((1, 1), (2, 20)):
+        ask(node, 1, schema.encode_request([SessionOpen(session)]))
+        for number in range(1, count + 1):
+            ask(node, 1, schema.encode_request([SessionHeader(session, number, 0), read]))
+    node.settle()
+    assert list(node.store.largest_sessions_beyond(0)) == [2, 1]
+    resize(node, SMALL_BYTES)
+    assert list(node.store.largest_sessions_beyond(0)) == [1]

@@ -65,6 +65,9 @@ class Store:
         self.has_more = False
         self.is_busy = False
 
+    def largest_sessions_beyond(self, bytes_max: int) -> list[int]:
+        return []
+
     def lease_renewed_at(self, lease: int) -> int:
         return lease * 10
 
