@@ -11,6 +11,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, cast
 
 from metastore import __version__
+from metastore.base.system import memory_limits
 from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files
 from metastore.engines.memory.store import MemoryStore
@@ -28,7 +29,7 @@ from metastore.node.membership.enrollment import alone_or_none
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import Sockets, SystemEnvironment
-from metastore.node.services.capacity import Capacity, disk_budget
+from metastore.node.services.capacity import Capacity, rocksdb_buffer_bytes
 from metastore.node.settings.checks import with_node_id
 from metastore.node.settings.schema import NodeSettingsInvalid, PackageMissing, Settings
 from metastore.node.storage.conversion import Conversion, check_space
@@ -129,7 +130,8 @@ def open_engine(settings: Settings, directory: DataDirectory) -> tuple[Store, Du
 
 def _open_rocksdb(settings: Settings, directory: DataDirectory) -> RocksStore:
     path = directory.path / "rocksdb"
-    disk = disk_budget(measure_disk_bytes(directory.path))
+    memory_bytes, disk_bytes = min(memory_limits()).size_bytes, measure_disk_bytes(directory.path)
+    cache_bytes, buffer_bytes = rocksdb_buffer_bytes(settings, memory_bytes, disk_bytes)
     try:
         if directory.identity.engine == "rocksdb":  # otherwise a conversion is creating the log
             directory.check_log(path / "database")  # the snapshots beside it are no log
@@ -138,8 +140,8 @@ def _open_rocksdb(settings: Settings, directory: DataDirectory) -> RocksStore:
             path,
             node_id=settings.node_id,
             binding_name=settings.rocksdb_binding,
-            cache_bytes=settings.rocksdb_cache_bytes,
-            write_buffer_bytes=min(settings.rocksdb_write_buffer_bytes, disk.write_buffer_bytes),
+            cache_bytes=cache_bytes,
+            write_buffer_bytes=buffer_bytes,
         )
     except EngineMissing as error:
         raise _engine_missing(settings, str(error)) from error

@@ -234,7 +234,7 @@ def test_a_backlog_above_the_ceiling_stalls_until_an_operator_acts(
 ) -> None:
     def restart_with_memory(size_bytes: int) -> None:
         """The node only sees the limit. The next test enforces one."""
-        limits = f"lambda: [system.MemoryLimit(size_bytes={size_bytes}, source='cgroup')]"
+        limits = f"lambda: [system.MemoryLimit(size_bytes={size_bytes}, source='RAM')]"
         code = f"from metastore.base import system; system.memory_limits = {limits}"
         (programs.root / "sitecustomize.py").write_text(code)
         node_of(programs.folder).kill()

@@ -224,13 +224,16 @@ class Node:
     def capacity(self) -> Capacity:
         return self.services.quota.capacity
 
-    def _follow_disk_space(self) -> None:
+    def _follow_capacity(self) -> None:
         settings, snapshots = self.settings, self.replication.snapshots
         # A removed snapshot that is still being read would count as another program's file.
         if not (self.serving.backups.count or snapshots.is_sending):
             disk_bytes = self.environment.disk_bytes(settings.data_dir)
             self.services.quota.capacity = self.capacity.on_disk(disk_bytes, settings.engine)
             snapshots.policy.disk = self.capacity.disk
+        if self.store.alarms and self.capacity.wanted_by == "cgroup":
+            neighbor_bytes = self.environment.neighbor_bytes()
+            self.services.quota.capacity = self.capacity._replace(neighbor_bytes=neighbor_bytes)
 
     def waits_for(self) -> str:
         """Returns what the node waits for, or "" if it is ready."""
@@ -280,7 +283,7 @@ class Node:
         self._ticks_since_check += 1
         if self._ticks_since_check >= self._ticks_per_check:
             self._ticks_since_check = 0
-            self._follow_disk_space()
+            self._follow_capacity()
             self.monitoring.on_check(is_stopping=is_stopping)
             self.serving.on_check()
             if self.security is not None:

@@ -234,6 +234,7 @@ class SystemEnvironment:
         self.clock = time.monotonic
         self.boottime_clock = clock.now
         self.memory_limits = system.memory_limits
+        self.neighbor_bytes = system.cgroup_neighbor_bytes
         self.disk_bytes = Volume().disk_bytes
 
     @cached_property

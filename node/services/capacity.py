@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from metastore.base.system import MemoryLimit
+from metastore.engines.rocksdb.binding import CACHE_BYTES, WRITE_BUFFER_BYTES
 from metastore.engines.store import Store
 from metastore.node.settings.schema import Settings
 
@@ -23,8 +24,9 @@ FIXED_BYTES = 64 << 20
 RESERVED_BYTES = {"RLIMIT_DATA": 64 << 20, "RLIMIT_AS": 768 << 20}
 # With its history and log, a full store takes up to twice its quota. The other half is
 # for the application, or for the second copy of the state while a follower installs a snapshot.
-# Accepted work can use much of that half; see `ceiling_bytes` and `has_room_for`.
+# Accepted work can use what the application leaves; see `ceiling_bytes` and `has_room_for`.
 MEMORY_PER_QUOTA_BYTE = 4
+MEMORY_PER_CEILING_BYTE = 1.5
 # The Python objects of a key and of a lease, in addition to the bytes that the store counts.
 KEY_BYTES = 300
 LEASE_BYTES = 600
@@ -71,6 +73,7 @@ class Capacity(NamedTuple):
     memory_limit_bytes: int = 0  # 0 for RocksDB, whose data need not fit into memory
     supported_bytes: int = 0  # the largest footprint that fits into this memory
     disk: DiskBudget = disk_budget()
+    neighbor_bytes: int = 0  # the part of the memory limit that other processes use
 
     @property
     def quota_bytes(self) -> int:
@@ -94,7 +97,14 @@ class Capacity(NamedTuple):
     @property
     def ceiling_bytes(self) -> int:
         """The size at which accepted work waits for space, or 0 without a quota."""
-        return self.quota_bytes + self._fitted(self.quota_bytes, 1)
+        quota_bytes = self.quota_bytes
+        extra_bytes = self._fitted(quota_bytes, 1)
+        if self.neighbor_bytes:
+            free_bytes = self.memory_limit_bytes - self.neighbor_bytes - FIXED_BYTES
+            extra_bytes = min(extra_bytes, int(free_bytes / MEMORY_PER_CEILING_BYTE) - quota_bytes)
+            # A task writes its result before it frees its message, so some space must remain.
+            extra_bytes = max(extra_bytes, quota_bytes // 8)
+        return quota_bytes + extra_bytes
 
     @property
     def log_bytes(self) -> int:
@@ -136,6 +146,16 @@ def capacity_of(settings: Settings, limits: Iterable[MemoryLimit]) -> Capacity:
         return Capacity(given, "setting", limit.size_bytes, supported_bytes)
     quota_bytes = min(supported_bytes, QUOTA_BYTES_MAX)
     return Capacity(quota_bytes, limit.source, limit.size_bytes, supported_bytes)
+
+
+def rocksdb_buffer_bytes(settings: Settings, memory_bytes: int, disk_bytes: int) -> tuple[int, int]:
+    """Returns the sizes of the cache and the write buffer. The defaults shrink with the memory."""
+    cache_bytes, buffer_bytes = settings.rocksdb_cache_bytes, settings.rocksdb_write_buffer_bytes
+    if cache_bytes == CACHE_BYTES:
+        cache_bytes = min(cache_bytes, memory_bytes // 32)
+    if buffer_bytes == WRITE_BUFFER_BYTES:
+        buffer_bytes = min(buffer_bytes, memory_bytes // 64)
+    return cache_bytes, min(buffer_bytes, disk_budget(disk_bytes).write_buffer_bytes)
 
 
 def _supported_bytes(limit: MemoryLimit) -> int:

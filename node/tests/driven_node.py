@@ -145,6 +145,9 @@ class ManualEnvironment:
     def disk_bytes(self, data_dir: Path) -> int:
         return self.space_bytes
 
+    def neighbor_bytes(self) -> int:
+        return 0
+
     def memory_limits(self) -> list[MemoryLimit]:
         return [MemoryLimit(16 << 30, "RAM")]
 

@@ -481,6 +481,9 @@ class SimulatedEnvironment:
     def disk_bytes(self, data_dir: Path) -> int:
         return self._disk.space_bytes
 
+    def neighbor_bytes(self) -> int:
+        return 0
+
     def memory_limits(self) -> list[MemoryLimit]:
         return [MemoryLimit(16 << 30, "RAM")]
 

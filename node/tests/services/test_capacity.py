@@ -6,7 +6,7 @@ import pytest
 
 from metastore.base.system import MemoryLimit
 from metastore.client.pipeline import PIPELINE_BYTES_MAX
-from metastore.node.services.capacity import QUOTA_BYTES_MIN, capacity_of
+from metastore.node.services.capacity import QUOTA_BYTES_MIN, capacity_of, rocksdb_buffer_bytes
 from metastore.node.settings.schema import Settings
 
 MIB = 1 << 20
@@ -71,3 +71,10 @@ def test_the_disk_limits_any_quota_and_its_ceiling(
     assert small.on_disk(1, engine).quota_bytes > 0
     assert small.on_disk(0, engine).quota_bytes == wanted.wanted_bytes
     assert (small.on_disk(1 << 40, engine).source == "disk") == (quota_bytes == 0)
+
+
+def test_only_the_default_buffers_of_rocksdb_shrink_with_the_memory(settings: Settings) -> None:
+    assert rocksdb_buffer_bytes(settings, 8 << 30, 0) == (64 << 20, 16 << 20)
+    assert rocksdb_buffer_bytes(settings, 256 << 20, 0) == (8 << 20, 4 << 20)
+    chosen = replace(settings, rocksdb_cache_bytes=100 << 20)
+    assert rocksdb_buffer_bytes(chosen, 256 << 20, 0) == (100 << 20, 4 << 20)

@@ -6,12 +6,15 @@ from typing import Any
 
 import pytest
 
+from metastore.base.system import MemoryLimit
 from metastore.node.services import capacity
 from metastore.node.settings.schema import Settings
 from metastore.node.tests.driven_node import Runtime, ask, put, results
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.operations import (
+    Alarm,
+    AlarmChange,
     Claim,
     Ending,
     Enqueue,
@@ -83,6 +86,20 @@ def test_accepted_work_continues_above_the_quota_and_waits_at_the_ceiling(
     assert not write(node, schema.delete_range(b"0", b"1"))
     assert not write(node, writes[4])
     assert node.store.alarms
+
+
+@pytest.mark.parametrize(("neighbors_mib", "ceiling_mib"), [(10, 96), (87, 70), (200, 54)])
+def test_the_ceiling_leaves_the_application_the_memory_that_it_uses(
+    alone: Runtime, neighbors_mib: int, ceiling_mib: int
+) -> None:
+    limits = [MemoryLimit(256 << 20, "cgroup")]
+    alone.services.quota.capacity = capacity.capacity_of(alone.settings, limits)
+    alone.environment.neighbor_bytes = lambda: neighbors_mib << 20
+    alone.services.quota.alarm = list  # keeps the alarm of this empty store
+    write(alone, AlarmChange(Alarm.NOSPACE, True))
+    for _ in range(1000 // alone.settings.tick_ms):
+        alone.pass_ticks(1)
+    assert alone.capacity.ceiling_bytes >> 20 == ceiling_mib
 
 
 def test_a_derived_quota_counts_the_memory_of_small_keys(

@@ -451,22 +451,36 @@ def memory_limits() -> list[MemoryLimit]:
 
 def cgroup_memory_limits(process: Path = Path("/proc/self")) -> list[int]:
     """Returns the limits of the process's cgroup and of its ancestors, for cgroup v1 and v2."""
-    try:
-        groups, mounts = (
-            os.fsdecode((process / name).read_bytes()) for name in ("cgroup", "mountinfo")
-        )
-    except OSError:  # macOS
-        return []
     limits: list[int] = []
-    for directory in _memory_cgroups(groups, mounts):
+    for directory in _memory_cgroups(process):
         for name, pattern in _CGROUP_LIMITS.items():
             with suppress(OSError):
                 limits += map(int, re.findall(pattern, (directory / name).read_text(), re.M))
     return limits
 
 
-def _memory_cgroups(groups: str, mounts: str) -> Iterator[Path]:
+def cgroup_neighbor_bytes(process: Path = Path("/proc/self")) -> int:
+    """Returns the anonymous memory of the other processes in the cgroup, or 0 if it is unknown."""
+    for directory in _memory_cgroups(process):
+        with suppress(OSError, ValueError):
+            usage, status = (
+                (directory / "memory.stat").read_text(),
+                (process / "status").read_text(),
+            )
+            (total,) = re.findall(r"^(?:anon|total_rss) (\d+)$", usage, re.M)
+            (own_kib,) = re.findall(r"^RssAnon:\s+(\d+)", status, re.M)
+            return max(0, int(total) - 1024 * int(own_kib))
+    return 0
+
+
+def _memory_cgroups(process: Path) -> Iterator[Path]:
     """Yields the directories of a process's cgroup and of the ancestors that are mounted."""
+    try:
+        groups, mounts = (
+            os.fsdecode((process / name).read_bytes()) for name in ("cgroup", "mountinfo")
+        )
+    except OSError:  # macOS
+        return
     paths = dict(re.findall(r"^\d+:(?:[^:]*,)?(memory|)(?:,[^:]*)?:(.*)$", groups, re.M))
     for root, mount_point, kind, options in _CGROUP_MOUNT.findall(mounts):
         if kind == "cgroup2" or "memory" in options.split(","):

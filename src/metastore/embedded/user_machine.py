@@ -168,7 +168,8 @@ class UserMachine:
     def _killed(self) -> NodeStopped:
         return NodeStopped(
             f"{self.node} was killed repeatedly while loading its data, most likely because it ran "
-            "out of memory; raise the memory limit of its container or service, and see node.log"
+            "out of memory; raise the memory limit of its container or service, or stop all "
+            'applications and convert the store with engine="rocksdb"; see node.log'
         )
 
     def _on_ready(self, ready: Ready, now: float) -> Event:

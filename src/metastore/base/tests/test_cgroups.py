@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from metastore.base.system import cgroup_memory_limits
+from metastore.base.system import cgroup_memory_limits, cgroup_neighbor_bytes
 
 V1, V2 = "cgroup cgroup rw,memory", "cgroup2 cgroup2 rw,nsdelegate"
 NONE_IN_V1 = "9223372036854771712\n"
@@ -42,3 +42,15 @@ def test_the_lowest_limit_of_a_cgroup_and_its_ancestors_is_found(
 
 def test_a_system_without_cgroups_has_no_limits(tmp_path: Path) -> None:
     assert cgroup_memory_limits(tmp_path) == []
+
+
+@pytest.mark.parametrize("line", ["anon 5120", "total_rss 5120"])
+def test_the_memory_of_neighbors_excludes_the_page_cache_and_this_process(
+    tmp_path: Path, line: str
+) -> None:
+    (tmp_path / "cgroup").write_text("0::/\n")
+    (tmp_path / "mountinfo").write_text(f"1 1 0:1 / {tmp_path} rw - cgroup2 cgroup2 rw\n")
+    (tmp_path / "status").write_text("VmRSS:\t 9 kB\nRssAnon:\t 2 kB\n")
+    assert cgroup_neighbor_bytes(tmp_path) == 0
+    (tmp_path / "memory.stat").write_text(f"file 900000\n{line}\nanon_thp 0\n")
+    assert cgroup_neighbor_bytes(tmp_path) == 3072
