@@ -194,6 +194,20 @@ def test_after_a_refused_acknowledgement_a_message_runs_only_if_it_has_left_the_
     assert (worker.may_run(message), worker.queue.count()) == (is_gone, int(not is_gone))
 
 
+def test_a_message_returns_if_an_exception_ends_the_wait_for_its_start(
+    worker: Worker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def shut_down(_: object) -> None:
+        raise SystemExit
+
+    message = worker.receive("prefetched")
+    monkeypatch.setattr(Prefetcher, "_has_given_up", shut_down)
+    with pytest.raises(SystemExit):
+        worker.may_run(message)
+    worker.close()
+    assert worker.queue.count() == 1
+
+
 def test_a_message_that_a_closed_worker_has_returned_does_not_run(worker: Worker) -> None:
     message = worker.receive("prefetched")
     worker.close()

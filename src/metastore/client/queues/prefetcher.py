@@ -149,8 +149,9 @@ class Prefetcher:
         if acknowledges:
             self._machine.handle(Event.EARLY_ACK, [message])
             self._wake()
-            self._changed.wait_for(lambda: record.state not in AWAITED or self._has_given_up())
-            if record.state in AWAITED:  # it runs if its acknowledgement may have reached the store
+            try:
+                self._changed.wait_for(lambda: record.state not in AWAITED or self._has_given_up())
+            finally:  # it runs only if its acknowledgement may have reached the store
                 self._machine.handle(Event.START if record.state in SENT else Event.SKIP, [message])
         elif self._is_stopping:
             self._wake()  # the message needs another excuse

@@ -57,7 +57,8 @@ _wrapped: WeakSet[Any] = WeakSet()  # a pool outlives the connections of its wor
 @signals.worker_ready.connect  # type: ignore[untyped-decorator]
 def _check(sender: Any, **_: object) -> None:
     text = (
-        "a protection is missing; use a built-in pool and an earlier Celery, or upgrade MetaStore: "
+        "a protection is missing; import this integration before the worker is created, use a "
+        "built-in pool and an earlier Celery, or upgrade MetaStore: "
         "protection=%r cause=%r celery=%s"
     )
     for protection, cause in _missing_protections(sender):
