@@ -24,6 +24,7 @@ REPLY_ROW = b"reply/"
 _ID = Struct(">q")
 _REPLY_NAME = Struct(">qq")
 _SESSION = Struct(">qqq")
+_SEQUENCE_MAX = (1 << 63) - 1
 # Stored instead of a reply that is too large. An encoded reply is never empty.
 _NOT_KEPT: Final = b""
 _NOT_FOUND = encode_results((Reason.SESSION_NOT_FOUND.failure,))
@@ -93,6 +94,13 @@ class SessionTable:
         """Closes a session. Does nothing if the session does not exist."""
         if session_id in self._sessions:
             self._forget(session_id)
+
+    def trim(self, session_id: int) -> None:
+        """Evicts the stored replies of a session, if it exists."""
+        if (session := self._to_change_or_none(session_id)) and session.replies:
+            answered_below = min(max(session.replies) + 1, _SEQUENCE_MAX)
+            self._drop_answered(session_id, session, answered_below)
+            self._note(session_id, session)
 
     def begin(
         self, session_id: int, sequence: int, answered_below: int, used: tuple[int, int]

@@ -69,6 +69,7 @@ from metastore.transport.protocol.operations import (
     SessionClose,
     SessionHeader,
     SessionOpen,
+    SessionTrim,
     Settle,
     SharedLeaseGrant,
     Txn,
@@ -333,7 +334,7 @@ class State:
             QuarantineChange: self._change_quarantine,
             NewTimeline: self._start_timeline,
             ComputeDigest: self._ask_for_digest,
-            SessionClose: self._close_session,
+            SessionTrim: lambda operation: self.sessions.trim(operation.session),
             Compact: self.keys.compact,
         }
 

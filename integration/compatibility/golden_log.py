@@ -163,6 +163,8 @@ def _sessions() -> Entries:
     for first in range(3, 10_002, 3_333):  # evicts the session 1
         yield _request(*map(op.SessionOpen, range(first, first + 3_333)))
     yield encode_batch([numbered(1, 4), numbered(2, 1029)])
+    yield _leader(op.SessionTrim(1), op.SessionTrim(2))
+    yield encode_batch([numbered(2, 1029), numbered(2, 1030)])
     yield _request(op.SessionHeader(3, 1, 0), op.SessionClose(3))
 
 

@@ -95,6 +95,7 @@ STEPS = {
         op.LeaseStamp(1, 1000, NOW_MS),
         op.LeaseResume(1, 4000, NOW_MS + 3000, (8,)),
         op.LeaseEvict(8, 2, b"a"),
+        op.SessionTrim(6),
     ),
     "compact": _clients(op.Compact(4, False)),
     "quarantine": _leader(op.QuarantineChange(2, 22, True), op.QuarantineChange(3, 33, True)),

@@ -22,7 +22,7 @@ from metastore.transport.protocol.operations import (
     LeaseExpire,
     NewTimeline,
     Operation,
-    SessionClose,
+    SessionTrim,
     Stamp,
 )
 
@@ -136,7 +136,7 @@ class LeaderTasks:
         operations = [*self._lease_operations(), *self._quota.alarm(), *compaction]
         # Stored replies are in every snapshot, but no user can delete them.
         sessions = self._store.largest_sessions_beyond(self._quota.capacity.disk.burst_bytes)
-        operations += map(SessionClose, islice(sessions, EXPIRATIONS_MAX))
+        operations += map(SessionTrim, islice(sessions, EXPIRATIONS_MAX))
         if not operations:
             return
         self._propose_waiting()

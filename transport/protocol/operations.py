@@ -715,6 +715,12 @@ class LeaseExpire(Operation, frozen=True, tag=32):
     changes_data = True
 
 
+class SessionTrim(Operation, frozen=True, tag=41):
+    """Evicts the stored replies of a session, which stays open."""
+
+    session: Int64
+
+
 class LeaseEvict(Operation, frozen=True, tag=40):
     """Deletes one key of a lease, under the same condition as LeaseExpire."""
 
@@ -811,5 +817,5 @@ InternalOperation: TypeAlias = (
     | LeaseStamp
     | LeaseResume
     | NewTimeline
-    | SessionClose
+    | SessionTrim
 )

@@ -145,3 +145,9 @@ def test_the_replies_that_a_dead_client_has_left_do_not_fill_the_disk(node: Runt
     assert list(node.store.largest_sessions_beyond(0)) == [2, 1]
     resize(node, SMALL_BYTES)
     assert list(node.store.largest_sessions_beyond(0)) == [1]
+
+    revision = node.store.revision
+    for number in (20, 21):
+        ask(node, 1, schema.encode_request([SessionHeader(2, number, 0), read]))
+    node.settle()
+    assert node.store.revision == revision + 1, "the session is open, and applies nothing twice"

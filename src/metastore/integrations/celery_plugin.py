@@ -10,7 +10,6 @@ from weakref import WeakSet
 
 from celery.app.backends import BACKEND_ALIASES
 from celery.signals import beat_init, worker_init
-from kombu import pools
 from kombu.transport import TRANSPORT_ALIASES
 
 _PACKAGE = "metastore.integrations.celery"
@@ -32,13 +31,6 @@ def __getattr__(name: str) -> Any:
 
 def _on_worker_init(sender: Any, **_: object) -> None:
     workers.add(sender)
-    conf = sender.app.conf
-    urls = (str(conf.broker_write_url), str(conf.result_backend))
-    if conf.broker_pool_limit and any(url.startswith("metastore://") for url in urls):
-        # A task that waits for the store keeps its connections, of which a chord takes two. The
-        # event loop needs another one to reply to commands.
-        conf.broker_pool_limit += 2 * sender.concurrency
-        pools.set_limit(conf.broker_pool_limit)
 
 
 def _on_beat_init(sender: Any, **_: object) -> None:

@@ -17,7 +17,11 @@ _next_warnings: dict[str, float] = {}
 
 
 def persist(
-    what: str, call: Callable[[], T], log: logging.Logger, check: Callable[[Exception], None]
+    what: str,
+    call: Callable[[], T],
+    log: logging.Logger,
+    check: Callable[[Exception], None],
+    pause_s: float = RETRY_S,
 ) -> T:
     """Repeats the call until the store serves it. `check` gets each error, and can end the wait by
     raising. `what` names the call in the log."""
@@ -34,4 +38,4 @@ def persist(
             if (now := time.monotonic()) >= _next_warnings.get(what, now):
                 _next_warnings[what] = now + WARNING_INTERVAL_S
                 log.warning("cannot %s, waiting for space: error=%s", what, error)
-        time.sleep(RETRY_S)
+        time.sleep(pause_s)

@@ -70,6 +70,7 @@ from metastore.transport.protocol.operations import (
     SessionClose,
     SessionHeader,
     SessionOpen,
+    SessionTrim,
     Settle,
     Stamp,
     Txn,
@@ -393,6 +394,8 @@ def _other(operation: Operation) -> str:
             return f"open session {session:x}"
         case SessionClose(session=session):
             return f"close session {session:x}"
+        case SessionTrim(session=session):
+            return f"evict the replies of session {session:x}"
         case UserHeader(user=user, auth_revision=revision):
             return f"as user {user!r} of auth revision {revision}"
         case TokenHeader(key=key):

@@ -175,6 +175,17 @@ def wrap_pool(pool: Any) -> bool:
     return True
 
 
+def add_connections_for_tasks(worker: Any) -> None:
+    """A task that waits for the store keeps its pooled connections, of which a chord takes two. The
+    event loop in the same process needs another one to reply to commands."""
+    if worker.app.pool.limit and (limit := worker.app.conf.broker_pool_limit):
+        concurrency = getattr(worker.controller, "max_concurrency", None) or worker.pool.limit
+        wanted = limit + 2 * concurrency
+        for pool in (worker.app.pool, worker.app.producer_pool):
+            if pool.limit < wanted:
+                pool.resize(wanted)
+
+
 def _run(apply: Callable[..., object], /, *arguments: Any, **options: Any) -> object:
     """Calls `apply`, whose arguments include callbacks that are methods of the task's request."""
     owners = (one.__self__ for one in (*arguments, *options.values()) if inspect.ismethod(one))

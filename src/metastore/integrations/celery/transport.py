@@ -204,6 +204,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             signals.task_failure.connect(self._on_task_failure, dispatch_uid=id(self))
         if worker and internals.wrap_pool(worker.pool):
             self._started().isolate_poison()
+            internals.add_connections_for_tasks(worker)
             signals.worker_shutting_down.connect(self._on_shutdown, dispatch_uid=id(self))
         self._configure()
 

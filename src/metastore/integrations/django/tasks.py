@@ -358,10 +358,16 @@ class MetastoreBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-def
             with suppress(Unavailable):  # the lease is in doubt
                 message.check()
 
-        gives_up_at = time.monotonic() + (RETRY_S if self._options["time_limit_s"] else math.inf)
+        limit_s = to_seconds(self._options["time_limit_s"] or math.inf)
+        pause_s = min(RETRY_S, limit_s / 4)
+        gives_up_at = time.monotonic() + (math.inf if limit_s == math.inf else pause_s)
         ttl_s = max(self._options["result_ttl_s"], DAY_S)
         items = persist(
-            "start a task", lambda: self._store.leases.write(KEYS, ttl_s, write), LOG, check
+            "start a task",
+            lambda: self._store.leases.write(KEYS, ttl_s, write),
+            LOG,
+            check,
+            pause_s,
         )
         return None if _end_or_none(items) else [json.loads(item.value) for item in items]
 
