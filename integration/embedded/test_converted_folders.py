@@ -60,7 +60,7 @@ def test_a_full_folder_keeps_its_messages_leases_and_settings(
     monkeypatch.delenv("METASTORE_QUOTA_BYTES")
     store.put("result", "42", ttl_s=600)
     result, queue, messages = store.get("result"), store.queue("tasks"), []
-    with pytest.raises(metastore.RequestRefused, match="quota"):  # noqa: PT012
+    with pytest.raises(metastore.RequestRefused, match="space"):  # noqa: PT012
         for number in itertools.count():
             messages.append((queue.put(text := f"{number:50000}"), text))
     (status,) = programs.open(engine="rocksdb").admin.status().values()

@@ -422,10 +422,10 @@ def test_a_forked_child_starts_the_node_after_its_parent_has_gone(
 def test_ctrl_c_ends_the_wait_for_a_job_at_the_exit(programs: Programs) -> None:
     program = programs.start("""
         import signal, sys, threading, metastore
-        sys.stderr = sys.stdout
         signal.signal(signal.SIGINT, signal.default_int_handler)
         has_begun = threading.Event()
         store = metastore.open("data", timeout_s=600)
+        sys.stderr = sys.stdout  # only now, because a slow start prints its progress
         store.every(0.1, lambda: (has_begun.set(), threading.Event().wait()), name="endless")
         has_begun.wait()
     """)

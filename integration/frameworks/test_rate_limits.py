@@ -104,7 +104,7 @@ def test_expired_counters_do_not_keep_a_store_full() -> None:
                 try:
                     call(*arguments)
                 except RequestRefused as error:
-                    return "quota_bytes" in str(error)
+                    return "space exceeded" in str(error)
                 return False
 
             storage.incr("old", 1)

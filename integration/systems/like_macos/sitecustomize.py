@@ -51,7 +51,7 @@ def control_file(descriptor: int, command: int, *arguments: Any) -> Any:
 
 
 def get_limit(kind: int) -> tuple[int, int]:
-    soft, hard = LINUX["getrlimit"](kind)
+    soft, hard = (resource.RLIM_INFINITY if n < 0 else n for n in LINUX["getrlimit"](kind))
     is_default = kind == resource.RLIMIT_NOFILE and hard >= OPEN_MAX
     return soft, resource.RLIM_INFINITY if is_default else hard
 
