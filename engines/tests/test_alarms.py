@@ -44,6 +44,7 @@ from metastore.transport.protocol.operations import (
     SessionClose,
     SessionHeader,
     SessionOpen,
+    SessionTrim,
     Settle,
     SharedLeaseGrant,
     Unquarantine,
@@ -198,7 +199,7 @@ def test_an_operation_that_an_alarm_allows_is_listed_here() -> None:
         Range, FilteredRange, Hash, ListLeases, LeaseTimeToLive, ListAlarms, LeaseKeepAlive,
         LeaseCheckpoint, SessionHeader, SessionOpen, SessionClose, UserHeader, TokenHeader,
         LeaderAlarm, AlarmChange, QuarantineChange, Unquarantine, ComputeDigest, LeaseStamp,
-        NewTimeline, *get_args(AuthOperation),
+        NewTimeline, SessionTrim, *get_args(AuthOperation),
     }  # fmt: skip
     freeing_space = {DeleteRange, Compact, LeaseRevoke, LeaseExpire, LeaseEvict}
     freeing_space |= {Cancel, Claim, Settle, SharedLeaseGrant, LeaseResume}

@@ -32,7 +32,6 @@ def errors_at_start(programs: Programs, code: str, *options: str) -> list[str]:
         return [line for line in workers.log(worker).splitlines() if MISSING in line]
 
 
-@pytest.mark.smoke
 def test_the_installed_celery_has_the_private_names_that_we_use() -> None:
     assert list(internals._missing_protections(None)) == []
 
