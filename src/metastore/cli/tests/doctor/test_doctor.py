@@ -17,6 +17,7 @@ from click.testing import Result
 
 from integration.support.certificates import Authority
 from metastore.client.tests.stored_backups import write_backup
+from metastore.testing.waiting import eventually
 
 Run = Callable[..., Result]
 
@@ -63,6 +64,14 @@ def test_the_doctor_repeats_the_problems_of_status_and_exits_with_the_same_code(
 ) -> None:
     cluster = make_cluster(2)
     cluster[2].stop()
+    port = int(cluster[2].status_address.rpartition(":")[2])
+
+    def is_refused() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) != 0
+
+    # ZeroMQ closes in the background. Until then, the advice would be about a failed handshake.
+    eventually("the port is closed", is_refused)
     endpoints = ("--endpoints", cluster[1].address, "--timeout", "0.4")
     status = json.loads(run(*endpoints, "status", "-o", "json").stdout)
     done = run(*endpoints, "doctor", "-o", "json")
