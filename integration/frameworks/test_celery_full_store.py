@@ -38,8 +38,8 @@ import metastore.integrations.celery
 ROOT = pathlib.Path(__file__).parent
 app = Celery("tasks", broker=f"metastore://{ROOT}/data", backend=f"metastore://{ROOT}/data")
 app.conf.update(task_acks_late=True)
-if __name__ == "tasks":  # a worker has fewer connections than tasks
-    app.conf.broker_pool_limit = 1
+if __name__ == "tasks":  # a nested chord needs two, and two waiting tasks leave none
+    app.conf.broker_pool_limit = 2
 
 @app.task(name="step", shared=False)
 def step(name="", result_bytes=0, ballast=""):
