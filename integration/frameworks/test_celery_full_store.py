@@ -192,15 +192,20 @@ def test_a_chord_survives_a_process_that_is_killed_after_its_result(shop: Shop) 
 
 
 @pytest.mark.long
-def test_time_limits_end_only_the_tasks_that_the_worker_has_already_taken(shop: Shop) -> None:
-    results = [shop.step().apply_async(time_limit=3) for _ in range(6)]
+@pytest.mark.parametrize("limit", ["time_limit", "soft_time_limit"])
+def test_time_limits_end_only_the_tasks_that_the_worker_has_already_taken(
+    shop: Shop, limit: str
+) -> None:
+    for number in range(6):  # without a result, a failed task does not wait to store its error
+        shop.task("fan_out", str(number)).apply_async(ignore_result=True, **{limit: 3})
     shop.fill(2.1)
-    shop.workers.start("-c", "1", "--prefetch-multiplier", "2", "--without-mingle")
-    results[1].get(WAIT_S, propagate=False)
+    worker = shop.workers.start("-c", "1", "--prefetch-multiplier", "2", "--without-mingle")
+    shop.workers.wait_for_log(worker, "time limit")
     taken = to_queue_prefix("celery") + TAKEN
     eventually("the worker is idle", lambda: not shop.store.range(taken, prefix=True), WAIT_S)
+    assert "restart this worker" in shop.workers.log(worker)
     shop.store.delete("old")
-    assert [one.get(WAIT_S) for one in results[2:]] == [""] * 4
+    assert shop.steps_at_end() == dict.fromkeys("2345", 3)
 
 
 def test_the_main_process_ends_tasks_at_the_ceiling_without_waiting(shop: Shop) -> None:

@@ -55,6 +55,7 @@ REJECTED = "the task killed its process, exceeded its time limit, or raised Reje
 STOPPED = "the worker was told to stop while the task was running"
 EXCUSES_MAX = 50  # in one request, each with an attempt record
 RETRY_S = 0.5
+WARNING_INTERVAL_S = 30.0
 GRACE_S = 3.0  # after an outage, until all workers have claimed their messages again
 
 
@@ -93,7 +94,7 @@ class Prefetcher:
         self._is_woken = self._has_outage = self._is_paused = False
         # Only the thread changes the rest. The presences share the lease of the messages.
         self._presences: dict[str, Presence] = {}
-        self._grace_ends_at = -math.inf
+        self._grace_ends_at = self._next_warning_at = -math.inf
         threading.Thread(target=self._run, name="metastore-prefetcher", daemon=True).start()
 
     def configure(
@@ -277,6 +278,12 @@ class Prefetcher:
         try:
             run(self._backend.perform([probe]))
         except RequestRefused:
+            if (now := self._backend.now()) >= self._next_warning_at:
+                self._next_warning_at = now + WARNING_INTERVAL_S
+                LOG.warning(
+                    "waiting for space, because a task exceeded its time limit in a full store; "
+                    "run `metastore doctor`, or restart this worker to try the next tasks"
+                )
             return True
         return False
 

@@ -40,6 +40,7 @@ _RESULTS = "storing and reading results"
 _NEEDS = (
     (_STARTS, "celery.worker.state", "task_ready active_requests"),
     (_STARTS, "celery.worker.request:Request", "message task on_success"),
+    (_WAITING, "celery.worker.request:Request", "on_timeout"),
     (_WAITING, "celery.app.trace", " ".join(_TRACERS)),
     (_WAITING, f"{_HANDLER_MODULE}:Consumer", "on_unknown_task"),
     *((_WAITING, module, "__file__") for module in _TASK_HANDLING),
@@ -128,6 +129,19 @@ def repeat_lost_chord_tasks(backend_type: type) -> None:
             return not is_in_chord and was_stored(request)
 
         Request._success_was_stored = is_finished
+
+
+def report_time_limits(channel_type: type[Any]) -> None:
+    """Tells a task's channel when the task exceeds a soft or hard time limit. Celery has no signal
+    for a soft limit in the main process."""
+    if on_timeout := getattr(Request, "on_timeout", None):
+
+        def report(request: Any, *arguments: object, **options: object) -> Any:
+            if isinstance(channel := getattr(request.message, "channel", None), channel_type):
+                channel.on_time_limit()
+            return on_timeout(request, *arguments, **options)
+
+        Request.on_timeout = report
 
 
 def cache_result(result: Any, meta: object) -> None:

@@ -14,7 +14,6 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from celery import signals
-from celery.exceptions import TimeLimitExceeded
 from kombu import exceptions
 from kombu.transport import base, virtual
 from kombu.utils import json
@@ -200,18 +199,16 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self._subscriptions[consumer_tag] = Subscription(queue, no_ack, callback, worker)
         for listener in transport.listeners.get(queue, {}).values():
             listener.start(partial(transport.on_broadcast, transport.inbox, queue))
-        if worker:
-            signals.task_failure.connect(self._on_task_failure, dispatch_uid=id(self))
         if worker and internals.wrap_pool(worker.pool):
             self._started().isolate_poison()
             internals.add_connections_for_tasks(worker)
             signals.worker_shutting_down.connect(self._on_shutdown, dispatch_uid=id(self))
         self._configure()
 
-    def _on_task_failure(self, exception: object = None, **_: object) -> None:
+    def on_time_limit(self) -> None:
         """At the ceiling, a time limit would otherwise fail the backlog task by task."""
-        if isinstance(exception, TimeLimitExceeded) and self._transport.is_own:
-            self._started().pause_at_ceiling()
+        if self._prefetcher is not None:
+            self._prefetcher.pause_at_ceiling()
 
     def _on_shutdown(self, **_: object) -> None:
         if self._transport.is_own:
@@ -370,6 +367,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             if outcome == "done" and delivery_tag == self._delivering:
                 outcome = malformed.rejection_or_none() or outcome
             self._started().end(taken, outcome)
+
+
+internals.report_time_limits(Channel)
 
 
 class Transport(virtual.Transport):  # type: ignore[misc]
