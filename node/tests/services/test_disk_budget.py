@@ -120,10 +120,12 @@ def test_writes_wait_until_a_burst_is_applied(node: Runtime) -> None:
     assert is_proposed(node)
     assert not is_proposed(node)
     assert not node.writes.has_more
+    ask(node, 2, schema.encode_request([LeaseKeepAlive(7)]))
+    assert is_proposed(node), "a lease must not expire meanwhile"
     assert node.core.uncommitted_bytes < 400 * KIB
     for _ in range(2):
         node.settle()
-    assert results(node) == [0, 1]
+    assert results(node) == [0, 2, 1]
 
 
 def test_the_history_of_a_full_store_is_limited_by_the_disk(node: Runtime) -> None:
