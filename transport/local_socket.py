@@ -13,7 +13,7 @@ import selectors
 import socket
 import struct
 from collections import Counter, deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -34,6 +34,7 @@ from metastore.transport.protocol.envelope import Error, ErrorCode, decode_clien
 REQUESTS = b"\0"
 READ_BYTES = 64 << 10
 TOO_MANY = "too many connections"
+DISPLACED = "the folder was replaced by another store"
 # The start of the connection ids. The ROUTER socket refuses ids of this length that begin with 0.
 _LOCAL_IDS = b"\0local"
 _LENGTH = struct.Struct(">I")
@@ -111,9 +112,13 @@ class LocalClients:
     """The node's ends of the connections. The methods are those of ClientSocket.
 
     Any thread may call `adopt`, and only the loop may call the other methods. The loop waits for
-    the single descriptor `pollable`, so idle connections cost nothing."""
+    the single descriptor `pollable`, so idle connections cost nothing. `is_displaced` returns
+    whether another store has replaced the folder."""
 
-    def __init__(self, connections_max: int, frame_bytes_max: int) -> None:
+    def __init__(
+        self, connections_max: int, frame_bytes_max: int, is_displaced: Callable[[], bool]
+    ) -> None:
+        self.is_displaced = is_displaced
         self._connections_max = connections_max
         self._frame_bytes_max = frame_bytes_max
         self._selector = system.pollable_selector()
@@ -264,6 +269,12 @@ class FolderClients:
         arrived = self._remote.drain(budget) if has_remote else []
         if ready is None or self._local.pollable in ready:
             arrived += self._local.drain(budget)
+        if arrived and self._local.is_displaced():
+            # This node is about to stop, and its clients then retry with the other store.
+            for identity, frame, _ in arrived:
+                refusal = Error(frame.request_id, ErrorCode.UNAVAILABLE, DISPLACED)
+                self.reply(identity, [refusal.encode()])
+            return []
         return arrived
 
     def reply(self, identity: bytes, frames: Sequence[bytes]) -> Delivery:

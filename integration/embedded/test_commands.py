@@ -124,6 +124,17 @@ def test_a_backup_is_restored_in_place_as_the_error_advises(programs: Programs) 
     assert programs.open().get("key").text == "old"
 
 
+def test_no_request_reaches_the_old_store_after_the_folders_are_swapped(programs: Programs) -> None:
+    store = programs.open()
+    store.put("key", "old")
+    assert programs.command("backup", "file").returncode == 0
+    assert programs.command("restore", "file", name="copy").returncode == 0
+    store.put("key", "new")
+    programs.folder.rename(programs.root / "old")
+    (programs.root / "copy").rename(programs.folder)
+    assert store.get("key", timeout_s=60).text == "old"
+
+
 @pytest.mark.parametrize(("engine", "is_inspected"), [("rocksdb", False), ("memory", True)])
 def test_a_running_application_gives_its_settings_to_a_restored_folder(
     programs: Programs, monkeypatch: pytest.MonkeyPatch, engine: str, is_inspected: bool

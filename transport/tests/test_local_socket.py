@@ -18,7 +18,7 @@ FRAME_BYTES_MAX = 1000
 class Node:
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
-        self.clients = LocalClients(2, FRAME_BYTES_MAX)
+        self.clients = LocalClients(2, FRAME_BYTES_MAX, lambda: False)
         stack.callback(self.clients.disconnect)
 
     def connect(self) -> FrameStream:

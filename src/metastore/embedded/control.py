@@ -157,7 +157,7 @@ class Control:
         is_saving = not is_needed and self._finish_snapshot()
         if self._machine.on_tick(time.monotonic(), is_needed=is_needed, is_saving=is_saving):
             self._stop("no process is using the folder")
-        elif self._is_displaced():
+        elif is_displaced(self._folder):
             # Otherwise, old users would keep this store, while new ones get the other.
             self._stop(f"{self._folder} was replaced by another store")
         elif os.path.exists(f"{files.DATA}/{IDENTITY_FILE}"):  # not while it is being deleted
@@ -165,12 +165,6 @@ class Control:
                 self._repair_files()
             with suppress(OSError):
                 _rotate_log(self._access)
-
-    def _is_displaced(self) -> bool:
-        with suppress(OSError):
-            has_store = (self._folder / files.DATA / IDENTITY_FILE).exists()
-            return has_store and not self._folder.samefile(".")
-        return False
 
     def _repair_files(self) -> None:
         """Follows a change of the folder's permissions, and replaces deleted or linked sockets."""
@@ -320,6 +314,13 @@ class Control:
         self._selector.unregister(self._listener)
         LOG.info("the node is stopping, because %s", reason)
         os.kill(os.getpid(), signal.SIGTERM)
+
+
+def is_displaced(folder: Path) -> bool:
+    """Returns whether this node's folder was moved away, and another store now has its path."""
+    with suppress(OSError):
+        return not os.path.samefile(folder, ".") and (folder / files.DATA / IDENTITY_FILE).exists()
+    return False
 
 
 def _on_failed_thread(error: BaseException) -> None:

@@ -16,7 +16,7 @@ from metastore.base import log_lines
 from metastore.base.private_files import DIRECTORY_MODE, share_new_files
 from metastore.base.system import sync_path
 from metastore.embedded import files
-from metastore.embedded.control import LOG, Control
+from metastore.embedded.control import LOG, Control, is_displaced
 from metastore.embedded.host_machine import Event, HostMachine, State
 from metastore.embedded.messages import Failed, LaterRelease, Start
 from metastore.embedded.permissions import Access, UnsafeFolder
@@ -125,7 +125,11 @@ class Host:
         _create_files(settings)
         host = _preferred_host(settings)
         self._missing_host = host if host and not is_this_machine(host) else ""
-        self._local = LocalClients(settings.connections_max, settings.request_limits.frame_bytes)
+        self._local = LocalClients(
+            settings.connections_max,
+            settings.request_limits.frame_bytes,
+            lambda: is_displaced(self._folder),
+        )
         if killed_count := self._progress.killed_count:
             log_lines.configure(settings.log_level, settings.log_format)
             text = "earlier starts were killed while loading, probably for lack of memory: count=%d"
