@@ -135,7 +135,8 @@ def test_a_backup_is_scheduled_tested_and_restored_with_its_tokens(
 
 
 def test_a_node_continues_when_its_disk_has_space_again(site: OperatedCluster) -> None:
-    site.check("b", "mount -t tmpfs -o size=96m,mode=755 none /var/lib")
+    for name in "abc":  # the status warns of a follower whose disk is smaller than the leader's
+        site.check(name, "mount -t tmpfs -o size=96m,mode=755 none /var/lib")
     site.set_up()
     site.run("b", "head --bytes=96M /dev/zero > /var/lib/old-logs")
     site.wait_for("node 2 is missing", before=f"metastore put large {'x' * 100_000}")
