@@ -33,6 +33,7 @@ WAITING = "waiting for space"
 TASKS = """
 import os, pathlib
 from celery import Celery, group
+from celery.worker.request import Request
 import metastore.integrations.celery
 
 ROOT = pathlib.Path(__file__).parent
@@ -50,6 +51,14 @@ def step(name="", result_bytes=0, ballast=""):
 @app.task(name="fan_out", shared=False)
 def fan_out(name):
     group(step.si(name) for _ in range(3)).delay().save()
+
+class Custom(Request):
+    def on_timeout(self, soft, timeout):
+        print("custom time limit")
+
+@app.task(name="custom_request", shared=False, Request=Custom)
+def custom_request(name):
+    fan_out.run(name)
 
 @app.task(name="nesting", shared=False)
 def nesting():
@@ -192,12 +201,13 @@ def test_a_chord_survives_a_process_that_is_killed_after_its_result(shop: Shop) 
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("task", ["fan_out", "custom_request"])
 @pytest.mark.parametrize("limit", ["time_limit", "soft_time_limit"])
 def test_time_limits_end_only_the_tasks_that_the_worker_has_already_taken(
-    shop: Shop, limit: str
+    shop: Shop, limit: str, task: str
 ) -> None:
     for number in range(6):  # without a result, a failed task does not wait to store its error
-        shop.task("fan_out", str(number)).apply_async(ignore_result=True, **{limit: 3})
+        shop.task(task, str(number)).apply_async(ignore_result=True, **{limit: 3})
     shop.fill(2.1)
     worker = shop.workers.start("-c", "1", "--prefetch-multiplier", "2", "--without-mingle")
     shop.workers.wait_for_log(worker, "time limit")

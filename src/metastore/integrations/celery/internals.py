@@ -18,7 +18,7 @@ from weakref import WeakSet
 import celery
 from celery import signals
 from celery.concurrency import get_implementation, solo, thread
-from celery.worker import state
+from celery.worker import state, strategy
 from celery.worker.request import Request
 
 from metastore.integrations.celery_plugin import workers
@@ -41,6 +41,7 @@ _NEEDS = (
     (_STARTS, "celery.worker.state", "task_ready active_requests"),
     (_STARTS, "celery.worker.request:Request", "message task on_success"),
     (_WAITING, "celery.worker.request:Request", "on_timeout"),
+    (_WAITING, "celery.worker.strategy", "create_request_cls"),
     (_WAITING, "celery.app.trace", " ".join(_TRACERS)),
     (_WAITING, f"{_HANDLER_MODULE}:Consumer", "on_unknown_task"),
     *((_WAITING, module, "__file__") for module in _TASK_HANDLING),
@@ -132,16 +133,32 @@ def repeat_lost_chord_tasks(backend_type: type) -> None:
 
 
 def report_time_limits(channel_type: type[Any]) -> None:
-    """Tells a task's channel when the task exceeds a soft or hard time limit. Celery has no signal
-    for a soft limit in the main process."""
-    if on_timeout := getattr(Request, "on_timeout", None):
+    """Makes a task's `on_timeout` tell its channel, even if a custom Request omits `super()`.
+    Celery has no signal for a soft time limit in the main process."""
 
-        def report(request: Any, *arguments: object, **options: object) -> Any:
+    def reporting(on_timeout: Callable[..., object]) -> Callable[..., object]:
+        def report(request: Any, *arguments: object, **options: object) -> object:
             if isinstance(channel := getattr(request.message, "channel", None), channel_type):
                 channel.on_time_limit()
             return on_timeout(request, *arguments, **options)
 
-        Request.on_timeout = report
+        return report
+
+    if not hasattr(Request, "on_timeout"):
+        return
+    Request.on_timeout = reporting(Request.on_timeout)
+    if create_subclass := getattr(strategy, "create_request_cls", None):
+
+        def create(*arguments: object, **options: object) -> Any:
+            def inherited(request: Any, *arguments: object, **options: object) -> object:
+                return super(subclass, request).on_timeout(*arguments, **options)
+
+            subclass = create_subclass(*arguments, **options)
+            if subclass.on_timeout is not Request.on_timeout:
+                subclass.on_timeout = reporting(inherited)
+            return subclass
+
+        strategy.create_request_cls = create
 
 
 def cache_result(result: Any, meta: object) -> None:
