@@ -16,7 +16,7 @@ from metastore.transport.protocol.operations import (
 
 
 def admitted_as(admission: int, operation: Operation) -> Operation:
-    """Returns the operation with Flag.NEW_WORK, ACCEPTED_WORK or EXEMPT on each of its writes."""
+    """Returns the operation with an admission, such as Flag.EXEMPT, on each of its writes."""
     match operation:
         case Put(key=key, value=value, lease=lease, flags=0) if admission:
             return ExtendedPut(key, value, lease, admission, ttl_s=0)
