@@ -5,7 +5,6 @@ implements it with one package, and converts the exceptions to StorageDamaged or
 opening.py selects a binding and opens a database. "WAL" is RocksDB's write-ahead log.
 """
 
-import shutil
 from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager
@@ -16,6 +15,7 @@ from time import sleep
 from typing import Protocol, TypeAlias, TypeVar, cast
 from weakref import WeakSet
 
+from metastore.base.system import free_disk_bytes
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.engines.rocksdb.wal_check import find_lost_record_or_none
 
@@ -215,7 +215,7 @@ def is_fragmented(path: Path, property_of: Callable[[str], str | bytes | None]) 
     count = sum(int(property_of(f"rocksdb.num-files-at-level{n}") or 0) for n in range(LEVELS))
     size_bytes = int(property_of("rocksdb.total-sst-files-size") or 0)
     has_too_many = count > FAMILY_FILES_MAX + size_bytes // BYTES_PER_EXTRA_FILE
-    return has_too_many and shutil.disk_usage(path).free > 2 * size_bytes + BYTES_PER_EXTRA_FILE
+    return has_too_many and free_disk_bytes(path) > 2 * size_bytes + BYTES_PER_EXTRA_FILE
 
 
 class FailStop(Binding):

@@ -286,6 +286,16 @@ def test_an_offer_is_declined_while_the_disk_is_full(
     assert hand.hear() == Acknowledged(1, 0, True)
 
 
+def test_a_file_system_without_a_size_is_not_full(
+    receiving: Any, raw: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    real = shutil.disk_usage
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: real(path)._replace(total=0, free=0))
+    hand = HandSender(raw, receiving.server.address)
+    hand.offer()
+    assert hand.hear() == Acknowledged(1, 0, True)
+
+
 def test_the_space_of_an_old_partial_file_counts_as_free_for_the_next_snapshot(
     receiving: Any, raw: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
