@@ -1,6 +1,7 @@
 """Handles the requests of clients.
 
 request_handler    decides whether a request is a read, a write or a membership request; quarantine
+write_admission    decides whether a write is accepted, delayed or refused
 write_requests     proposes the writes; early_renewals.py replies to keep-alives during a delete
 read_requests      serves the reads, and stores those that wait at the read barrier
 read_quorum        computes the fingerprints for a client that collects the quorum of a read
