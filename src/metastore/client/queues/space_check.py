@@ -1,0 +1,63 @@
+"""Pauses a prefetcher while the store is more than halfway from its quota to its ceiling.
+
+The other half is left for the results of the tasks that workers have already taken.
+node/services/quota.py has the rule.
+"""
+
+import math
+from enum import Enum, auto
+
+from metastore.client import ops
+from metastore.client.admission import admitted_as
+from metastore.client.coroutine_runner import run
+from metastore.client.errors import RequestRefused
+from metastore.client.jobs.dispatcher import LOG
+from metastore.client.queues.message import ClaimedMessage
+from metastore.client.queues.taking import Taker
+from metastore.transport.protocol.operations import Flag
+
+WARNING_INTERVAL_S = 30.0
+
+
+class SpaceState(Enum):
+    DISABLED = auto()  # this worker never pauses
+    BELOW_QUOTA = auto()  # according to the last claim, so no probe is needed
+    PROBING = auto()  # the store may be full, so a probe precedes each claim
+    PAUSED = auto()  # the last probe was refused
+
+
+class SpaceCheck:
+    """Any thread can call `enable`. After that, only the prefetcher's thread changes the state."""
+
+    def __init__(self) -> None:
+        self._state = SpaceState.DISABLED
+        self._next_warning_at = -math.inf
+
+    @property
+    def is_paused(self) -> bool:
+        return self._state is SpaceState.PAUSED
+
+    def enable(self) -> None:
+        if self._state is SpaceState.DISABLED:
+            self._state = SpaceState.PROBING
+
+    def on_taken(self, message: ClaimedMessage) -> None:
+        if self._state is not SpaceState.DISABLED:
+            self._state = SpaceState.PROBING if message.is_store_full else SpaceState.BELOW_QUOTA
+
+    def maybe_probe(self, queue: Taker) -> None:
+        """Asks the leader whether a task may start, with a write in a branch that never runs."""
+        if self._state in (SpaceState.DISABLED, SpaceState.BELOW_QUOTA):
+            return
+        probe = ops.txn([], [], [ops.put(queue.rules.prefix, "")])
+        try:
+            run(queue.backend.perform([admitted_as(Flag.TASK_START, probe)]))
+        except RequestRefused as error:
+            self._state = SpaceState.PAUSED
+            if (now := queue.backend.now()) >= self._next_warning_at:
+                self._next_warning_at = now + WARNING_INTERVAL_S
+                LOG.warning("taking no tasks, waiting for space: error=%s", error)
+        else:
+            if self.is_paused:
+                LOG.info("taking tasks again")
+            self._state = SpaceState.PROBING
