@@ -73,7 +73,9 @@ class SessionTable:
     def largest_beyond(self, bytes_max: int) -> Iterator[int]:
         """Yields the fewest sessions without which the stored replies fit into `bytes_max`."""
         if (excess_bytes := self.bytes_kept - bytes_max) > 0:
-            sizes = sorted((one.bytes_kept, number) for number, one in self._sessions.items())
+            sizes = sorted(
+                (session.bytes_kept, number) for number, session in self._sessions.items()
+            )
             while excess_bytes > 0:
                 size_bytes, session_id = sizes.pop()
                 excess_bytes -= size_bytes
@@ -129,8 +131,8 @@ class SessionTable:
         if DetailedFailure in map(type, results):  # its wording can differ between replicas
             reply = encode_results(
                 [
-                    Failure(one.code, one.name) if isinstance(one, Failure) else one
-                    for one in results
+                    Failure(result.code, result.name) if isinstance(result, Failure) else result
+                    for result in results
                 ]
             )
         if len(reply) > rules.REPLY_BYTES_MAX:
@@ -198,7 +200,8 @@ class SessionTable:
         self._sessions[session_id] = copy = StoredSession(
             session.owner, session.answered_below, session.used
         )
-        copy.replies, copy.bytes_kept = session.replies.copy(), session.bytes_kept
+        copy.replies = session.replies.copy()
+        copy.bytes_kept = session.bytes_kept
         copy.moment = self._moment
         return copy
 

@@ -59,7 +59,8 @@ class RequestTimes:
         `is_entry` states that they are the writes of one log entry."""
         now = self.clock()
         for (label, arrival_s), equal in groupby(arrivals):
-            histogram, count = self.by_kind[label], len(list(equal))
+            histogram = self.by_kind[label]
+            count = len(list(equal))
             histogram.counts[bisect_left(DURATION_BOUNDS_S, now - arrival_s)] += count
             histogram.total += (now - arrival_s) * count
         if is_entry:

@@ -135,7 +135,8 @@ class ClientSocket:
         return arrived
 
     def _receive_without_key(self, socket: Socket) -> tuple[list[bytes], str]:
-        parts, private_id = receive(socket), self.private_id
+        parts = receive(socket)
+        private_id = self.private_id
         is_own = private_id and hmac.compare_digest(parts[0][: len(private_id)], private_id)
         return parts, OWN_GATEWAY if is_own else ""
 
@@ -233,7 +234,8 @@ class UnsentReplies:
         """Sends the frames as one message, like `send_frames`. The first frame is the connection
         id. The message counts as unsent until the operating system has accepted it or the client
         has disconnected."""
-        identity, size = frames[0], sum(map(len, frames))
+        identity = frames[0]
+        size = sum(map(len, frames))
         total = self._untracked.get(identity, 0) + size
         if total < TRACKED_BYTES:
             send_frames(socket, frames)

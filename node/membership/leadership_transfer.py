@@ -50,8 +50,10 @@ class LeadershipTransfer:
         `movers` are clients that requested the transfer. `wanted` is the new leader that they
         requested, or NO_NODE for any other member. `requesters` are clients whose request only the
         next leader can carry out."""
-        self._target, self._requested_target = target, wanted
-        self._movers, self._requesters = movers, requesters
+        self._target = target
+        self._requested_target = wanted
+        self._movers = movers
+        self._requesters = requesters
         self._deadline = tick + self._timeout_ticks
         self._core.transfer_leadership(target)
 
@@ -76,7 +78,9 @@ class LeadershipTransfer:
 
     def _end(self) -> tuple[Sequence[Waiter], Sequence[Waiter]]:
         waiters = self._movers, self._requesters
-        self._target, self._movers, self._requesters = NO_NODE, (), ()
+        self._target = NO_NODE
+        self._movers = ()
+        self._requesters = ()
         return waiters
 
     def _on_failed(self) -> None:
@@ -108,7 +112,8 @@ def moved_reply(leader_id: int) -> bytes:
 
 def check_successor(node_id: int, membership: Membership, alive: Collection[int]) -> None:
     """Raises ChangeDenied if the node cannot take the leadership."""
-    member, node = membership.get(node_id), f"metastore: node {node_id}"
+    member = membership.get(node_id)
+    node = f"metastore: node {node_id}"
     if member is None:
         raise denied(Reason.NO_SUCH_MEMBER, f"{node_id}; see `member list`")
     if node_id not in membership.configuration.voters:

@@ -43,7 +43,8 @@ from metastore.transport.sockets import (
 UNKNOWN_PEER = "unknown peer"
 # Seconds. A running process asks every second whether its peers accept it (peer_connection.py). The
 # last messages of a process that has exited arrive within a moment.
-DUPLICATE_S_MIN, DUPLICATE_GAP_S_MAX = 2.0, 5.0
+DUPLICATE_S_MIN = 2.0
+DUPLICATE_GAP_S_MAX = 5.0
 # A node refuses a new or replaced member until it has applied that member's entry, which it may
 # have to do again after a restart. Such refusals are reported only if they last longer.
 MEMBER_LIST_GRACE_S = 5.0

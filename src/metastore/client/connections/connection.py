@@ -174,7 +174,9 @@ class PendingRequest:
         return last.revision if isinstance(last, StoreOk) else 0
 
     def finish(self, results: Sequence[Result], term: int = 0, index: int = 0) -> None:
-        self.results, self.term, self.index = results, term, index
+        self.results = results
+        self.term = term
+        self.index = index
         self._end()
 
     def fail(self, error: MetastoreError) -> None:
@@ -244,7 +246,9 @@ class Connection:
         self.hello_ids: set[int] = set()  # request IDs of HELLO frames without a reply
         self.hello_cluster_id = 0  # the cluster ID in the last HELLO
         # The HELLO that waits for a new leader: its request ID (0: none), `other_than` and time.
-        self.question_id, self.other_than, self.asked_at = 0, 0, -math.inf
+        self.question_id = 0
+        self.other_than = 0
+        self.asked_at = -math.inf
         self.node_id = 0  # like `voters`, from the last WELCOME
         self.voters: Sequence[int] = ()
         self.confirming: dict[int, Round] = {}  # by the request ID of a CONFIRM without a reply
@@ -271,7 +275,9 @@ class Connection:
     def ask_for_leader(self, request_id: int, cluster_id: int, other_than: int) -> None:
         """Queues a HELLO that the node answers when it knows a leader other than this one. The
         reply is never overdue."""
-        self.question_id, self.other_than, self.asked_at = request_id, other_than, self._now()
+        self.question_id = request_id
+        self.other_than = other_than
+        self.asked_at = self._now()
         self.queue_notice(envelope.Hello(request_id, cluster_id, other_than).encode())
 
     def may_confirm(self, now: float) -> bool:
