@@ -158,7 +158,7 @@ class UserRights:
 
     def use_lease(self, lease_id: int) -> str:
         """Checks whether the user may renew the lease, or attach keys to it."""
-        if not self.has_token and self.grant_lease():
+        if not self.has_token and self.missing_to_grant_lease():
             return "write any key, which is required to use a lease"
         lease = self.leases.get(lease_id)
         if lease is None:
@@ -175,7 +175,7 @@ class UserRights:
         missing = "" if may_delete else f"delete all keys attached to lease {lease_id:x}"
         return self.use_lease(lease_id) or missing
 
-    def grant_lease(self) -> str:
+    def missing_to_grant_lease(self) -> str:
         may_grant = self.writes if self.is_strict else self.is_known
         return "" if may_grant else "write any key, which is required to grant a lease"
 

@@ -7,6 +7,7 @@ proposes the results through the log, repeatedly until the state contains them. 
 itself like any other replica.
 """
 
+import math
 from collections.abc import Callable, Collection
 
 from metastore.engines.snapshots.digests import DIGEST_FORMAT, UNREADABLE, Digest
@@ -73,7 +74,7 @@ class ConsistencyChecker:
         self._report = report
         self._log = logger
         tick_ms = settings.tick_ms
-        self._interval_ticks = -(-settings.corruption_check_ms // tick_ms)
+        self._interval_ticks = math.ceil(settings.corruption_check_ms / tick_ms)
         self._timeout_ticks = max(1, TIMEOUT_MS // tick_ms)
         self._requested_interval_ticks = REQUESTED_INTERVAL_MS // tick_ms
         self._requests_at_start = settings.corruption_check_at_start

@@ -29,7 +29,7 @@ class LeadershipTransfer:
         self._target = NO_NODE
         self._requested_target = NO_NODE
         self._deadline = 0
-        self._movers: Sequence[Waiter] = ()
+        self._initiators: Sequence[Waiter] = ()
         self._requesters: Sequence[Waiter] = ()
 
     @property
@@ -42,17 +42,17 @@ class LeadershipTransfer:
         tick: int,
         *,
         wanted: int = NO_NODE,
-        movers: Sequence[Waiter] = (),
+        initiators: Sequence[Waiter] = (),
         requesters: Sequence[Waiter] = (),
     ) -> None:
         """Starts a transfer to `target`.
 
-        `movers` are clients that requested the transfer. `wanted` is the new leader that they
+        `initiators` are clients that requested the transfer. `wanted` is the new leader that they
         requested, or NO_NODE for any other member. `requesters` are clients whose request only the
         next leader can carry out."""
         self._target = target
         self._requested_target = wanted
-        self._movers = movers
+        self._initiators = initiators
         self._requesters = requesters
         self._deadline = tick + self._timeout_ticks
         self._core.transfer_leadership(target)
@@ -73,13 +73,13 @@ class LeadershipTransfer:
 
     def give_up(self, reason: str) -> None:
         """Refuses the waiting clients because this node is stopping."""
-        movers, requesters = self._end()
-        self._replies.refuse([*movers, *requesters], ErrorCode.UNAVAILABLE, reason)
+        initiators, requesters = self._end()
+        self._replies.refuse([*initiators, *requesters], ErrorCode.UNAVAILABLE, reason)
 
     def _end(self) -> tuple[Sequence[Waiter], Sequence[Waiter]]:
-        waiters = self._movers, self._requesters
+        waiters = self._initiators, self._requesters
         self._target = NO_NODE
-        self._movers = ()
+        self._initiators = ()
         self._requesters = ()
         return waiters
 
@@ -87,23 +87,25 @@ class LeadershipTransfer:
         sentence = (
             f"node {self._target} did not take over the leadership within an election timeout"
         )
-        movers, requesters = self._end()
+        initiators, requesters = self._end()
         message = f"metastore: {sentence}; check that it is running and reachable, then try again"
-        self._replies.answer(movers, [ChangeDenied(message).encode()] * len(movers))
+        self._replies.answer(initiators, [ChangeDenied(message).encode()] * len(initiators))
         self._replies.refuse(requesters, ErrorCode.UNAVAILABLE, sentence)
 
     def _on_new_leader(self, leader: int) -> None:
-        movers, requesters = self._end()
-        self._replies.answer(movers, [moved_reply(leader)] * len(movers))
+        initiators, requesters = self._end()
+        self._replies.answer(initiators, [moved_reply(leader)] * len(initiators))
         self._replies.refuse(requesters, ErrorCode.NOT_LEADER, f"node {leader} is now the leader")
 
     def _on_no_leader(self) -> None:
         accepts_any = self._requested_target == NO_NODE
-        movers, requesters = self._end()
+        initiators, requesters = self._end()
         if accepts_any:  # a repeated request would transfer the leadership again
-            self._replies.answer(movers, [moved_reply(NO_NODE)] * len(movers))
-            movers = ()
-        self._replies.refuse([*movers, *requesters], ErrorCode.NOT_LEADER, "no leader is known yet")
+            self._replies.answer(initiators, [moved_reply(NO_NODE)] * len(initiators))
+            initiators = ()
+        self._replies.refuse(
+            [*initiators, *requesters], ErrorCode.NOT_LEADER, "no leader is known yet"
+        )
 
 
 def moved_reply(leader_id: int) -> bytes:

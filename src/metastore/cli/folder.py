@@ -71,7 +71,8 @@ def enter_data_directory(ctx: click.Context, data_dir: Path) -> Path:
     data_dir = data_dir.absolute()
     _change_directory(ctx, data_dir)
     _become_owner(ctx)
-    names = set(os.listdir()) - {"lost+found"}  # root's, if the directory is a whole volume
+    # A directory that is a mount point contains lost+found, which belongs to root.
+    names = set(os.listdir()) - {"lost+found"}
     if not all(os.access(name, os.W_OK, effective_ids=True) for name in names):
         user, shown = os.geteuid(), shlex.quote(str(data_dir))
         ctx.fail(

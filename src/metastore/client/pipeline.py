@@ -367,4 +367,4 @@ class Pipeline(ProcessBound):
 def _decode_short(
     namespace: Namespace, decode: Decoder[Value], results: list[BatchResult]
 ) -> Value:
-    return decode(namespace.short_results(results))
+    return decode(namespace.relative_results(results))

@@ -52,7 +52,9 @@ class LastRuns:
             del times[name]
         put = ops.put(self._key, json={name: time.isoformat() for name, time in times.items()})
         leased = self._leadership._leased
-        is_leader = create_revision(self._store._namespace.short_key(leased.key)) == leased.revision
+        is_leader = (
+            create_revision(self._store._namespace.relative_key(leased.key)) == leased.revision
+        )
         while True:
             try:
                 self._leadership.check()

@@ -26,7 +26,7 @@ async def resolve_doubt(lease: LeaseState, perform: PerformUntil, deadline: floa
     try:
         renewed = decode_only(await perform([ops.lease_keep_alive(lease.id)], deadline), KeepAlive)
         # The node is alive, but the listing can wait behind a large delete.
-        lease.excused_until = lease.now() + GRACE_S
+        lease.grace_ends_at = lease.now() + GRACE_S
         if renewed.ttl_s <= 0:
             lease.lose(ENDED)
         elif (listed := await list_keys(lease, perform, deadline)) is not None:

@@ -57,7 +57,8 @@ class Holder(ProcessBound):
 
     @property
     def _is_valid(self) -> bool:
-        """For the application, because it can wait for the end of a doubt."""
+        """Whether the lease is still held. This can block until the node has confirmed an overdue
+        lease, so only the application's own calls use it."""
         leased = self._leased
         return leased is not None and leased.is_held and leased.is_valid()
 

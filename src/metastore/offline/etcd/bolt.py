@@ -17,6 +17,7 @@ numbers below are sizes in bytes. All values are little-endian.
 """
 
 import hashlib
+import math
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -328,7 +329,7 @@ class BoltWriter:
     def write_page(self, flags: int, count: int, body: bytes) -> int:
         """Writes a page with as many overflow pages as the body needs. Returns its id."""
         size_bytes = PAGE_HEADER.size + len(body)
-        pages = -(-size_bytes // PAGE_BYTES)
+        pages = math.ceil(size_bytes / PAGE_BYTES)
         page = self._next_page
         self._file.write(PAGE_HEADER.pack(page, flags, count, pages - 1))
         self._file.write(body)
