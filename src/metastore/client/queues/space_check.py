@@ -5,6 +5,7 @@ node/services/quota.py has the rule.
 """
 
 import math
+from collections.abc import Sequence
 from enum import Enum, auto
 
 from metastore.client import ops
@@ -21,8 +22,7 @@ WARNING_INTERVAL_S = 30.0
 
 class SpaceState(Enum):
     DISABLED = auto()  # this worker never pauses
-    BELOW_QUOTA = auto()  # according to the last claim, so no probe is needed
-    PROBING = auto()  # the store may be full, so a probe precedes each claim
+    TAKING = auto()
     PAUSED = auto()  # the last probe was refused
 
 
@@ -39,16 +39,17 @@ class SpaceCheck:
 
     def enable(self) -> None:
         if self._state is SpaceState.DISABLED:
-            self._state = SpaceState.PROBING
+            self._state = SpaceState.TAKING
 
-    def on_taken(self, message: ClaimedMessage) -> None:
-        if self._state is not SpaceState.DISABLED:
-            self._state = SpaceState.PROBING if message.is_store_full else SpaceState.BELOW_QUOTA
+    def admits(self, taken: Sequence[ClaimedMessage], queue: Taker) -> bool:
+        """Returns whether the messages of a claim may run. The check follows the claim, because the
+        store can fill up while a worker waits for messages."""
+        if self._state is SpaceState.TAKING and taken[0].is_store_full:
+            self.probe(queue)
+        return not self.is_paused
 
-    def maybe_probe(self, queue: Taker) -> None:
+    def probe(self, queue: Taker) -> None:
         """Asks the leader whether a task may start, with a write in a branch that never runs."""
-        if self._state in (SpaceState.DISABLED, SpaceState.BELOW_QUOTA):
-            return
         probe = ops.txn([], [], [ops.put(queue.rules.prefix, "")])
         try:
             run(queue.backend.perform([admitted_as(Flag.TASK_START, probe)]))
@@ -60,4 +61,4 @@ class SpaceCheck:
         else:
             if self.is_paused:
                 LOG.info("taking tasks again")
-            self._state = SpaceState.PROBING
+            self._state = SpaceState.TAKING
