@@ -85,6 +85,34 @@ def test_a_token_works_as_a_password_and_as_a_header(cluster: LocalCluster, call
     assert "authentication failed" in revoked["message"]
 
 
+def test_a_revoked_token_is_refused_on_the_connection_that_has_used_it(
+    cluster: LocalCluster, calls: Calls
+) -> None:
+    token = token_for(cluster, "cached", write="cached/")
+    body = {"key": b64("cached/k")}
+    for method in (PUT, RANGE) * 3:
+        assert "header" in calls.call(method, body, token)
+    cluster.client().admin.token_revoke("cached")
+    assert calls.call(PUT, body, token) == calls.call(RANGE, body, token) == INVALID
+
+
+def test_an_expired_token_is_refused_on_the_connection_that_has_used_it(tmp_path: Path) -> None:
+    (tmp_path / "key").write_text("k" * 32)
+    settings = {"etcd_auth_token": f"jwt,priv-key={tmp_path / 'key'},sign-method=HS256,ttl=5s"}
+    with (
+        LocalCluster(1, etcd=True, settings=settings) as cluster,
+        closing(Calls(cluster.etcd_endpoints[0])) as calls,
+    ):
+        for command in ("user add root:r", "user grant-role root root", "auth enable"):
+            done("etcdctl", "--endpoints", cluster.etcd_endpoints[0], *command.split())
+        token = calls.call(LOG_IN, {"name": "root", "password": "r"})["token"]
+        body = {"key": b64("k")}
+        for method in (PUT, RANGE):
+            assert "header" in calls.call(method, body, token)
+        eventually("the token expires", lambda: calls.call(RANGE, body, token) == INVALID)
+        assert calls.call(PUT, body, token) == INVALID
+
+
 def test_a_stream_needs_a_credential_even_if_it_reads_no_key(calls: Calls) -> None:
     assert "metastore token create" in calls.call(WATCH, {"progress_request": {}})["message"]
 

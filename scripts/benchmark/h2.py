@@ -14,6 +14,9 @@ from benchmark.servers import Member
 
 VALUE = load.VALUE
 KEY = load.key_of(0)
+# Real clients set a deadline, for which a server needs a timer. h2load can only repeat one value,
+# so its header blocks are still cheaper to decode than the changing blocks of etcd's Go client.
+DEADLINE = "grpc-timeout: 30S"
 
 
 def _field(number: int, data: bytes) -> bytes:
@@ -88,6 +91,7 @@ def _h2load(
         file.flush()
         command = ["h2load", "-t", "1", "-d", file.name, *options]
         command += ["-H", "content-type: application/grpc", "-H", "te: trailers"]
+        command += ["-H", DEADLINE]
         command += [f"{endpoint}/etcdserverpb.KV/{method}" for method in METHODS[kind]]
         output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     found = re.search(r"finished in [\d.]+\w+, ([\d.]+) req/s", output)
