@@ -8,6 +8,7 @@ import msgpack
 
 from integration.fuzzing.mutation import Parts
 from integration.fuzzing.targets import Target, each, of_one
+from metastore.base.decoding import unpack
 from metastore.node import codec
 from metastore.node.member_record import (
     MemberRecord,
@@ -149,10 +150,7 @@ def _header(data: bytes) -> Header:
 
 
 def _facts(data: bytes) -> m.InstallSnapshot:
-    try:
-        facts = msgpack.unpackb(data, use_list=False)
-    except ValueError:
-        raise codec.MalformedMessage("not even a map") from None
+    facts = unpack(data, codec.MalformedMessage)
     return codec.unpack_snapshot_facts(facts, SENDER, SELF)
 
 

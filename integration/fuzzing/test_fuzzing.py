@@ -67,10 +67,25 @@ FROM_SOCKETS = {
     "status question": b"",
     "status reply": b"",
     "machine value": b"",
+    "node frame": b"",
+    "backup answer": b"",
+    "events": b"",
+    "results": b"",
+    "join answer": b"",
+    "members": b"",
+    "member edits": b"",
+    "snapshot facts": b"",
+    "snapshot sender": b"",
     "snapshot receiver": b"",
     "raft messages": b"\x01",
     "notices": b"\x06",
 }
+
+
+def unfilled_arrays(levels: int, length: int, size: int) -> bytes:
+    """Returns `size` bytes of nested arrays that each declare `length` elements."""
+    header = b"\xdd" + length.to_bytes(4)
+    return (header * levels).ljust(size, b"\xc0")
 
 
 def traced_bytes(name: str, data: bytes) -> tuple[int, int]:
@@ -85,20 +100,36 @@ def traced_bytes(name: str, data: bytes) -> tuple[int, int]:
         tracemalloc.stop()
 
 
-@pytest.mark.parametrize(("levels", "size"), [(50, 250), (500, 100_000), (1020, 100_000)])
+@pytest.mark.smoke  # so that it also runs with the lowest version of msgpack
+@pytest.mark.parametrize(
+    ("levels", "size"), [(50, 250), (500, 100_000), (1020, 100_000), (400, 4000), (20, 1_500_000)]
+)
 @pytest.mark.parametrize("name", FROM_SOCKETS)
 def test_array_lengths_without_their_elements_allocate_no_memory(
     name: str, levels: int, size: int
 ) -> None:
-    """Each nested array declares 99,999 elements, for which msgpack alone allocates 80 kB."""
-    _, peak = traced_bytes(name, (b"\xdd\x00\x01\x86\x9f" * levels).ljust(size, b"\xc0"))
-    assert peak < 2 << 20
+    for length in (99_999, size - 1):  # by default, msgpack refuses a length above the size
+        _, peak = traced_bytes(name, unfilled_arrays(levels, length, size))
+        assert peak < max(2 << 20, 3 * size)
 
 
+@pytest.mark.smoke
+def test_the_fuzzer_allocates_no_memory_for_its_own_hostile_input() -> None:
+    target = Target("a decoder", ((unfilled_arrays(300, 99_999, 100_000),),), print, ())
+    tracemalloc.start()
+    try:
+        for number in range(100):
+            input_of(target, 1, number)
+        assert tracemalloc.get_traced_memory()[1] < 16 << 20
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.smoke
 @pytest.mark.parametrize("name", FROM_SOCKETS)
 def test_refused_input_leaks_no_memory(name: str) -> None:
     """The array is complete, so it passes the guard, but its last element is invalid UTF-8.
-    msgpack 1.0 and 1.1 never free such an array.
+    Before 1.2.1, msgpack never frees such an array.
     """
     leaked, _ = traced_bytes(name, b"\x91\xdc\xff\xff" + b"\x90" * 0xFFFE + b"\xa1\xff")
     assert leaked < 64 << 10
