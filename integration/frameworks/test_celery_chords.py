@@ -31,12 +31,12 @@ def app(cluster: LocalCluster) -> Iterator[Celery]:
         yield made
 
 
-def finish(app: Celery, *indexes: int, error: Exception | None = None) -> None:
+def finish(app: Celery, *indexes: int, error: Exception | None = None, result: str = "") -> None:
     for index in indexes:
         body = app.signature("total", task_id="body")
         request = Context(id=f"task{index}", group="group", group_index=index, chord=body)
         state = states.FAILURE if error else states.SUCCESS
-        app.backend.on_chord_part_return(request, state, error or index)
+        app.backend.on_chord_part_return(request, state, error or result or index)
 
 
 def bodies(app: Celery) -> list[object]:
@@ -71,6 +71,21 @@ def test_a_task_that_runs_twice_counts_once(app: Celery) -> None:
     assert (bodies(app), keys_of(app)) == ([[0, 1]], [])
     finish(app, 0)
     assert (bodies(app), app.AsyncResult("body").state) == ([], states.PENDING)
+
+
+def test_one_result_can_take_the_whole_limit_of_the_arguments(app: Celery) -> None:
+    result = "x" * int(1.1 * (1 << 20))
+    app.backend.set_chord_size("group", 2)
+    finish(app, 0, result=result)
+    finish(app, 1)
+    assert bodies(app) == [[result, 1]]
+
+
+def test_a_result_above_the_limit_of_the_arguments_fails_the_chord(app: Celery) -> None:
+    app.backend.set_chord_size("group", 1)
+    finish(app, 0, result="x" * 1_400_000)
+    with pytest.raises(ChordError, match="InvalidRequest"):
+        app.AsyncResult("body").get(0)
 
 
 def test_finishing_a_task_reads_only_single_keys(
