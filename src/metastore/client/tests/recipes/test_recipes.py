@@ -83,6 +83,15 @@ def test_only_the_leader_works_and_the_next_one_follows(simulated: SimulatedClus
     assert client.election("scheduler").leader() is None
 
 
+def test_a_worker_with_a_large_value_returns(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    registry = client.registry("workers")
+    with registry.register("host-a", bytes(900_000), ttl_s=TTL_S):
+        client.admin.revoke(registry.workers()["host-a"].lease)
+        simulated.run_for(2 * TTL_S)
+        assert "host-a" in registry.workers()
+
+
 @pytest.mark.parametrize("loss", ["delete", "revoke", "outage"])
 def test_a_worker_that_lost_its_key_returns_with_its_newest_value(
     simulated: SimulatedCluster, loss: str, caplog: pytest.LogCaptureFixture
