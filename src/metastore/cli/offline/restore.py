@@ -22,6 +22,7 @@ from metastore.cli.folder import (
 from metastore.cli.options import TrustedPath, global_options
 from metastore.cli.terminal.outputs import InputPath
 from metastore.cli.terminal.printing import progress_bar
+from metastore.engines.snapshots.snapshot_format import is_snapshot
 from metastore.node.access.audit import leave_note
 from metastore.node.settings.checks import placed
 from metastore.node.settings.schema import NodeSettingsInvalid, Settings, parse_cluster_id
@@ -36,6 +37,7 @@ from metastore.offline.restore import restore as restore_backup
 from metastore.transport.limits import DEFAULT_LIMITS, SETTING_BYTES_MAX
 
 _OF_ETCD = ("name", "initial_cluster", "initial_cluster_token", "initial_advertise_peer_urls")
+_OF_ETCDUTL = (*_OF_ETCD, "skip_hash_check", "mark_compacted", "wal_dir", "initial_memory_map_size")
 _OF_SERVE = ("cluster_id", "node_id", "members")
 _NO_SECRET = (
     "no secret is set, so the restored node will accept clients without a secret or token; if "
@@ -126,27 +128,33 @@ class _Command(click.Command):
     help="As for etcdutl. With --bump-revision, all earlier revisions always count as compacted.",
 )
 @click.option("--wal-dir", metavar="DIR", help="Has no effect, because the log is in --data-dir.")
-@click.option("--initial-memory-map-size", type=int, hidden=True, expose_value=False)  # for bbolt
+@click.option("--initial-memory-map-size", type=int, hidden=True)  # for bbolt
 @click.pass_context
 def restore(
     ctx: click.Context,
     /,
     file: Path,
     bump_revision: int | None,
-    skip_hash_check: bool,
     **flags: Any,
 ) -> None:
     """Restore the backup FILE into the data directory of one member of a new cluster.
 
-    Run the command for every member with the same FILE, and then start all members.
+    Stop the old cluster, and restore only one node. Then start that node, and start the others
+    with empty directories, so that they copy its data.
 
     \b
     metastore restore monday.backup --data-dir node-1 --node-id 1
 
+    Alternatively, restore every member with the same FILE and the same --members. Without
+    --members, each restored node would be a separate store.
+
+    \b
+    metastore restore monday.backup --data-dir b --node-id 2 --members a,b,c
+
     Like `serve`, the command reads the directory, engine, IDs and members from METASTORE_*
     variables and the settings file, unless flags override them. With the flags of
-    `etcdutl snapshot restore`, or without any IDs and members, it creates a member for
-    `metastore etcd`, by default in the directory NAME.etcd.
+    `etcdutl snapshot restore`, or for an etcd snapshot without any IDs and members, it creates a
+    member for `metastore etcd`, by default in the directory NAME.etcd.
 
     Keys, their revisions and leases are restored, and each lease starts with its full time to live.
     Sessions and history are not restored. On first start, the revision jumps above any revision
@@ -155,7 +163,7 @@ def restore(
     FILE can also be a snapshot from `etcdctl snapshot save`, in which case the revision and history
     are kept.
     """
-    target = _target(ctx, {name: value for name, value in flags.items() if value})
+    target = _target(ctx, file, {name: value for name, value in flags.items() if value})
     try:
         cluster_id = parse_cluster_id(target.cluster_id)
         identity = new_identity(
@@ -167,7 +175,10 @@ def restore(
     _check_bump(ctx, file, bump_revision, flags["mark_compacted"])
     if flags["wal_dir"]:
         warn("--wal-dir has no effect, because the log is in --data-dir")
-    options: Any = {"bump_revision": bump_revision or 0, "skip_hash_check": skip_hash_check}
+    options: Any = {
+        "bump_revision": bump_revision or 0,
+        "skip_hash_check": flags["skip_hash_check"],
+    }
     backup, folder = file.absolute(), global_options(ctx).folder
     inside, data_dir, source = _enter(ctx, target.data_dir, file)
     try:
@@ -216,7 +227,7 @@ def _too_large_line(size_bytes: int, target: _Target) -> str:
     return f"{found}; to write it again, all members need {setting} above this size"
 
 
-def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
+def _target(ctx: click.Context, file: Path, flags: Mapping[str, Any]) -> _Target:
     """Combines the flags that were given with the settings. Raises click.UsageError."""
     try:
         # A folder keeps its own settings.
@@ -231,6 +242,7 @@ def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
         is_insecure = bool(values.get("insecure"))
         data_dir = flags.get("data_dir", values.get("data_dir"))
         if flags.keys() & _OF_ETCD or not written.keys() & _OF_SERVE:
+            _check_etcd_is_meant(ctx, file, flags)
             return _target_for_etcd(ctx, flags, data_dir, engine)._replace(
                 request_bytes_max=size_max, has_secret=has_secret, is_insecure=is_insecure
             )
@@ -248,6 +260,23 @@ def _target(ctx: click.Context, flags: Mapping[str, Any]) -> _Target:
     return _Target(
         data_dir, engine, cluster_id, node_id, members, None, size_max, has_secret, is_insecure
     )
+
+
+def _check_etcd_is_meant(ctx: click.Context, file: Path, flags: Mapping[str, Any]) -> None:
+    """Raises click.UsageError unless the file or a flag comes from etcd, because `serve` refuses
+    the directory of an etcd member."""
+    if not flags.keys() & _OF_ETCDUTL and _is_own_backup(file):
+        ctx.fail(
+            "the member to restore is not specified; pass --node-id if `metastore serve` will run "
+            "it, or --name if `metastore etcd` will run it"
+        )
+
+
+def _is_own_backup(file: Path) -> bool:
+    try:
+        return is_snapshot(file)
+    except OSError:  # the restore reports it, with the right exit code
+        return False
 
 
 def _target_for_etcd(
@@ -319,7 +348,8 @@ def _check_bump(
 @click.option(
     "--force",
     is_flag=True,
-    help="Recover even if other members respond, or if this node is a learner.",
+    help="Recover even if other members respond, or if this node is a learner or has recorded "
+    "its removal.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.pass_context

@@ -114,6 +114,28 @@ def test_restore_takes_the_flags_of_etcdutl(
     assert "revision 10; start it with `metastore etcd --name a`" in made.stdout
 
 
+def test_restore_does_not_guess_which_server_will_run_a_backup(
+    backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    refused = run("restore", backup, "--data-dir", tmp_path / "data")
+    assert refused.exit_code == 2
+    assert "--node-id" in refused.stderr
+    assert "--name" in refused.stderr
+    assert not (tmp_path / "data").exists()
+    monkeypatch.setenv("METASTORE_NODE_ID", "1")
+    assert run("restore", backup, "--data-dir", tmp_path / "data").exit_code == 0
+
+
+@pytest.mark.parametrize(
+    "flags", ["--name default", "--skip-hash-check", "--bump-revision 9 --mark-compacted"]
+)
+def test_any_flag_of_etcdutl_restores_a_backup_for_etcd(
+    backup: Path, tmp_path: Path, flags: str
+) -> None:
+    made = run("restore", backup, "--data-dir", tmp_path / "data", *flags.split())
+    assert "metastore etcd --name default" in made.stdout, made.output
+
+
 def test_restore_refuses_the_id_of_a_removed_node(backup: Path, tmp_path: Path) -> None:
     refused = restore(backup, tmp_path / "data", "--members", "1,7")
     assert refused.exit_code == 1
