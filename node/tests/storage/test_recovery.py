@@ -222,9 +222,12 @@ def test_a_copy_over_a_directory_with_later_segments_is_refused(
         copy.start()
 
 
-def test_a_copy_does_not_adopt_a_later_snapshot_of_another_store(tmp_path: Path) -> None:
+@pytest.mark.parametrize("index", [5, 9], ids=["within the log", "after the log"])
+def test_a_copy_does_not_adopt_a_later_snapshot_of_another_store(
+    tmp_path: Path, index: int
+) -> None:
     copy, original = Disk(tmp_path / "copy"), Disk(tmp_path / "original")
-    snapshot_ahead_of_the_log(copy, entries(2, 9), entries(2, 9))
+    snapshot_ahead_of_the_log(copy, entries(2, index), entries(2, index))
     original.start()
     write_and_compact(original, 3)
     shutil.copytree(tmp_path / "original", tmp_path / "copy", dirs_exist_ok=True)
