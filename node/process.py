@@ -14,7 +14,7 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Mapping, MutableMapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from types import FrameType
 from typing import Any
@@ -28,6 +28,7 @@ from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.settings.schema import NodeSettingsInvalid, Settings
 from metastore.node.settings.sources import from_flags, parse_flags, unknown_variables
+from metastore.node.storage.removal import remembering_removal
 from metastore.transport.errors import ListenFailed
 from metastore.transport.local_socket import LocalClients
 
@@ -159,6 +160,8 @@ def run_node(
     system.allow_descriptors()
     with (
         opening.open_directory(settings) as directory,
+        # A folder keeps its own record of all final refusals (embedded/host.py).
+        remembering_removal(directory) if local is None else nullcontext(),
         StopSignals() as signals,
         AddressCheck(settings) as addresses,
     ):

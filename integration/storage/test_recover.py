@@ -89,3 +89,24 @@ def test_a_node_that_has_the_only_copy_of_a_write_says_so_when_it_is_refused(
         assert "contains committed entries that the cluster lacks" in last
         assert "Keep it" in last
     eventually("the recovered node continues", partial(is_ready, cluster, 1))
+
+
+def test_a_removed_node_that_reaches_nobody_runs_only_after_a_forced_recovery(
+    cluster: NodeProcesses,
+) -> None:
+    """Node 3 is down during its removal, so its log does not contain the removal."""
+    with cluster.client(timeout_s=30) as client:
+        wait_registered(client, 1, 2, 3)
+    cluster.kill(1, 2, 3)
+    assert recover(cluster, 1).returncode == 0
+    cluster.start(1, 3)
+    assert cluster.wait_gone(3) == NodeExitCode.REMOVED
+    last_line = cluster.log(3).splitlines()[-1]
+    cluster.kill(1)
+    cluster.start(3)
+    assert cluster.wait_gone(3) == NodeExitCode.REMOVED
+    assert cluster.log(3).splitlines()[-1] == last_line
+    assert "was removed" in recover(cluster, 3).stderr
+    assert recover(cluster, 3, "--force").returncode == 0
+    cluster.start(3)
+    eventually("the recovered node is ready", partial(is_ready, cluster, 3))
