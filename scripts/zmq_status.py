@@ -4,7 +4,8 @@
     python3 scripts/zmq_status.py HOST[:PORT] [ADDRESS ...] [--json] [--watch]
                                   [--secret-file PATH]
 
-Each address is a node's address, as in `--members`. The node's status socket is at PORT + 2.
+Each address is a node's address, as in `--members`. The node's status socket is at PORT + 2. You
+can also give the status socket itself, as the launcher prints it: tcp://HOST:PORT.
 
 If the cluster has a secret, pass the secret file or set METASTORE_URL to a token URL. The verdict
 is the same as `metastore status` would give for these nodes. Exit codes: 0 healthy; 1 something
@@ -26,7 +27,7 @@ WATCH_SECONDS = 1.0
 NO_REPLY = (
     "No status socket replied at {}.\n"
     "This script expects a node's base port, as in the launcher's \"address\" column, and "
-    "adds 2 to get the status port."
+    "adds 2 to get the status port. To give the status port itself, write tcp://HOST:PORT."
 )
 
 
@@ -36,7 +37,7 @@ def arguments() -> argparse.Namespace:
         "addresses",
         nargs="+",
         metavar="ADDRESS",
-        help="HOST or HOST:PORT, with the node's base port",
+        help="HOST or HOST:PORT, with the node's base port; or its status socket, tcp://HOST:PORT",
     )
     parser.add_argument("--json", action="store_true", help="print one line of JSON per node")
     parser.add_argument("--watch", action="store_true", help="repeat every second, until Ctrl-C")
@@ -52,6 +53,26 @@ def arguments() -> argparse.Namespace:
     options = parser.parse_args()
     options.addresses = ",".join(options.addresses).split(",")
     return options
+
+
+def status_sockets(addresses: list[str], security: "ClientSecurity | None") -> list[str]:
+    """Returns the status socket for each address. Raises BadAddress.
+
+    tcp://HOST:PORT is the socket itself, unless a node replies only at PORT + 2."""
+    from metastore.cli.local.status import ask_all
+    from metastore.transport.addresses import parse_node_address
+
+    def silent(sockets: list[str]) -> list[str]:
+        replies = ask_all(sockets, security=security)
+        return [socket for socket, reply in zip(sockets, replies, strict=True) if "error" in reply]
+
+    nodes = {text: parse_node_address(text) for text in addresses}
+    ambiguous = [text for text in addresses if text == nodes[text].peer]
+    unanswered = silent(ambiguous)
+    also_silent = silent([nodes[text].status for text in unanswered])
+    bases = {text for text in unanswered if nodes[text].status not in also_silent}
+    literal = set(ambiguous) - bases
+    return [text if text in literal else nodes[text].status for text in addresses]
 
 
 def by_node_id(sockets: list[str], replies: list[dict[str, Any]]) -> dict[int, dict[str, Any]]:
@@ -90,14 +111,13 @@ def main() -> int:
     environment.enter()
     from metastore.client.errors import InvalidRequest
     from metastore.client.target import find_target
-    from metastore.transport.addresses import parse_node_address
     from metastore.transport.errors import BadAddress
 
     try:
-        options.sockets = [parse_node_address(text).status for text in options.addresses]
         # With both addresses and a secret, METASTORE_URL does not count.
         endpoints = options.addresses if options.secret_file else None
         security = find_target(endpoints, options.secret_file).security
+        options.sockets = status_sockets(options.addresses, security)
     except (BadAddress, InvalidRequest) as error:
         print(f"error: {error}", file=sys.stderr)
         return 2
