@@ -459,6 +459,10 @@ def test_with_users_the_page_shows_nothing_before_the_login_and_alarms_after_it(
         post(url, "/v3/kv/put", {"key": "YQ==", "value": "A" * 300_000}, token)
         headline(page, "^Node 1 is the leader, but writes are failing.$")
         api.expect(page.locator("#events")).to_contain_text("The alarm NOSPACE was raised")
+        blocked = page.locator(".legend .leaderless").evaluate(
+            "label => getComputedStyle(label, '::before').backgroundColor"
+        )
+        api.expect(page.locator("#timeline .band rect").last).to_have_css("fill", blocked)
 
 
 def test_with_a_secret_the_page_has_the_permissions_of_a_token(open_page: Open) -> None:

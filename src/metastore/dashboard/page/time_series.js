@@ -14,7 +14,9 @@ const EVENTS_MAX = 200;
 const EVENTS_OPEN = 8; // the older ones are collapsed
 const BRIEF_S = 0.5; // a transfer of the leadership has no leader for a moment
 
-const stopsWrites = ({ kind }) => kind === "leaderless" || kind === "stalled";
+const stopsWrites = ({ kind }) => ["leaderless", "stalled", "alarm"].includes(kind);
+// A higher layer covers a lower one, so a leader that was elected during an alarm cannot hide it.
+const layerOf = (period) => (period.kind === "silent" ? 2 : Number(stopsWrites(period)));
 const withUnit = (unit) => (value) => `${short(value)}${unit}`;
 const PLOTS = [
   { name: "changes_per_s", title: "Key changes", text: withUnit(" per s"), least: 10 },
@@ -95,8 +97,7 @@ export class TimeSeries {
     const known = { kind: "known", begin_age_s: known_s, end_age_s: null };
     const band = ({ id, name }) => {
       const own = periods.filter((one) => one.subject === id || stopsWrites(one));
-      const order = (one) => (one.kind === "silent" ? 1 : 0); // drawn last
-      const shown = [known, ...own.sort((one, other) => order(one) - order(other))];
+      const shown = [known, ...own.sort((first, second) => layerOf(first) - layerOf(second))];
       const picture = svg("svg", { class: "band" }, scale.boxes(shown));
       return [el("span", {}, name), picture];
     };
