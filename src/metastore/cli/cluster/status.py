@@ -264,6 +264,9 @@ def _document(view: ClusterView) -> dict[str, Any]:
 def _table(view: ClusterView) -> "Table":
     rows = []
     members = _members(view.replies.values())
+    # The engines differ during a conversion. Otherwise, their column would only widen the table.
+    engines = {reply["engine"] for reply in view.replies.values() if reply.get("engine")}
+    optional = ("engine",) if len(engines) > 1 else ()
     for node_id, socket in sorted(view.addresses.items()):
         reply = view.replies[node_id]
         if "error" in reply:
@@ -273,8 +276,10 @@ def _table(view: ClusterView) -> "Table":
         # A restored member has no address until it registers. Its status socket may be known.
         address = NodeAddress(*(str(member.get(name)) for name in NodeAddress._fields))
         shown = str(address) or socket.removeprefix(IPC).removesuffix(f"/{FOLDER_STATUS}")
-        rows.append((*cells, member.get("role", "-"), shown))
-    return make_table(COLUMNS, rows, numbers=("node", "term", "leader", "applied", "commit"))
+        optional_cells = (reply.get(field, "-") for field in optional)
+        rows.append((*cells, member.get("role", "-"), shown, *optional_cells))
+    numbers = ("node", "term", "leader", "applied", "commit")
+    return make_table((*COLUMNS, *optional), rows, numbers=numbers)
 
 
 def _members(replies: Iterable[dict[str, Any]]) -> dict[int, dict[str, Any]]:
