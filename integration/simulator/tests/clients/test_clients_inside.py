@@ -86,7 +86,7 @@ def test_a_client_without_a_reachable_node_raises_unavailable_with_the_reason(
 ) -> None:
     for number in list(nodes.nodes):
         nodes.nodes[number].server.close()
-    with client_of(nodes) as client, pytest.raises(Unavailable, match="connection refused"):
+    with client_of(nodes) as client, pytest.raises(Unavailable, match=r"refused on client port \d"):
         client.get("a", timeout_s=3)
 
 

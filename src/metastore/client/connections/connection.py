@@ -22,7 +22,7 @@ from metastore.client.errors import (
     WrongVersion,
 )
 from metastore.client.results import BatchResult, decode_result
-from metastore.transport.addresses import address_for_client
+from metastore.transport.addresses import address_for_client, folder_or_none
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
@@ -378,7 +378,10 @@ class Connection:
             return self.refusal or "the connection broke"
         if self.channel.is_reached:
             return "the node disconnected without replying; check the node's port"
-        return "connection refused"
+        if folder_or_none(self.endpoint) is not None:
+            return "connection refused"
+        # A node's address has its base port or none, but a firewall must allow the client port.
+        return f"connection refused on client port {self.endpoint.rpartition(':')[2]}"
 
     def is_doubtful(self, now: float) -> bool:
         """Returns whether a reply is overdue, so that the client must send a HELLO. The node may be
