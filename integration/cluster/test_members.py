@@ -71,7 +71,7 @@ def test_a_removed_member_stays_removed(cluster: NodeProcesses) -> None:
         client.admin.member_remove(victim)
         assert cluster.wait_gone(victim) == REMOVED
         assert "was removed from the cluster" in cluster.log(victim)
-        cluster.start(victim)
+        cluster.launch(victim)
         assert cluster.wait_gone(victim) == REMOVED
         # An empty disk does not help, because the node id itself is used up.
         shutil.rmtree(cluster.data_dir(victim))

@@ -103,7 +103,7 @@ def test_a_removed_node_that_reaches_nobody_runs_only_after_a_forced_recovery(
     assert cluster.wait_gone(3) == NodeExitCode.REMOVED
     last_line = cluster.log(3).splitlines()[-1]
     cluster.kill(1)
-    cluster.start(3)
+    cluster.launch(3)
     assert cluster.wait_gone(3) == NodeExitCode.REMOVED
     assert cluster.log(3).splitlines()[-1] == last_line
     assert "was removed" in recover(cluster, 3).stderr
