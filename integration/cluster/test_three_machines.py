@@ -38,6 +38,7 @@ WRITER = """
 import itertools, select, sys, metastore
 client = metastore.Client()
 client.once("set-up", lambda: None)
+client.queue("mail").put("hello")
 for count in itertools.count(1):
     line = sys.stdin.readline() if select.select([sys.stdin], [], [], 0.1)[0] else ""
     if line.strip():
