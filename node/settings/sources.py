@@ -211,6 +211,9 @@ def settings_page() -> str:
         "variable with an unknown name is logged and ignored, because Kubernetes sets such "
         "variables.",
         "",
+        "A setting with `bytes` in its name takes a number of bytes, or a size in KiB, MiB, GiB or "
+        'TiB: `--quota-bytes 512MiB`, or `quota_bytes = "1.5 GiB"` in the file.',
+        "",
         "A node's address is `HOST` or `HOST:PORT`, with or without `tcp://`. HOST is a name, an "
         "IPv4 address, or an IPv6 address in brackets: `[::1]:7001`. The node's peer, client, "
         "status and snapshot sockets use PORT to PORT + 3, and PORT defaults to 7001. If the four "

@@ -6,6 +6,8 @@ the setting are not available here.
 """
 
 import hashlib
+import math
+import re
 from collections.abc import Callable
 from dataclasses import MISSING, dataclass, field
 from pathlib import Path
@@ -18,6 +20,8 @@ from metastore.transport.protocol.member_ops import TEXT_CHARACTERS_MAX, Role
 DEFAULT_CLUSTER = "metastore"
 NODE_ID_MAX = (1 << 64) - 3  # the core reserves higher ids for its storage threads
 MEMBERS_MAX = 64
+_UNIT_BYTES = {"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40}
+_SIZE = re.compile(r"(?P<count>\d{1,16}(\.\d+)?) ?(?P<unit>[KMGT]iB)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +53,21 @@ def number_from(low: int, high: int) -> Callable[[object], int]:
         if type(number) is not int or not low <= number <= high:
             raise ValueError(f"an integer from {low} to {high}")
         return number
+
+    return parse
+
+
+def size_from(low: int, high: int) -> Callable[[object], int]:
+    """Returns a parser for a number of bytes, or a text such as "4MiB" or "1.5 GiB"."""
+
+    def parse(value: object) -> int:
+        if isinstance(value, str) and (size := _SIZE.fullmatch(value.strip())):
+            # Rounded up, because 0 can mean that there is no limit.
+            value = math.ceil(float(size["count"]) * _UNIT_BYTES[size["unit"]])
+        try:
+            return number_from(low, high)(value)
+        except ValueError as expected:
+            raise ValueError(f"{expected}, or such a size in KiB, MiB, GiB or TiB") from None
 
     return parse
 

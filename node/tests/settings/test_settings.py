@@ -32,6 +32,17 @@ def refusal(*more: str) -> NodeSettingsInvalid:
     return caught.value
 
 
+@pytest.mark.parametrize("name", [entry.name for entry in schema() if "bytes" in entry.name])
+@pytest.mark.parametrize("text", ["1572864", "1536KiB", "1.5 MiB"])
+def test_every_size_can_have_a_unit(name: str, text: str) -> None:
+    assert getattr(flags(f"--{name.replace('_', '-')}", text), name) == 1536 << 10
+
+
+@pytest.mark.parametrize("text", ["4MB", "MiB", "-1MiB", "1.5", "2000TiB"])
+def test_the_error_for_an_invalid_size_names_the_units(text: str) -> None:
+    assert "KiB, MiB, GiB or TiB" in str(refusal(f"--quota-bytes={text}"))
+
+
 def test_only_the_data_directory_is_required() -> None:
     settings = load(["--data-dir", "data"], {})
     assert settings.address == settings.listen == "127.0.0.1:7001"
