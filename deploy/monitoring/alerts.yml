@@ -68,8 +68,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: a message in the queue {{ $labels.queue_namespace }}{{ $labels.queue }} has waited for {{ $value | humanizeDuration }}"
-          description: "The queue has no workers, its workers cannot keep up, or higher priorities starve a lower one."
-          action: "Run `metastore queues`, which shows the consumers. Start or add workers."
+          description: "The queue is paused or has no workers, its workers cannot keep up, or higher priorities starve a lower one."
+          action: "Run `metastore queues`, which shows pauses and consumers. Resume the queue, or start or add workers."
 
       # Every node counts the same jobs and queues. `min` ignores a lagging node, and the five
       # minutes allow for deployments, during which a job has no process. A backlog is left out

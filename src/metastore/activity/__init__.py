@@ -2,12 +2,14 @@
 
 jobs           the keys and the record of a job
 queues         the keys of a queue, and the attempt record of a message
+names          converts names between bytes and text
 participants   the keys with which processes queue for a lock, an election or a job
 reader         the interface through which the following modules read the store
 reports        the expiring keys in which a process reports repeated failures or a wrong clock
 locks          the keys of locks, semaphores, elections and barriers, and who holds them
 search         finds the namespaces that have jobs, queues or locks
 job_listing    reads the jobs of a namespace
+messages       reads the messages of a queue, with their claims and workers
 queue_listing  reads the queues of a namespace
 findings       the rules that decide which jobs, queues and locks need attention
 survey         reads and checks all jobs, queues and locks at a bounded cost

@@ -18,6 +18,7 @@ from metastore.activity.jobs import (
     Run,
     recent_runs_prefix,
 )
+from metastore.activity.names import decode_name, encode_name
 from metastore.activity.participants import (
     Participant,
     name_or_none,
@@ -85,8 +86,8 @@ class JobInfo:
         failures: The last 5 failed runs, with tracebacks. Set only by `Job.info`.
     """
 
-    namespace: bytes
-    name: bytes
+    namespace: str
+    name: str
     kind: JobKind
     schedule: str
     function: str
@@ -130,7 +131,7 @@ async def read_jobs(
             if job := _info_or_none(namespace, kind, item, ordered[:PARTICIPANTS_MAX]):
                 jobs.append(job)
     if has_more and kind == "once":
-        names = await _failed_once(reader, namespace) - {job.name for job in jobs}
+        names = await _failed_once(reader, namespace) - {encode_name(job.name) for job in jobs}
         jobs += await read_named_jobs(reader, namespace, kind, sorted(names))
     return jobs, has_more
 
@@ -164,7 +165,9 @@ async def with_recent_runs(
     """Returns the jobs with their `runs`, and if requested with their `failures`."""
     fields = ("runs", "failures") if has_failures else ("runs",)
     prefixes = [
-        recent_runs_prefix(job.namespace, FOLDER_OF[job.kind], job.name) + field.encode() + b"/"
+        recent_runs_prefix(encode_name(job.namespace), FOLDER_OF[job.kind], encode_name(job.name))
+        + field.encode()
+        + b"/"
         for job in jobs
         for field in fields
     ]
@@ -211,8 +214,8 @@ def _info(
         last = structs.replace(current, outcome=INTERRUPTED)
         current = None
     return JobInfo(
-        namespace=namespace,
-        name=name,
+        namespace=decode_name(namespace),
+        name=decode_name(name),
         kind=kind,
         schedule=record.schedule or "once",
         function=record.function,

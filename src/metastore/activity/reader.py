@@ -44,6 +44,11 @@ def first_keys(start: bytes, end: bytes, limit: int, *, keys_only: bool = False)
     return schema.range_(start, end, limit=limit, keys_only=keys_only, no_count=True)
 
 
+def first_below(prefix: bytes, limit: int, *, keys_only: bool = False) -> Range:
+    """Returns `first_keys` for the keys with a prefix."""
+    return first_keys(prefix, prefix_end(prefix), limit, keys_only=keys_only)
+
+
 async def read_prefix(
     reader: Reader, prefix: bytes, keys_max: int, *, keys_only: bool = False
 ) -> tuple[list[Item], bool]:

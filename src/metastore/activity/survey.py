@@ -24,6 +24,9 @@ ONCE_KEYS_MIN = 20  # of each further namespace
 class Activity:
     """The jobs and queues of a namespace, and their problems.
 
+    Names and namespaces are strings. Bytes that are not UTF-8 appear as surrogate escapes, which
+    `Client.namespace`, `Client.job` and `Client.queue` accept.
+
     Attributes:
         jobs: The jobs, sorted by namespace and name.
         queues: The queues, sorted by namespace and name.

@@ -15,4 +15,5 @@ etcd_options       defaults and formats of the options of etcd
 tls, certificates  the certificates of servers for HTTP and gRPC, and when they expire
 redirection        lets a test runner replace the stores of a process
 decoding           encodes msgpack, and decodes it against type annotations
+values             reads a stored value as text or as JSON
 """

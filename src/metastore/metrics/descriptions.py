@@ -199,6 +199,9 @@ OF_QUEUES = (
         _QUEUE,
     ),
     Description(
+        "metastore_queue_paused", "gauge", "1 if the queue is paused, otherwise 0.", _QUEUE
+    ),
+    Description(
         "metastore_queues_omitted",
         "gauge",
         "Number of queues that have messages but no gauges, because there are too many queues.",

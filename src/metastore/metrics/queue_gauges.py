@@ -9,11 +9,12 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import NamedTuple
 
+from metastore.activity.names import encode_name
 from metastore.activity.queue_listing import QueueInfo, read_queues
 from metastore.activity.queues import Counts
 from metastore.activity.reader import Reader
 
-QUEUES_MAX = 100  # each has five series
+QUEUES_MAX = 100  # each has six series
 LABEL_BYTES_MAX = 200
 
 
@@ -24,6 +25,7 @@ class QueueGauge(NamedTuple):
     name: bytes
     counts: Counts
     age_s: float | None
+    is_paused: bool
 
 
 class QueueGauges(NamedTuple):
@@ -40,7 +42,7 @@ async def read_gauges(
 
     A drained queue may have no keys, so a survey does not find it. The previously shown queues are
     therefore read by name, and drop to 0 instead of disappearing."""
-    queues = {(one.namespace, one.name): one for one in found}
+    queues = {(encode_name(queue.namespace), encode_name(queue.name)): queue for queue in found}
     for namespace, name, *_ in previous.shown:
         if (namespace, name) not in queues:
             (queues[namespace, name],) = await read_queues(reader, namespace, [name], now)
@@ -50,7 +52,7 @@ async def read_gauges(
 
 def _importance(queue: QueueInfo) -> tuple[int, ...]:
     others = queue.delayed_count + queue.taken_count + queue.dead_letter_count
-    return queue.ready_count, others, len(queue.consumers)
+    return queue.ready_count, queue.is_paused, others, len(queue.consumers)
 
 
 def _gauge(queue: QueueInfo, now: datetime) -> QueueGauge:
@@ -60,7 +62,9 @@ def _gauge(queue: QueueInfo, now: datetime) -> QueueGauge:
     age_s = None if counts.ready else 0.0
     if queue.waiting_since is not None:
         age_s = (now - queue.waiting_since).total_seconds()
-    return QueueGauge(queue.namespace, queue.name, counts, age_s)
+    return QueueGauge(
+        encode_name(queue.namespace), encode_name(queue.name), counts, age_s, queue.is_paused
+    )
 
 
 def label_of(name: bytes) -> str:

@@ -7,14 +7,15 @@ import click
 
 from metastore.activity.findings import judge_job
 from metastore.activity.job_listing import FOLDER_OF, JobInfo, JobKind, RunInfo
+from metastore.activity.names import shown_name
 from metastore.activity.participants import Participant
 from metastore.cli.activity.listing import (
     find_or_none,
     list_all,
+    name_of,
     namespace_option,
     plain,
     report_findings,
-    text_of,
     when,
     who,
     write_facts,
@@ -96,7 +97,7 @@ def jobs(
             _show_all(ctx, client, namespace, output)
             return
 
-        def handle(prefix: bytes, rest: bytes) -> Job:
+        def handle(prefix: str | bytes, rest: str | bytes) -> Job:
             return (client.namespace(prefix) if prefix else client).job(rest, kind=kind)
 
         job = find_or_none(namespace, name, lambda *parts: handle(*parts).info())
@@ -116,7 +117,7 @@ def jobs(
 def _act(handle: Job, job: JobInfo, action: str, output: str) -> None:
     function, result = ACTIONS[action]
     function(handle)
-    name = text_of(job.namespace + job.name)
+    name = name_of(job)
     if action == "run_now" and job.leader is None:
         result = "will run when a process registers it"
     elif action == "run_now" and job.current_run is not None:
@@ -124,7 +125,8 @@ def _act(handle: Job, job: JobInfo, action: str, output: str) -> None:
     if output == TABLE:
         click.echo(f"the job {name} {result}")
     else:
-        write_document({"namespace": job.namespace, "name": job.name, "action": action}, output)
+        names = {"namespace": shown_name(job.namespace), "name": shown_name(job.name)}
+        write_document(names | {"action": action}, output)
 
 
 def _show_all(ctx: click.Context, client: Client, namespace: str, output: str) -> None:
@@ -160,7 +162,7 @@ def _row(job: JobInfo) -> tuple[str, ...]:
         waiting.append(f"and {len(job.waiters) - WAITERS_SHOWN} more")
     leading_since = job.leader.since if job.leader else None
     return (
-        text_of(job.namespace + job.name),
+        name_of(job),
         job.schedule,
         _state(job),
         who(job.leader) if job.leader else "-",
@@ -174,7 +176,7 @@ def _row(job: JobInfo) -> tuple[str, ...]:
 def _show_one(job: JobInfo) -> None:
     write_facts(
         {
-            "name": text_of(job.namespace + job.name),
+            "name": name_of(job),
             "function": job.function or "-",
             "schedule": job.schedule,
             "state": _state(job),

@@ -9,10 +9,14 @@ from typing import Any, TypeVar
 import click
 
 from metastore.activity.findings import ActivityFinding, Subject
+from metastore.activity.job_listing import JobInfo
+from metastore.activity.messages import ClaimInfo, MessageInfo
+from metastore.activity.names import shown_name
 from metastore.activity.participants import Participant
-from metastore.activity.queue_listing import ClaimInfo
+from metastore.activity.queue_listing import QueueInfo
 from metastore.activity.survey import Activity
 from metastore.cli.exit_codes import ExitCode, warn
+from metastore.cli.terminal.json_lines import encode_field
 from metastore.cli.terminal.printing import make_table, printable, table_text
 from metastore.client.activity.reading import Requests, read_activity
 from metastore.client.coroutine_runner import run
@@ -95,7 +99,15 @@ def write_section(title: str, text: str = "") -> None:
 def plain(value: Any, name: str = "") -> Any:
     """Returns a record, or its field with this name, in a form that `write_document` takes."""
     if is_dataclass(value):
-        return {one.name: plain(getattr(value, one.name), one.name) for one in fields(value)}
+        record = {
+            field.name: plain(getattr(value, field.name), field.name) for field in fields(value)
+        }
+        if isinstance(value, MessageInfo) and not value.is_truncated:
+            record |= encode_field("body", record.pop("body"))
+        return record
+    if isinstance(value, str):  # many JSON parsers reject surrogates
+        is_name = name in ("namespace", "name")
+        return shown_name(value) if is_name else value.encode(errors="backslashreplace").decode()
     if isinstance(value, list | tuple):
         return list(map(plain, value))
     if isinstance(value, datetime):
@@ -114,6 +126,10 @@ def when(time: datetime | None, past: str = "ago") -> str:
     size_s, unit = next((one for one in _UNITS if abs(seconds) >= 2 * one[0]), (1, "s"))
     amount = f"{abs(seconds) / size_s:.0f} {unit}"
     return f"in {amount}" if seconds > 0 else f"{amount} {past}"
+
+
+def name_of(listed: JobInfo | QueueInfo) -> str:
+    return printable(shown_name(listed.namespace + listed.name))
 
 
 def text_of(name: bytes) -> str:

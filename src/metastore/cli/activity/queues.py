@@ -1,12 +1,17 @@
-"""The command `metastore queues`."""
+"""The command `metastore queues`: checks its options, and finds the queue that they apply to."""
 
-from collections.abc import Sequence
-from datetime import UTC, datetime
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from difflib import get_close_matches
+from typing import Any
 
 import click
 
-from metastore.activity.findings import judge_queue
-from metastore.activity.queue_listing import MessageInfo, QueueInfo, read_queues, with_messages
+from metastore.activity.messages import MESSAGE_STATES
+from metastore.activity.queue_listing import is_in_use, read_queue_names
+from metastore.activity.queues import queue_prefix
+from metastore.activity.survey import QUEUES_MAX
 from metastore.cli.activity.listing import (
     find_or_none,
     list_all,
@@ -14,141 +19,171 @@ from metastore.cli.activity.listing import (
     plain,
     report_findings,
     text_of,
-    when,
-    who,
-    write_facts,
-    write_rows,
-    write_section,
 )
+from metastore.cli.activity.queue_actions import ALL, MESSAGES_SHOWN, QueueActions
+from metastore.cli.activity.queue_tables import show_queues
 from metastore.cli.addresses import open_client
-from metastore.cli.exit_codes import fail
-from metastore.cli.terminal.printing import TABLE, output_option, printable, write_document
-from metastore.client.activity.dead_letters import end_dead_letters, to_message_id
-from metastore.client.activity.reading import RequestReader, Requests
+from metastore.cli.exit_codes import fail, warn
+from metastore.cli.terminal.printing import TABLE, output_option, write_document
+from metastore.client.activity.dead_letters import to_message_id
+from metastore.client.activity.reading import RequestReader, Requests, readable_namespaces
+from metastore.client.arguments import to_queue_prefix
 from metastore.client.coroutine_runner import run
-from metastore.client.errors import InvalidRequest
+from metastore.client.errors import InvalidRequest, PermissionDenied
+from metastore.transport.protocol.queue_keys import public_id
 
-ALL = "all"
-CHARACTERS_SHOWN = 60  # of a body or a reason in a table
+NAMES_SHOWN = 20  # after a name that looks like a typo
+
+
+class MessageId(click.ParamType):
+    """Checks an ID before any message is changed."""
+
+    name = "ID"
+
+    def __init__(self, *, allows_all: bool = False) -> None:
+        self._allows_all = allows_all
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        if value == ALL and self._allows_all:
+            return ALL
+        try:
+            return public_id(to_message_id(value))
+        except InvalidRequest as error:
+            self.fail(str(error), param, ctx)
+
+
+def _ids_option(name: str, text: str, *, allows_all: bool = True) -> Callable[[Any], Any]:
+    return click.option(
+        name,
+        type=MessageId(allows_all=allows_all),
+        multiple=True,
+        callback=lambda _ctx, _param, ids: tuple(dict.fromkeys(ids)),
+        help=f"{text} Repeatable.",
+    )
 
 
 @click.command()
 @click.argument("name", required=False)
 @namespace_option
 @click.option(
-    "--requeue",
-    metavar="ID",
-    multiple=True,
-    help="Requeue this dead letter of NAME, or `all` of them. Repeatable.",
+    "--pause",
+    is_flag=True,
+    help="Stop all workers from taking messages of NAME. Sending continues.",
+)
+@click.option("--resume", is_flag=True, help="Resume the paused queue NAME.")
+@click.option(
+    "--message", type=MessageId(), help="Show this message, with its failures and its whole body."
 )
 @click.option(
-    "--discard",
-    metavar="ID",
-    multiple=True,
-    help="Delete this dead letter of NAME, or `all` of them. Repeatable.",
+    "--state",
+    type=click.Choice(MESSAGE_STATES),
+    help="List the messages in this state. With -o json, export all of them as JSON lines with "
+    "whole bodies.",
+)
+@_ids_option("--retry-now", "End the wait for a retry of this message, or of `all` messages.")
+@_ids_option("--cancel", "Delete this ready or delayed message.", allows_all=False)
+@click.option(
+    "--purge",
+    is_flag=True,
+    help="Delete all ready and delayed messages. Taken messages and dead letters are kept.",
+)
+@_ids_option("--requeue", "Requeue this dead letter, or `all` of them.")
+@_ids_option("--discard", "Delete this dead letter, or `all` of them.")
+@click.option(
+    "--yes",
+    is_flag=True,
+    help="Purge without asking, or pause a queue that has no messages and no consumers.",
 )
 @click.option(
     "--limit",
     type=click.IntRange(1, 1000),
-    default=20,
-    show_default=True,
     metavar="COUNT",
-    help="Maximum number of messages of each kind to show for NAME.",
+    help=f"Maximum number of messages of each kind to show. The default is {MESSAGES_SHOWN}, "
+    "and no limit for an export.",
 )
 @output_option
 @click.pass_context
 def queues(
     ctx: click.Context,
-    *,
+    /,
     name: str | None,
+    *,
     namespace: str,
-    requeue: tuple[str, ...],
-    discard: tuple[str, ...],
-    limit: int,
+    yes: bool,
+    limit: int | None,
     output: str,
+    **options: Any,
 ) -> None:
     """List the queues, and report any problems.
 
-    With NAME, show that queue's consumers and its taken and failed messages, or requeue or discard
-    its dead letters.
+    With NAME, show that queue's consumers and its taken and failed messages, pause it, or find,
+    retry or delete its messages.
 
     \b
     metastore queues
     metastore queues mails
+    metastore queues mails --pause
+    metastore queues mails --message 12070000
+    metastore queues mails --retry-now all
+    metastore queues mails --state dead -o json > dead.jsonl
     metastore queues mails --requeue all
-    metastore queues mails --discard 1207
 
     A message is ready (waiting for a worker), delayed (not due yet, or waiting for a retry), taken
-    (being processed), or a dead letter (no longer retried).
+    (being processed), or a dead letter (no longer retried). Finished messages leave no record.
 
     Exit codes: 0 no problems, or the action succeeded; 1 a queue has dead letters, a message that
     has been ready for 15 minutes or a hanging consumer, or there is no such queue or message.
     """
-    if requeue and discard:
-        ctx.fail("--requeue and --discard are mutually exclusive")
-    if name is None and (requeue or discard):
+    given = [f"--{option.replace('_', '-')}" for option, value in options.items() if value]
+    if len(given) > 1:
+        ctx.fail(f"{' and '.join(given)} are mutually exclusive")
+    if name is None and given:
         ctx.fail("specify the NAME of a queue")
     with open_client(ctx) as client:
         requests = client._make_backend()
         if name is None:
             _show_all(ctx, requests, namespace, output)
             return
-        queue = find_or_none(namespace, name, lambda *parts: _read_or_none(requests, *parts))
-        if queue is None:
-            fail(f"the queue {namespace + name!r} has no messages and no consumers")
-        if requeue or discard:
-            _end_dead(requests, queue, requeue or discard, output, is_requeued=bool(requeue))
-            return
-        queue = run(with_messages(RequestReader(requests), queue, limit))
-    findings = judge_queue(queue, datetime.now(UTC))
-    if output == TABLE:
-        _show_one(queue)
-    else:
-        write_document(plain(queue) | {"findings": plain(findings)}, output)
-    report_findings(ctx, findings)
+        reader = RequestReader(requests)
+        found = _find_or_none(reader, namespace, name)
+        if found is None:
+            _check_unused(reader, namespace, name, options, yes=yes)
+            found = os.fsencode(namespace), os.fsencode(name)
+        _act(ctx, QueueActions(requests, *found, output), options, limit, yes=yes)
 
 
-def _read_or_none(requests: Requests, namespace: bytes, name: bytes) -> QueueInfo | None:
-    (queue,) = run(read_queues(RequestReader(requests), namespace, [name], datetime.now(UTC)))
-    return queue if queue.consumers or any(_counts(queue)) else None
-
-
-def _end_dead(
-    requests: Requests, queue: QueueInfo, given: Sequence[str], output: str, *, is_requeued: bool
+def _act(
+    ctx: click.Context,
+    queue: QueueActions,
+    options: dict[str, Any],
+    limit: int | None,
+    *,
+    yes: bool,
 ) -> None:
-    try:
-        named = {to_message_id(one) for one in given if one != ALL}
-    except InvalidRequest as error:
-        raise click.UsageError(str(error)) from None
-    ids = None if ALL in given else sorted(named)
-    ending = end_dead_letters(requests, queue.namespace, queue.name, ids, is_requeued=is_requeued)
-    count, done = run(ending), "requeued" if is_requeued else "discarded"
-    if output == TABLE:
-        click.echo(f"{done} {count} dead letter{'' if count == 1 else 's'}")
+    if options["pause"]:
+        queue.pause()
+    elif options["resume"]:
+        queue.resume()
+    elif options["message"]:
+        queue.show_message(options["message"])
+    elif options["state"]:
+        queue.show_state(options["state"], limit)
+    elif options["retry_now"]:
+        queue.retry_now(options["retry_now"])
+    elif options["cancel"]:
+        queue.cancel(options["cancel"])
+    elif options["purge"]:
+        queue.purge(is_confirmed=yes)
+    elif ids := options["requeue"] or options["discard"]:
+        queue.end_dead_letters(ids, is_requeued=bool(options["requeue"]))
     else:
-        write_document({done: count}, output)
-    if ids is not None and count < len(ids):
-        fail(f"{len(ids) - count} of the given IDs did not match a dead letter")
+        queue.show_overview(ctx, limit)
 
 
 def _show_all(ctx: click.Context, requests: Requests, namespace: str, output: str) -> None:
     activity = list_all(requests, namespace, "queue")
     if output == TABLE:
-        columns = ("name", "ready", "delayed", "taken", "dead", "oldest ready", "consumers")
-        rows = [
-            (
-                text_of(queue.namespace + queue.name),
-                *_counts(queue),
-                when(queue.waiting_since),
-                len(queue.consumers),
-            )
-            for queue in activity.queues
-        ]
-        write_rows(columns, rows, "no queues with messages or consumers found")
-        for queue in activity.queues:
-            if queue.retry_reason:
-                name, reason = text_of(queue.namespace + queue.name), _brief(queue.retry_reason)
-                click.echo(f"{name}: a message is waiting for a retry: {printable(reason)}")
+        show_queues(activity.queues)
     else:
         document = plain(activity)
         del document["jobs"]
@@ -156,64 +191,53 @@ def _show_all(ctx: click.Context, requests: Requests, namespace: str, output: st
     report_findings(ctx, activity.findings)
 
 
-def _show_one(queue: QueueInfo) -> None:
-    write_facts(
-        {
-            "name": text_of(queue.namespace + queue.name),
-            **dict(zip(("ready", "delayed", "taken", "dead"), _counts(queue), strict=True)),
-            "oldest ready": when(queue.waiting_since),
-        }
-    )
-    if queue.consumers:
-        click.echo()
-    rows = [
-        (f"{one.host}:{one.pid}", one.function, one.concurrency, one.limit or "-", when(one.since))
-        for one in queue.consumers
-    ]
-    write_rows(("consumer", "function", "concurrency", "queue limit", "since"), rows)
-    _show_taken(queue.taken_messages)
-    _show_messages("to be retried", queue.retried_messages)
-    _show_messages("dead letter", queue.dead_letters)
-    if (hidden := queue.dead_letter_count - len(queue.dead_letters)) > 0:
-        click.echo(f"and {hidden} more; use --limit to show them")
-    shown = set()  # many messages fail in the same way
-    for message in (*queue.dead_letters, *queue.retried_messages, *queue.taken_messages):
-        text = next((one.traceback for one in reversed(message.failures) if one.traceback), "")
-        if text and (stack := text.rstrip().rpartition("\n")[0]) not in shown:
-            shown.add(stack)
-            write_section(f"message {message.id} failed:", text)
+def _find_or_none(reader: RequestReader, namespace: str, name: str) -> tuple[bytes, bytes] | None:
+    """Returns the namespace and the name of a queue that has messages, consumers or a pause."""
+
+    def if_used(prefix: bytes, rest: bytes) -> tuple[bytes, bytes] | None:
+        return (prefix, rest) if run(is_in_use(reader, queue_prefix(prefix, rest))) else None
+
+    return find_or_none(namespace, name, if_used)
 
 
-def _show_taken(messages: Sequence[MessageInfo]) -> None:
-    if messages:
-        click.echo()
-    rows = [
-        (one.id, one.attempts, _summary(one), who(claim), when(claim.since))
-        for one in messages
-        if (claim := one.claim)
-    ]
-    write_rows(("taken message", "attempts", "body", "process", "since"), rows)
+def _check_unused(
+    reader: RequestReader, namespace: str, name: str, options: dict[str, Any], *, yes: bool
+) -> None:
+    """Exits unless the options make sense for a drained queue, which looks like a typo."""
+    try:
+        to_queue_prefix(name)
+    except InvalidRequest as error:
+        raise click.UsageError(str(error)) from None
+    if options["pause"] and yes:
+        if "/" in name:  # no key shows where the namespace ends
+            warn(
+                f"taking all of {name!r} as the queue's name; if it begins with a namespace, "
+                "undo this with --resume, and pass that part as --namespace"
+            )
+        return
+    whole = text_of(os.fsencode(namespace + name))
+    text = f"the queue '{whole}' has no messages, no consumers and no pause; check its name"
+    if options["message"]:
+        warn(text)
+        return
+    if options["pause"]:
+        text += ", or pass --yes to pause it anyway"
+    if names := run(_readable_names(reader, os.fsencode(namespace), os.fsencode(name))):
+        closest = get_close_matches(whole, names, NAMES_SHOWN, cutoff=0)
+        text += f"\nqueues: {', '.join(closest)}"
+        if len(names) > len(closest):
+            text += ", and more"
+    fail(text)
 
 
-def _show_messages(title: str, messages: Sequence[MessageInfo]) -> None:
-    if messages:
-        click.echo()
-    rows = [
-        (one.id, one.attempts, one.postponements, _summary(one), _brief(one.reason))
-        for one in messages
-    ]
-    write_rows((title, "attempts", "postponed", "body", "reason"), rows)
-
-
-def _brief(reason: str) -> str:
-    return reason.partition("\n")[0][: 2 * CHARACTERS_SHOWN]
-
-
-def _summary(message: MessageInfo) -> str:
-    if message.task_id:  # the id stays whole, because `revoke` needs it
-        return printable(f"{message.task_name[-CHARACTERS_SHOWN:]} {message.task_id}")
-    return text_of(message.body)[:CHARACTERS_SHOWN]
-
-
-def _counts(queue: QueueInfo) -> tuple[int, ...]:
-    return queue.ready_count, queue.delayed_count, queue.taken_count, queue.dead_letter_count
+async def _readable_names(reader: RequestReader, namespace: bytes, name: bytes) -> list[str]:
+    """Returns the queues of the widest readable namespace with which `name` can begin."""
+    for length in range(len(name)):
+        with suppress(PermissionDenied):
+            namespaces = await readable_namespaces(reader, namespace + name[:length])
+            names: list[str] = []
+            for prefix in sorted(namespaces.prefixes):
+                found, _ = await read_queue_names(reader, prefix, QUEUES_MAX - len(names))
+                names += (text_of(prefix + queue) for queue in found)
+            return names
+    return []

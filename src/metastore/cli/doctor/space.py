@@ -53,8 +53,8 @@ _KINDS = (
         rb"(.+?)/#[^/]*/?",
         "the queue {!r}",
         "see `{metastore} queues`; add workers for ready messages, delete ready or delayed ones "
-        "with Queue.purge() or Queue.cancel(), and discard dead letters, which cannot be requeued "
-        "while the store is full",
+        "with `{metastore} queues {name} --purge`, and discard dead letters, which cannot be "
+        "requeued while the store is full",
     ),
     _Kind(b"_tasks/", b"()", "results of Django tasks", "lower the option result_ttl_s"),
 )
@@ -96,7 +96,9 @@ def _group_of(key: bytes, metastore: str) -> _Group:
         if found := re.match(b"(.*?)" + kind.folder + kind.pattern, key, re.DOTALL):
             prefix, namespace, name = (_text(found[number]) for number in range(3))
             label = kind.label.format(name) + (f" in {namespace!r}" if namespace else "")
-            advice = kind.advice.format(metastore=metastore, prefix=shlex.quote(prefix))
+            advice = kind.advice.format(
+                metastore=metastore, prefix=shlex.quote(prefix), name=shlex.quote(namespace + name)
+            )
             return _Group(prefix_end(found[0]), label, advice)
     folder, separator, _ = key.partition(b"/")
     start = folder + separator if separator else key[:1]

@@ -226,7 +226,9 @@ def progress_bar() -> Iterator[Show]:
     from rich.console import Console
     from rich.progress import Progress
 
-    with Progress(console=Console(stderr=True), transient=True) as progress:
+    # By default, rich would divert what a command prints for a file or a pipe to the terminal.
+    console = Console(stderr=True)
+    with Progress(console=console, transient=True, redirect_stdout=sys.stdout.isatty()) as progress:
         task = progress.add_task("", total=None)
 
         def show(description: str, done: int, total: int) -> None:

@@ -21,7 +21,14 @@ else:
 class Function:
     """A function of the application. Raises InvalidRequest if a job cannot call it."""
 
-    def __init__(self, function: Callable[..., object], *, takes_message: bool = False) -> None:
+    def __init__(
+        self,
+        function: Callable[..., object],
+        *,
+        takes_message: bool = False,
+        check_result: Callable[[object], None] = lambda _: None,
+    ) -> None:
+        """`check_result` gets what a call has returned, and raises if the call has failed."""
         if not callable(function):
             text = f"function must be callable, not {function!r:.60}"
             raise InvalidRequest(f"{text}; pass it without calling it")
@@ -40,6 +47,7 @@ class Function:
         if takes_message:
             _check_takes_message(function)
         self._takes_argument = takes_message or _takes_tick(function)
+        self.check_result = check_result
         self.origin = _origin_of(self._inner)
 
     def __call__(self, argument: object) -> object:

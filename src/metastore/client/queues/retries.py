@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from datetime import timedelta
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from metastore.client.arguments import to_delay_s, to_seconds
 from metastore.client.errors import MetastoreError
@@ -16,8 +16,10 @@ class RetryAfter(MetastoreError):
     """Postpones a message by the given delay, as for HTTP 429.
 
     Raise it in a consumer's function or in the `with` block of a taken message, or pass it to the
-    message's `fail`. A postponement counts towards neither `max_attempts` nor the backoff. To give
-    up, check `message.postponements` and raise DoNotRetry.
+    message's `fail`. A consumer's function can also return it.
+
+    A postponement counts towards neither `max_attempts` nor the backoff. To give up, check
+    `message.postponements` and raise DoNotRetry.
 
     Args:
         delay_s: The delay in seconds or as a timedelta, at most 366 days. A negative delay
@@ -48,13 +50,22 @@ class DoNotRetry(MetastoreError):
     """Makes a message a dead letter at once, because no retry can succeed, as for HTTP 400.
 
     Raise it in a consumer's function or in the `with` block of a taken message, or pass it to the
-    message's `fail`. Its text, and the cause given with `raise ... from`, become the reason of the
-    dead letter.
+    message's `fail`. A consumer's function can also return it.
+
+    Its text, and the cause given with `raise ... from`, become the reason of the dead letter.
     """
 
 
 class MalformedMessage(DoNotRetry):
     """An integration cannot decode a message."""
+
+
+def raise_if_failure(result: Any) -> None:
+    """Raises a RetryAfter or DoNotRetry that a consumer's function has returned, as is usual in
+    other queues. Otherwise, its message would be deleted as a success."""
+    kind = result if isinstance(result, type) else type(result)
+    if issubclass(kind, (RetryAfter, DoNotRetry)):
+        raise result
 
 
 class Failure(NamedTuple):

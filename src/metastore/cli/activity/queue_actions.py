@@ -1,0 +1,186 @@
+"""Carries out the options of `metastore queues NAME`."""
+
+import sys
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+from itertools import islice
+
+import click
+
+from metastore.activity.findings import judge_queue
+from metastore.activity.messages import MessageInfo, MessageState
+from metastore.activity.queue_listing import (
+    QueueInfo,
+    read_queues,
+    with_messages,
+)
+from metastore.activity.queues import queue_prefix
+from metastore.cli.activity.listing import (
+    plain,
+    report_findings,
+    text_of,
+    when,
+)
+from metastore.cli.activity.queue_tables import show_message, show_queue, show_state
+from metastore.cli.exit_codes import ExitCode, fail, warn
+from metastore.cli.terminal.printing import (
+    TABLE,
+    progress_bar,
+    write_document,
+    write_item,
+)
+from metastore.client.activity.dead_letters import end_dead_letters, to_message_id
+from metastore.client.activity.queue_control import QueueControl
+from metastore.client.activity.queue_lookup import Cursor, QueueLookup
+from metastore.client.activity.reading import RequestReader, Requests
+from metastore.client.coroutine_runner import run
+
+ALL = "all"
+MESSAGES_SHOWN = 20
+
+
+class QueueActions:
+    """Each method prints its result in the format `output`, and exits with 1 if it has failed."""
+
+    def __init__(self, requests: Requests, namespace: bytes, name: bytes, output: str) -> None:
+        self._requests = requests
+        self._namespace = namespace
+        self._name = name
+        self._output = output
+        self._title = f"the queue {text_of(namespace + name)}"
+        self._control = QueueControl(requests, queue_prefix(namespace, name))
+        self._lookup = QueueLookup(requests, queue_prefix(namespace, name))
+
+    def show_overview(self, ctx: click.Context, limit: int | None) -> None:
+        reader = RequestReader(self._requests)
+        queue = run(with_messages(reader, self._read_info(), limit or MESSAGES_SHOWN))
+        findings = judge_queue(queue, datetime.now(UTC))
+        if self._output == TABLE:
+            show_queue(queue)
+        else:
+            write_document(plain(queue) | {"findings": plain(findings)}, self._output)
+        report_findings(ctx, findings)
+
+    def show_message(self, message_id: str) -> None:
+        message = run(self._lookup.message(message_id))
+        if message is None:
+            fail(f"message {message_id} of {self._title} is {_condition(None)}")
+        if self._output == TABLE:
+            show_message(message)
+        else:
+            write_document(plain(message), self._output)
+        if message.state in ("ready", "delayed"):
+            self._warn_if_paused()
+
+    def show_state(self, state: MessageState, limit: int | None) -> None:
+        messages = self._messages(Cursor(state))
+        if self._output == TABLE:
+            show_state(state, islice(messages, limit or MESSAGES_SHOWN))
+            if next(messages, None) is not None:
+                click.echo("and more; raise --limit, or export all of them with -o json")
+        elif sys.stdout.isatty():  # a progress bar would overwrite the lines
+            for message in islice(messages, limit):
+                write_item(plain(message), self._output)
+        else:
+            with progress_bar() as show:
+                for count, message in enumerate(islice(messages, limit), 1):
+                    write_item(plain(message), self._output)
+                    show(f"exported {count} messages", count, 0)
+
+    def pause(self) -> None:
+        is_changed = run(self._control.pause())
+        text = "is paused; taken messages still finish" if is_changed else "was already paused"
+        self._report(f"{self._title} {text}", {"is_paused": True, "is_changed": is_changed})
+
+    def resume(self) -> None:
+        is_changed = run(self._control.resume())
+        text = "is resumed" if is_changed else "was not paused"
+        self._report(f"{self._title} {text}", {"is_paused": False, "is_changed": is_changed})
+
+    def retry_now(self, ids: Sequence[str]) -> None:
+        missed = []
+        if ALL in ids:
+            with progress_bar() as show:
+                count = run(
+                    self._control.retry_all_now(
+                        lambda done: show(f"made {done} messages ready", done, 0)
+                    )
+                )
+        else:
+            missed = [given for given in ids if not run(self._control.retry_now(given))]
+            count = len(ids) - len(missed)
+        self._report(f"made {_counted(count, 'message')} ready", {"retried": count})
+        self._warn_if_paused()
+        self._fail_for(missed, "is not waiting for a retry")
+
+    def cancel(self, ids: Sequence[str]) -> None:
+        missed = [given for given in ids if not run(self._control.cancel(given))]
+        count = len(ids) - len(missed)
+        self._report(f"cancelled {_counted(count, 'message')}", {"cancelled": count})
+        self._fail_for(missed, "was not cancelled")
+
+    def purge(self, *, is_confirmed: bool) -> None:
+        queue = self._read_info()
+        if not is_confirmed:
+            counts = f"{queue.ready_count} ready and {queue.delayed_count} delayed"
+            messages = f"{counts} messages of {self._title}"
+            if not sys.stdin.isatty():
+                raise click.UsageError(f"this deletes {messages}; pass --yes if you intend that")
+            if not click.confirm(f"Delete {messages}?", err=True):
+                fail("nothing was deleted")
+        total = queue.ready_count + queue.delayed_count
+        with progress_bar() as show:
+            count = run(self._control.purge(lambda done: show("purging", done, total)))
+        self._report(f"purged {_counted(count, 'message')}", {"purged": count})
+
+    def end_dead_letters(self, given: Sequence[str], *, is_requeued: bool) -> None:
+        ids = None if ALL in given else sorted(map(to_message_id, given))
+        queue = self._namespace, self._name
+        count = run(end_dead_letters(self._requests, *queue, ids, is_requeued=is_requeued))
+        done = "requeued" if is_requeued else "discarded"
+        self._report(f"{done} {_counted(count, 'dead letter')}", {done: count})
+        if is_requeued:
+            self._warn_if_paused()
+        if ids is not None and count < len(ids):
+            fail(f"{len(ids) - count} of the given IDs did not match a dead letter")
+
+    def _read_info(self) -> QueueInfo:
+        reader = RequestReader(self._requests)
+        return run(read_queues(reader, self._namespace, [self._name], datetime.now(UTC)))[0]
+
+    def _messages(self, cursor: Cursor | None) -> Iterator[MessageInfo]:
+        while cursor is not None:
+            messages, cursor = run(self._lookup.page(cursor))
+            yield from messages
+
+    def _report(self, text: str, document: dict[str, int]) -> None:
+        if self._output == TABLE:
+            click.echo(text)
+        else:
+            write_document(document, self._output)
+
+    def _warn_if_paused(self) -> None:
+        if run(self._control.is_paused()):
+            warn(f"{self._title} is paused, so its messages wait for --resume")
+
+    def _fail_for(self, ids: Sequence[str], problem: str) -> None:
+        for message_id in ids:
+            message = run(self._lookup.message(message_id))
+            warn(f"message {message_id} {problem}: it is {_condition(message)}")
+        if ids:
+            raise click.exceptions.Exit(ExitCode.FAILED)
+
+
+def _condition(message: MessageInfo | None) -> str:
+    if message is None:
+        return "done, cancelled or unknown"
+    return {
+        "ready": "ready",
+        "delayed": f"scheduled to run {when(message.due)}",
+        "taken": "taken by a worker",
+        "dead": "a dead letter; use --requeue or --discard",
+    }[message.state]
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count} {noun}{'' if count == 1 else 's'}"

@@ -1,0 +1,155 @@
+"""Prints queues and their messages as tables."""
+
+from collections.abc import Iterable, Sequence
+
+import click
+
+from metastore.activity.messages import BODY_BYTES_MAX, MESSAGE_STATES, MessageInfo, MessageState
+from metastore.activity.queue_listing import (
+    QueueInfo,
+)
+from metastore.cli.activity.listing import (
+    name_of,
+    text_of,
+    when,
+    who,
+    write_facts,
+    write_rows,
+    write_section,
+)
+from metastore.cli.terminal.printing import (
+    printable,
+)
+
+CHARACTERS_SHOWN = 60  # of a body or a reason in a table
+
+
+def show_queues(queues: Sequence[QueueInfo]) -> None:
+    columns = ("name", *MESSAGE_STATES, "oldest ready", "consumers", "state")
+    rows = [
+        (
+            name_of(queue),
+            *_counts(queue),
+            when(queue.waiting_since),
+            len(queue.consumers),
+            _state(queue),
+        )
+        for queue in queues
+    ]
+    write_rows(columns, rows, "no queues with messages or consumers found")
+    for queue in queues:
+        if reason := printable(_brief(queue.retry_reason)):
+            click.echo(f"{name_of(queue)}: a message is waiting for a retry: {reason}")
+
+
+def show_queue(queue: QueueInfo) -> None:
+    write_facts(
+        {
+            "name": name_of(queue),
+            "state": _state(queue),
+            **dict(zip(MESSAGE_STATES, _counts(queue), strict=True)),
+            "oldest ready": when(queue.waiting_since),
+        }
+    )
+    if queue.consumers:
+        click.echo()
+    rows = [
+        (f"{one.host}:{one.pid}", one.function, one.concurrency, one.limit or "-", when(one.since))
+        for one in queue.consumers
+    ]
+    write_rows(("consumer", "function", "concurrency", "queue limit", "since"), rows)
+    _show_taken(queue.taken_messages)
+    _show_messages("to be retried", queue.retried_messages)
+    _show_messages("dead letter", queue.dead_letters)
+    if (hidden := queue.dead_letter_count - len(queue.dead_letters)) > 0:
+        click.echo(f"and {hidden} more; use --limit to show them")
+    shown = set()  # many messages fail in the same way
+    for message in (*queue.dead_letters, *queue.retried_messages, *queue.taken_messages):
+        text = next((one.traceback for one in reversed(message.failures) if one.traceback), "")
+        if text and (stack := text.rstrip().rpartition("\n")[0]) not in shown:
+            shown.add(stack)
+            write_section(f"message {message.id} failed:", text)
+
+
+def show_state(state: MessageState, messages: Iterable[MessageInfo]) -> None:
+    columns = ("id", "attempts", "process" if state == "taken" else "due", "body", "reason")
+    rows = [
+        (
+            message.id,
+            message.attempts,
+            who(message.claim) if message.claim else when(message.due),
+            _summary(message),
+            _brief(message.reason),
+        )
+        for message in messages
+    ]
+    write_rows(columns, rows, f"the queue has no {state} messages")
+
+
+def show_message(message: MessageInfo) -> None:
+    facts: dict[str, object] = {
+        "id": message.id,
+        "state": message.state,
+        "attempts": message.attempts,
+    }
+    if message.postponements:
+        facts["postponements"] = message.postponements
+    if message.reason:
+        facts["reason"] = _brief(message.reason)
+    if message.claim:
+        facts["worker"] = f"{who(message.claim)}, which took it {when(message.claim.since)}"
+    elif message.due:
+        label = "next attempt" if message.state == "delayed" else "ready since"
+        facts[label] = f"{message.due:%Y-%m-%d %H:%M:%S} UTC ({when(message.due)})"
+    if message.task_id:
+        facts["task"] = f"{message.task_name} {message.task_id}"
+    write_facts(facts)
+    for failure in message.failures:
+        time = f" {when(failure.time)}" if failure.time else ""
+        process = f" on {failure.host}:{failure.pid}" if failure.host else ""
+        title = f"attempt {failure.attempt} failed{time}{process}:"
+        write_section(title, failure.traceback or failure.reason)
+    body = message.body.decode(errors="backslashreplace")
+    write_section(f"body ({message.size_bytes} bytes):", body)
+
+
+def _show_taken(messages: Sequence[MessageInfo]) -> None:
+    if messages:
+        click.echo()
+    rows = [
+        (one.id, one.attempts, _summary(one), who(claim), when(claim.since))
+        for one in messages
+        if (claim := one.claim)
+    ]
+    write_rows(("taken message", "attempts", "body", "process", "since"), rows)
+
+
+def _show_messages(title: str, messages: Sequence[MessageInfo]) -> None:
+    if messages:
+        click.echo()
+    rows = [
+        (one.id, one.attempts, one.postponements, _summary(one), _brief(one.reason))
+        for one in messages
+    ]
+    write_rows((title, "attempts", "postponed", "body", "reason"), rows)
+
+
+def _brief(reason: str) -> str:
+    return reason.partition("\n")[0][: 2 * CHARACTERS_SHOWN]
+
+
+def _summary(message: MessageInfo) -> str:
+    if message.task_id:  # the id stays whole, because `revoke` needs it
+        return printable(f"{message.task_name[-CHARACTERS_SHOWN:]} {message.task_id}")
+    text = text_of(message.body[:BODY_BYTES_MAX])
+    if len(text) <= CHARACTERS_SHOWN:
+        return text
+    return f"{text[:CHARACTERS_SHOWN]}... (shortened from {message.size_bytes} bytes)"
+
+
+def _counts(queue: QueueInfo) -> tuple[int, ...]:
+    return queue.ready_count, queue.delayed_count, queue.taken_count, queue.dead_letter_count
+
+
+def _state(queue: QueueInfo) -> str:
+    return "paused" if queue.is_paused else "active"
