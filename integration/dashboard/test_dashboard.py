@@ -103,6 +103,14 @@ def test_browsers_are_led_to_the_page_and_etcd_clients_get_404_as_from_etcd(
         ("/dashboard/api/queue", {"name": "YQ==", "action": "discard", "id": None}, 400),
         ("/dashboard/api/queue", {"name": "YQ==", "action": "discard", "id": "1"}, 404),
         ("/dashboard/api/queue", {"name": "YQ==", "action": "discard", "id": "9" * 20}, 404),
+        ("/dashboard/api/queue", {"action": "pause"}, 400),
+        ("/dashboard/api/queue", {"name": "YQ==", "action": "cancel"}, 400),
+        ("/dashboard/api/queue", {"name": "YQ==", "action": "cancel", "id": "1"}, 404),
+        ("/dashboard/api/queue", {"name": "YQ==", "action": "retry_now", "id": None}, 400),
+        ("/dashboard/api/queue", {"name": "YQ==", "action": "retry_now", "id": "1"}, 404),
+        ("/dashboard/api/message", [], 400),
+        ("/dashboard/api/message", {"name": "YQ==", "id": 1}, 400),
+        ("/dashboard/api/messages", {"name": "YQ==", "state": "done"}, 400),
         ("/dashboard/api/key", {}, 400),
         ("/dashboard/api/key", {"key": "YQ==", "revision": "9" * 19}, 400),
         ("/dashboard/api/key", {"key": "YQ==", "revision": "9" * 12}, 400),
@@ -259,6 +267,23 @@ def test_an_action_needs_the_permission_to_write_the_keys_of_its_job_or_queue() 
         found = send("/dashboard/api/jobs", {})[1]
         left = [b64decode(row["namespace"]) for row in found["findings"]["rows"]]
         assert left == [b"theirs/"] * 2
+
+
+def test_messages_are_read_and_changed_with_the_permissions_of_the_user() -> None:
+    with LocalCluster(1, etcd=True, secret=True, settings=FAST) as cluster:
+        admin = cluster.client()
+        token = url_of(cluster, add_token(admin, "ann", read="shown/", write="mine/"))
+        send = partial(ask, cluster.etcd_endpoints[0], Authorization=token)
+        statuses = {b"mine/": (200, 200), b"shown/": (200, 403), b"hidden/": (403, 403)}
+        for namespace, (of_read, of_action) in statuses.items():
+            queue = admin.namespace(namespace).queue("a", retry_delay_s=900)
+            body = {"namespace": b64encode(namespace).decode(), "name": "YQ==", "id": queue.put("")}
+            queue.take().fail()
+            assert send("/dashboard/api/message", body)[0] == of_read
+            assert send("/dashboard/api/messages", body | {"state": "delayed"})[0] == of_read
+            for action in ("pause", "resume", "retry_now", "cancel"):
+                assert send("/dashboard/api/queue", body | {"action": action})[0] == of_action
+            assert queue.count() == (of_action != 200)
 
 
 def test_a_page_of_another_origin_can_neither_read_nor_write(cluster: LocalCluster) -> None:

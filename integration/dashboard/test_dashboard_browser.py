@@ -418,7 +418,58 @@ def test_dead_letters_are_requeued_at_once_and_discarded_after_a_confirmation(
         page.get_by_role("button", name="Discard dead").click()
         page.get_by_role("button", name="Discard the messages").click()
         mails.consume(lambda message: None, concurrency=3)
-        shows(page, "queues", "", f"{PROCESS}3 at a time", "^0", "^1$", "^0$", "^0$", "^$")
+        shows(page, "queues", "", f"{PROCESS}3 at a time", "^0", "^1$", "^0$", "^0$", "^Pause$")
+
+
+@pytest.mark.parametrize("width", [1280, 390])
+def test_a_queue_is_paused_and_its_messages_are_found_retried_and_cancelled(
+    one_node: LocalCluster, open_page: Open, width: int
+) -> None:
+    def press(name: str, role: str = "button") -> None:
+        page.get_by_role(role, name=name, exact=True).click()
+
+    def find(message_id: str, expected: str) -> None:
+        page.get_by_label("Message ID").fill(message_id)
+        press("Find")
+        api.expect(page.locator("tr.details")).to_contain_text(expected)
+
+    with one_node.client() as client:
+        hooks = client.namespace("calls/").queue(b"hooks\xff", retry_delay_s=900)
+        body = SCRIPT + "é" * 3000
+        ids = [hooks.put(text) for text in (body, *map(str, range(24)))]
+        for message in hooks.take_many(25):
+            message.fail("HTTP 503")
+        hooks.put("scheduled", delay_s=9000)
+        page = open_page(one_node.etcd_endpoints[0], "jobs?prefix=calls/", width)
+        api.expect(page.get_by_role("link", name="Jobs & queues")).to_be_visible()
+        press("Pause")
+        api.expect(page.locator("#list-of-queues .state")).to_have_text("paused")
+        page.get_by_role("link", name="calls/hooks").click()
+        press("Delayed", "link")
+        press("Next messages", "link")
+        api.expect(page.locator(".message")).to_have_count(6)
+        api.expect(page.locator(".message").last.get_by_role("button")).to_have_text(["Cancel"])
+        press("First messages", "link")
+        api.expect(page.locator(".message").first).to_contain_text("éé…shortened from 6")
+        assert page.evaluate("document.documentElement.scrollWidth") <= width
+        press(f"ID {ids[0]}", "link")
+        api.expect(page.locator("pre.body")).to_have_text(body)
+        assert page.locator("main img, main script").count() == 0
+        assert page.evaluate("document.documentElement.scrollWidth") <= width
+        press("Retry now")
+        api.expect(page.locator(".message")).to_contain_text("1 attempt, ready for")
+        assert hooks.take(0) is None
+        find("no-id", "up to 20 digits")
+        find(ids[1], "next attempt in")
+        press("Cancel")
+        press("Delete the message")
+        api.expect(page.locator("tr.details")).to_contain_text("done, cancelled or unknown")
+        press("Delayed", "link")
+        press("Retry all now")
+        api.expect(page.locator(".message .text")).to_have_text(["scheduled"])
+        press("Resume")
+        hooks.take(WAIT_MS / 1000).done()
+        assert hooks.purge() == 24
 
 
 def test_a_hidden_page_sends_no_requests(cluster: LocalCluster, open_page: Open) -> None:

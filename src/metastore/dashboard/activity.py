@@ -13,18 +13,21 @@ from typing import Any, TypeVar
 
 from metastore.activity.findings import judge_lock
 from metastore.activity.job_listing import FOLDER_OF, JobInfo, with_recent_runs
-from metastore.activity.queue_listing import AttemptInfo, QueueInfo, with_messages
-from metastore.activity.queues import queue_prefix
+from metastore.activity.messages import AttemptInfo
+from metastore.activity.names import encode_name
+from metastore.activity.queue_listing import QueueInfo, prefix_of_queue, with_messages
 from metastore.activity.search import Namespaces
 from metastore.activity.survey import survey
 from metastore.base import clock
 from metastore.client.activity.locks import LockListing
+from metastore.client.activity.queue_lookup import Cursor, QueueLookup
 from metastore.client.activity.reading import RequestReader, readable_namespaces
 from metastore.dashboard.contents import UserCalls, text_of
 from metastore.transport.protocol.operations import prefix_end
 
 ROWS_MAX = 50  # of each list
 INNER_ROWS_MAX = 20  # of a list in one row, such as the waiters of a lock
+PAGE_READS_MAX = 50  # for one page of messages, because ready ones can follow many taken ones
 SEARCHED_KEYS_MAX = 50_000  # for the leases of a prefix
 SHOWN_BYTES_MAX = 2000  # of a name or a value
 TRACEBACK_CHARACTERS_MAX = 20_000
@@ -114,8 +117,35 @@ def _page_of(rows: Sequence[Row], page: int, opened: bytes) -> list[Row]:
 
 def _key_of(info: JobInfo | QueueInfo) -> bytes:
     if isinstance(info, QueueInfo):
-        return queue_prefix(info.namespace, info.name)
-    return info.namespace + FOLDER_OF[info.kind] + info.name
+        return prefix_of_queue(info)
+    return encode_name(info.namespace) + FOLDER_OF[info.kind] + encode_name(info.name)
+
+
+async def read_message(calls: UserCalls, prefix: bytes, message_id: str) -> dict[str, Any]:
+    """Returns a message of the queue with this prefix, with its whole body, or None."""
+    message = await QueueLookup(calls, prefix).message(message_id)
+    if message is None:
+        return {"message": None}
+    failures = _plain(message.failures)  # all of them, unlike a list within a row
+    return {"message": _plain(message) | {"body": text_of(message.body), "failures": failures}}
+
+
+async def read_messages(calls: UserCalls, prefix: bytes, start: Cursor) -> dict[str, Any]:
+    """Returns one page of messages. `next` is the start of the next page, or None."""
+    lookup = QueueLookup(calls, prefix)
+    rows: list[dict[str, Any]] = []
+    for _ in range(PAGE_READS_MAX):
+        messages, cursor = await lookup.page(start, INNER_ROWS_MAX - len(rows))
+        rows += (
+            _plain(message) | {"is_truncated": message.size_bytes > SHOWN_BYTES_MAX}
+            for message in messages
+        )
+        if cursor is None:
+            return {"rows": rows, "next": None}
+        start = cursor
+        if len(rows) == INNER_ROWS_MAX:
+            break
+    return {"rows": rows, "next": text_of(start.start)}
 
 
 async def read_locks(calls: UserCalls, prefix: bytes) -> dict[str, Any]:
@@ -144,6 +174,8 @@ def _plain(value: Any, name: str = "") -> Any:
             value = value[::-1]  # the newest first, as those of a job
         rows = value[: INNER_ROWS_MAX if name else ROWS_MAX]
         return {"count": len(value), "rows": list(map(_plain, rows))}
+    if isinstance(value, str) and name in ("namespace", "name"):
+        value = encode_name(value)  # the page sends it back with an action
     if isinstance(value, bytes):
         return text_of(value[:SHOWN_BYTES_MAX])
     if isinstance(value, str):

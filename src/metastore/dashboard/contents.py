@@ -31,6 +31,7 @@ from metastore.transport.protocol.auth_ops import (
     UserGet,
 )
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     LeaseTimeToLive,
     Operation,
@@ -87,6 +88,8 @@ class UserCalls:
         except ApiError as error:
             if error.code == Status.PERMISSION_DENIED:
                 raise errors.PermissionDenied(error.message) from None
+            if error.reason is Reason.COMPACTED:
+                raise errors.Compacted(error.message, 0) from None
             raise
         return list(map(decode_result, operations, results))
 

@@ -16,9 +16,13 @@ from typing import Any, NamedTuple, TypeVar
 from aiohttp import web
 
 from metastore.activity.job_listing import FOLDER_OF
+from metastore.activity.messages import MESSAGE_STATES
 from metastore.base import clock
 from metastore.client.activity.dead_letters import end_dead_letters, to_message_id
 from metastore.client.activity.job_control import JobControl
+from metastore.client.activity.queue_control import QueueControl
+from metastore.client.activity.queue_lookup import Cursor
+from metastore.client.arguments import to_queue_prefix
 from metastore.client.errors import MetastoreError
 from metastore.dashboard import activity, contents, time_series
 from metastore.dashboard.contents import ANY_USER, UserCalls
@@ -75,6 +79,7 @@ _JOB_ACTIONS = {
     "resume": JobControl.resume,
     "remove": JobControl.remove,
 }
+_QUEUE_ACTIONS = ("pause", "resume", "retry_now", "cancel", "requeue", "discard")
 
 Reply = Callable[[Caller, Any], Awaitable[dict[str, Any]]]
 Choice = TypeVar("Choice", bound=str)
@@ -134,6 +139,8 @@ class PageServer:
             "api/jobs": self._read_jobs,
             "api/job": self._act_on_job,
             "api/queue": self._act_on_queue,
+            "api/message": self._read_message,
+            "api/messages": self._read_messages,
             "api/locks": self._read_locks,
             "api/overview": self._read_overview,
             "api/session": self._describe_session,
@@ -214,10 +221,40 @@ class PageServer:
         await act(JobControl(UserCalls(self._link, caller), *job, kind))
         return {}
 
+    async def _read_message(self, caller: Caller, body: Any) -> dict[str, Any]:
+        return await self._read(caller, activity.read_message, _queue_in(body), body.get("id"))
+
+    async def _read_messages(self, caller: Caller, body: Any) -> dict[str, Any]:
+        prefix = _queue_in(body)
+        start = Cursor(_choice_in(body, "state", MESSAGE_STATES), _bytes_in(body, "start"))
+        return await self._read(caller, activity.read_messages, prefix, start)
+
     async def _act_on_queue(self, caller: Caller, body: Any) -> dict[str, Any]:
+        control = QueueControl(UserCalls(self._link, caller), _queue_in(body))
+        match _choice_in(body, "action", _QUEUE_ACTIONS):
+            case "pause":
+                await control.pause()
+            case "resume":
+                await control.resume()
+            case "retry_now" if "id" not in body:
+                return {"count": await control.retry_all_now()}
+            case "retry_now":
+                if not await control.retry_now(body["id"]):
+                    text = "metastore: this message is no longer waiting for a retry"
+                    raise ApiError(Status.NOT_FOUND, text)
+            case "cancel":
+                if not await control.cancel(body.get("id")):
+                    text = "metastore: this message is no longer ready or delayed"
+                    raise ApiError(Status.NOT_FOUND, text)
+            case action:
+                return await self._end_dead_letters(caller, body, is_requeued=action == "requeue")
+        return {}
+
+    async def _end_dead_letters(
+        self, caller: Caller, body: Any, *, is_requeued: bool
+    ) -> dict[str, Any]:
         """Requeues or discards the dead letter `id`, or all dead letters if there is no `id`."""
         queue = _bytes_in(body, "namespace"), _bytes_in(body, "name")
-        is_requeued = _choice_in(body, "action", ("requeue", "discard")) == "requeue"
         ids = [to_message_id(body["id"])] if "id" in body else None
         calls = UserCalls(self._link, caller)
         count = await end_dead_letters(calls, *queue, ids, is_requeued=is_requeued)
@@ -282,6 +319,11 @@ def _bytes_in(body: Any, name: str) -> bytes:
         raise ApiError(
             Status.INVALID_ARGUMENT, f"metastore: {name} must be base64-encoded"
         ) from None
+
+
+def _queue_in(body: Any) -> bytes:
+    """Returns the key prefix of the queue that the request names."""
+    return _bytes_in(body, "namespace") + to_queue_prefix(_bytes_in(body, "name"))
 
 
 def _number_in(body: Any, name: str, default: str = "") -> int:

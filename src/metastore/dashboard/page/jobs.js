@@ -1,4 +1,4 @@
-// The view "Jobs": the findings, the jobs and the queues of applications, and the actions on them.
+// The view "Jobs & queues": the findings, the jobs and the queues, and the actions on them.
 // The page does not judge them. The findings are those of `metastore jobs` and `metastore queues`.
 
 import { confirmed } from "./dialogs.js";
@@ -7,6 +7,7 @@ import { counted, keyBase64, keyText, list, sentence } from "./format.js";
 import { reasonOf } from "./gateway.js";
 import { JOB_HEADINGS, jobRow } from "./job_row.js";
 import { denial } from "./keys.js";
+import { NO_SELECTION, readSelected } from "./messages.js";
 import { Poll } from "./poll.js";
 import { QUEUE_HEADINGS, queueRow } from "./queue_row.js";
 import { addressOf, followInput, route } from "./route.js";
@@ -29,11 +30,7 @@ export class Jobs {
     this.#poll = new Poll({
       element: $("jobs-lists"),
       notice: $("jobs-notice"),
-      read: () => {
-        const { prefix, page = "0", open = "" } = this.#parameters;
-        const body = { prefix: keyBase64(prefix), page, opened: keyBase64(open) };
-        return gateways.ask("/dashboard/api/jobs", body);
-      },
+      read: () => this.#read(this.#parameters),
       show: (reply) => {
         update($("jobs-lists"), viewOf(reply, this.#parameters));
         onProblems(problemsOf(reply));
@@ -50,6 +47,7 @@ export class Jobs {
     });
     followInput($("namespace"), "jobs");
     $("jobs-lists").addEventListener("click", (event) => this.#onClick(event));
+    $("jobs-lists").addEventListener("submit", (event) => this.#onFind(event));
   }
 
   /** Unlike the other views, this one also runs while it is not shown. */
@@ -67,6 +65,21 @@ export class Jobs {
   stop() {
     this.#isStarted = false;
     this.#poll.stop();
+  }
+
+  async #read(parameters) {
+    const { prefix, page = "0", open = "" } = parameters;
+    const body = { prefix: keyBase64(prefix), page, opened: keyBase64(open) };
+    const reply = await this.#gateways.ask("/dashboard/api/jobs", body);
+    const opened = reply.queues.rows.find((queue) => keyText(queue.key) === open);
+    const selected = opened && (await readSelected(this.#gateways, opened, parameters));
+    return { ...reply, selected };
+  }
+
+  #onFind(event) {
+    event.preventDefault();
+    const message = event.target.elements.message.value.trim();
+    location.assign(addressOf({ ...this.#parameters, message }));
   }
 
   async #onClick({ target }) {
@@ -93,6 +106,11 @@ function questionOf({ action, namespace, name, kind, id }) {
       title: `Remove the job ${shown}?`,
       text: `This deletes its record and its recent runs.${again}`,
       action: "Remove the job",
+    },
+    cancel: {
+      title: `Cancel the message ${id} of ${shown}?`,
+      text: "This permanently deletes the message, so that it is never delivered again.",
+      action: "Delete the message",
     },
     discard: {
       title: id
@@ -122,19 +140,20 @@ function problemsOf(reply) {
 function viewOf(reply, parameters) {
   const { jobs, queues, findings, omissions, has_next_page } = reply;
   const at = (changes) => addressOf({ ...parameters, view: "jobs", ...changes });
+  const selection = { parameters, reply: reply.selected, at };
   const rowsBy = (rowOf) => (row) => {
     const [key, name] = [keyText(row.key), keyText(row.namespace) + keyText(row.name)];
     const isOpen = key === parameters.open;
-    const href = at({ open: isOpen ? "" : key });
+    const href = at({ ...NO_SELECTION, open: isOpen ? "" : key });
     const title = linkTo(href, name);
     title.setAttribute("aria-expanded", isOpen);
-    return rowOf(row, { title, href, isOpen });
+    return rowOf(row, { title, href, isOpen, selection });
   };
   const finding = ({ subject, namespace, name, key, text, advice }) => {
     const href =
       subject === "lock"
         ? addressOf({ view: "locks", prefix: keyText(namespace) + keyText(name) })
-        : at({ open: keyText(key) });
+        : at({ ...NO_SELECTION, open: keyText(key) });
     const link = el("a", { href }, sentence(text));
     return el("p", { class: "finding" }, link, " ", el("small", {}, sentence(advice)));
   };

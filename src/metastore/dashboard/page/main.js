@@ -5,7 +5,7 @@
 // model, story              who leads and who is missing; the verdict and the findings in words
 // picture, nodes, time_series        the other parts of the view "Cluster"
 // keys, key_details, value, editor   the view "Keys"
-// jobs, job_row, queue_row  the view "Jobs"
+// jobs, job_row, queue_row, messages the view "Jobs & queues"
 // locks, rows               the view "Locks", and the tables of both views
 // dialogs, dom, format      dialogs, elements, numbers and bytes
 
