@@ -204,6 +204,17 @@ def _queues() -> Entries:
     yield _request(*(op.Cancel(_QUEUE, b"%020d" % (number * 10_000)) for number in range(700)))
 
 
+def _paused_queues() -> Entries:
+    paused = _QUEUE + queue_keys.PAUSED
+    claims = [op.Claim(_QUEUE, count, 1, limit) for count in (0, 2) for limit in (None, 9)]
+    yield _request(op.LeaseGrant(1, 60), *[_enqueue()] * 4, op.Claim(_QUEUE, 2, 1, None))
+    yield _request(put(paused, b""), _enqueue(b"late", 100), *claims, op.Claim(_QUEUE, 1, 9, None))
+    yield _request(_settle(2, op.Ending.DONE), _settle(3, op.Ending.RETRY, 50))
+    yield _request(op.Cancel(_QUEUE, b"%020d" % 40_000), *claims, after_ms=1000)
+    yield _leader(op.LeaderAlarm(op.Alarm.NOSPACE, True))
+    yield _request(*claims, delete_range(paused), *claims, after_ms=2000)
+
+
 def _rate_limits() -> Entries:
     def hit(name: bytes, amount: int = 1, limit: int | None = None) -> op.Operation:
         return op.Hit(b"r/", name, amount, 1000, limit, 25)
@@ -292,6 +303,7 @@ ORDINARY: _Parts = {
     "sessions": _sessions,
     "leases": _leases,
     "queues": _queues,
+    "paused queues": _paused_queues,
     "rate limits": _rate_limits,
     "auth": _auth,
 }

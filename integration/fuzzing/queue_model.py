@@ -30,7 +30,7 @@ from metastore.transport.protocol.operations import (
     Operation,
     Settle,
 )
-from metastore.transport.protocol.queue_keys import BODIES, DEAD, DELAYS, INDEX_KINDS, TAKEN
+from metastore.transport.protocol.queue_keys import BODIES, DEAD, DELAYS, INDEX_KINDS, PAUSED, TAKEN
 from metastore.transport.protocol.rules import PRIORITY_MAX, PRIORITY_MIN
 
 STEPS = 400  # of one round
@@ -38,6 +38,7 @@ QUEUE = b"q/"
 LEASES = (7, 8, 9)
 PRIORITIES = (0, 0, 0, 1, PRIORITY_MIN, PRIORITY_MAX)
 DELAYS_MS = (0, 0, 5, 50, 10**9)
+PAUSED_SHARE = 0.2
 
 
 class Phase(Enum):
@@ -65,13 +66,21 @@ class Model:
         self._limit = self._rng.choice((1, 2, 5, 15))
         self._now_ms = 1_800_000_000_000
         self._messages: dict[bytes, Message] = {}  # by body
+        self._is_paused = False
         for lease in LEASES:
             self._apply(LeaseGrant(lease, 60))
 
     def step(self) -> None:
         self._now_ms += self._rng.choice((0, 0, 1, 10))
-        steps = (self._enqueue, self._claim, self._settle, self._cancel, self._kill_worker)
-        self._rng.choices(steps, (8, 6, 6, 4, 1))[0]()
+        steps = (
+            self._enqueue,
+            self._claim,
+            self._settle,
+            self._cancel,
+            self._kill_worker,
+            self._pause_or_resume,
+        )
+        self._rng.choices(steps, (8, 6, 6, 4, 1, 2))[0]()
         self._check_keys()
 
     def _enqueue(self) -> None:
@@ -87,6 +96,8 @@ class Model:
         claim = Claim(QUEUE, rng.choice((0, 1, 1, 3, 250)), rng.choice(LEASES), limit)
         due = [one.priority for one in self._in(Phase.WAITING) if one.due_ms <= self._now_ms]
         slots = claim.count if limit is None else max(0, limit - taken)
+        if self._is_paused:
+            limit = slots = 0
         expected = sorted(due, reverse=True)[: min(claim.count, slots)]
         *_, rows, _, free_slots = self._apply(claim)
         found = [self._messages[body].priority for *_, body in rows]
@@ -116,6 +127,11 @@ class Model:
         _expect(f"the cancellation of {message}", is_cancelled, message.phase is Phase.WAITING)
         if is_cancelled:
             message.phase = Phase.DELETED
+
+    def _pause_or_resume(self) -> None:
+        self._is_paused = self._rng.random() < PAUSED_SHARE
+        key = QUEUE + PAUSED
+        self._apply(schema.put(key, b"") if self._is_paused else schema.delete_range(key))
 
     def _kill_worker(self) -> None:
         lease = self._rng.choice(LEASES)

@@ -78,6 +78,8 @@ def draw(seed: int | str, *, engine: str | None = None) -> Options:
     size = rng.choice((3, 3, 3, 3, 3, 5, 5, 4, 2, 1))
     bootstrap_kinds = BOOTSTRAPS if simulation.rng("bootstraps").random() < BOOTSTRAPS_SHARE else ()
     recipes = _recipes(simulation.rng("recipes"))
+    if "queue" in recipes and simulation.rng("queue operator").choice((False, True)):
+        recipes += ("operator",)
     options = Options(
         size=size,
         engine=engine or drawn_engine,

@@ -45,6 +45,7 @@ class Ledger:
         self.added_messages: set[str] = set()  # acknowledged
         self.attempts: defaultdict[str, list[Attempt]] = defaultdict(list)
         self.cancellations: dict[str, Literal["unknown", "in time", "too late"]] = {}
+        self.pauses: list[range] = []  # revisions at which the queue is known to have been paused
         self.adds_count = 0  # of the counter, with any outcome
         self.numbers: set[int] = set()
         self.places: dict[int, int] = {}  # of the acknowledged commands, from 1
@@ -97,6 +98,9 @@ class Ledger:
                 "is lost": not (copies[message] or done or cancellation in ("unknown", "in time")),
                 "has outlived its cancellation": cancellation == "in time"
                 and (copies[message] or any(one.is_confirmed for one in done)),
+                "was taken during a pause": any(
+                    attempt.fencing_token in pause for attempt in attempts for pause in self.pauses
+                ),
                 "is stored twice": copies[message] > 1,
                 "has returned after `done`": any(
                     one.is_confirmed and (copies[message] or one is not attempts[-1])
