@@ -3,6 +3,7 @@
     _elections/<name>/#failing   a FailureReport of a leader function; the key's version counts them
     _elections/<name>/#clock     a ClockReport of a scheduler (integrations/last_runs.py)
     _queues/<name>/#failing      a FailureReport of a worker (client/queues/streaks.py)
+    _queues/<name>/#retrying     the ID of a message that has failed unusually often
 
 Each key has a TTL, and is written again while its problem lasts. It therefore disappears when the
 problem or the process does. Reports are sent in the background and errors are ignored, so that they

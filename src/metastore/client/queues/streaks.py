@@ -8,11 +8,13 @@ nothing until they amount to a finding.
 import math
 from weakref import WeakKeyDictionary
 
-from metastore.activity.queues import FAILING_KEY
+from metastore.activity.queues import FAILING_KEY, RETRYING_KEY
 from metastore.activity.reports import FailureReport, first_line
 from metastore.client import ops
+from metastore.client.arguments import TTL_MAX_S
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.queues.yielding import Yielding
+from metastore.transport.protocol.queue_keys import stored_id
 
 # So many messages must have kept failing for so long, which outlasts the usual rate limit window.
 MESSAGES_MIN, FAILING_S = 3, 60
@@ -31,6 +33,8 @@ class Streak:
 
     def __init__(self, prefix: bytes) -> None:
         self._key = prefix + FAILING_KEY
+        self._retrying_key = prefix + RETRYING_KEY
+        self._retry_reported_at = -math.inf
         self.yielding = Yielding()
         self._success_token = 0  # the highest fencing token of a message that has succeeded
         self._reported_at = self._reported_until = -math.inf
@@ -72,6 +76,15 @@ class Streak:
         is_lasting = len(self._ids) >= MESSAGES_MIN and now - self._began_at >= FAILING_S
         if is_lasting or self._dead_count >= DEAD_LETTERS_MIN:
             self._report(renewer, reason, min(math.ceil(delay_s or 0) + GRACE_S, TTL_S_MAX))
+
+    def report_retry(self, renewer: LeaseRenewer, message_id: str, delay_s: float) -> None:
+        """Names a message that has failed unusually often. A survey reads only a few delayed
+        messages, so scheduled ones could hide it for hours, until it becomes a dead letter."""
+        now = renewer.now()
+        if now >= self._retry_reported_at + REFRESH_S:
+            self._retry_reported_at = now
+            ttl_s = min(math.ceil(delay_s) + GRACE_S, TTL_MAX_S)
+            renewer.send_later(ops.put(self._retrying_key, stored_id(message_id), ttl_s=ttl_s))
 
     def _report(self, renewer: LeaseRenewer, reason: str, ttl_s: int) -> None:
         now = renewer.now()
