@@ -1,12 +1,16 @@
 # shop.py
 import os
+import time
 from contextlib import asynccontextmanager
 
 from fastapi import FastAPI, HTTPException
 
 import metastore
 
-store = metastore.aio.open("~/shop-store")  # outside the code, so it survives deployments
+# Keep the data out of the project's folder, which a deployment may replace.
+store = metastore.aio.open("~/shop-store")
+threaded_store = metastore.open("~/shop-store")  # the same data, for plain functions
+receipts = store.queue("receipts")
 
 
 async def fill_stock():
@@ -18,11 +22,18 @@ async def report(tick):
     print(f"{tick.time}: process {os.getpid()} reports {left} tickets", flush=True)
 
 
+def send_receipt(message):  # blocking work, so a plain function, which runs in a thread
+    threaded_store.put(f"receipts/{message.text}", "sending")
+    time.sleep(0.1)  # stands for a mail library
+    threaded_store.put(f"receipts/{message.text}", "sent")
+
+
 @asynccontextmanager
 async def lifespan(app):
     async with store:
         await store.once("fill-stock", fill_stock)  # the other workers wait for it
         store.every(5, report)  # runs in one worker
+        receipts.consume(send_receipt, concurrency=4)  # runs in every worker
         yield
 
 
@@ -36,4 +47,11 @@ async def sell():
         if left == 0:
             raise HTTPException(409, "sold out")
         await store.put("tickets", json=left - 1)
+    await receipts.put(str(left))
     return {"ticket": left}
+
+
+@app.get("/receipts/{ticket}")
+async def receipt(ticket: int):
+    progress = await store.get(f"receipts/{ticket}")
+    return {"progress": progress.text if progress else "not started"}

@@ -15,3 +15,10 @@ def test_a_report_comes_every_five_seconds(metastore_clock, capsys):
     with TestClient(app):
         metastore_clock.advance(15)
     assert capsys.readouterr().out.count("reports 100 tickets") == 3
+
+
+def test_a_receipt_is_sent_in_the_background(metastore_clock):
+    with TestClient(app) as client:
+        client.post("/tickets")
+        metastore_clock.advance(1)  # also waits for the consumer
+        assert client.get("/receipts/100").json() == {"progress": "sent"}

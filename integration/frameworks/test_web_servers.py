@@ -287,12 +287,12 @@ def test_a_development_server_without_a_reloader_runs_the_job_itself(
     assert shop.start(server) == shop.reports()[0].pid
 
 
-@pytest.mark.parametrize("framework", ["flask", "fastapi"])
-def test_the_tests_of_an_example_pass_with_pytest(shop: Shop, framework: str) -> None:
+@pytest.mark.parametrize(("framework", "count"), [("flask", 2), ("fastapi", 3)])
+def test_the_tests_of_an_example_pass_with_pytest(shop: Shop, framework: str, count: int) -> None:
     shop.write(framework, job="every(5, report)")
     shop.append("pytest.ini", "[pytest]")  # the folder can be below our own settings
     output = shop.run_tests("-m pytest --disable-plugin-autoload -p metastore --metastore-nodes 1")
-    assert "2 passed" in output, output
+    assert f"{count} passed" in output, output
 
 
 # Django imports the models before its test runner.

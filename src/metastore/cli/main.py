@@ -35,10 +35,7 @@ SECTIONS = {
             "activity.jobs:jobs",
             "List jobs and their results; run, pause or remove a job.",
         ),
-        "queues": (
-            "activity.queues:queues",
-            "List or pause queues; find, retry or delete messages.",
-        ),
+        "queues": ("activity.queues:queues", "List or pause queues, and manage their messages."),
         "locks": ("activity.locks:locks", "Show who holds each lock, and who is waiting."),
         "dashboard": ("cluster.dashboard:dashboard", "Show keys, jobs and nodes in a browser."),
         "stop": ("folder:stop", "Stop a folder's node (see --dir)."),
