@@ -64,6 +64,15 @@ def test_a_queue_keeps_its_messages_until_it_expires_and_then_leaves_nothing(
     assert keys_of(store) == []
 
 
+def test_a_paused_queue_does_not_expire(connect: Connect, store: Client) -> None:
+    declare(connect, expires=600)
+    broadcast(connect)
+    store.queue("server").pause()
+    store.delete(USED)
+    broadcast(connect)
+    assert (store.queue("server").count(), store.queue("server").resume()) == (2, True)
+
+
 def test_a_consumer_renews_its_queue_and_restores_its_binding(
     connect: Connect, store: Client
 ) -> None:

@@ -66,7 +66,7 @@ def job_of(client: Client, name: str = "") -> JobInfo:
     """Returns the job with this name, or the only one."""
 
     def find() -> list[JobInfo]:
-        return [job for job in client.activity().jobs if name in ("", job.name.decode())]
+        return [job for job in client.activity().jobs if name in ("", job.name)]
 
     (job,) = eventually("the job is stored", find)
     return job

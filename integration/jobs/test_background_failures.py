@@ -56,7 +56,7 @@ def test_a_leader_function_that_keeps_raising_is_a_finding_until_it_stops(
     with first.namespace("shop/").lead_in_background("feed", lambda _: int("url")):
         (finding,) = eventually("it is found", lambda: second.activity().findings, WAIT_S)
         (election,) = read_locks(second, b"shop/feed")
-    assert (finding.namespace, finding.name, finding.rule) == (b"shop/", b"feed", "leader_failing")
+    assert (finding.namespace, finding.name, finding.rule) == ("shop/", "feed", "leader_failing")
     assert "ValueError" in finding.text
     assert [one.rule for one in judge_lock(election, datetime.now(UTC))] == ["leader_failing"]
     eventually("no key is left", lambda: not second.range("", prefix=True), WAIT_S)

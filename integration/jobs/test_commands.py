@@ -75,7 +75,16 @@ def test_dead_letters_are_shown_requeued_and_discarded(node: LocalCluster, first
         with pytest.raises(KeyError), queue.take():
             raise KeyError(name)
     listed = command(node, "queues", code=1)
-    assert listed.stdout.splitlines()[1].split() == ["shop/mails", "0", "0", "0", "3", "-", "0"]
+    assert listed.stdout.splitlines()[1].split() == [
+        "shop/mails",
+        "0",
+        "0",
+        "0",
+        "3",
+        "-",
+        "0",
+        "active",
+    ]
     assert "has 3 dead letters" in listed.stderr
     assert command(node, "queues", "shop/mails", code=1).stdout.count("raise KeyError(name)") == 1
     shown = json.loads(command(node, "queues", "shop/mails", "-o", "json", code=1).stdout)

@@ -262,7 +262,7 @@ def test_an_exception_ends_the_tick_and_is_logged_and_stored(
     with first.every(PERIOD_S, send_reports):
         assert runs.wait_for(2).attempt == 1
     job = job_of(first)
-    assert (job.name, job.last_run.outcome) == (b"send_reports", "failed")
+    assert (job.name, job.last_run.outcome) == ("send_reports", "failed")
     assert job.last_run.error == f"{type(error).__name__}: no report"
     assert caplog.records[0].exc_info[1] is error
 
@@ -409,7 +409,7 @@ def test_a_job_without_permission_reports_it_and_runs_in_a_permitted_namespace(
             shop.close()  # ends no job
             runs.wait_for(1)
             found = [(job.namespace, job.name) for job in operator.activity().jobs]
-            assert found == [(b"shop/", b"job"), (b"shop/", b"migration")]
+            assert found == [("shop/", "job"), ("shop/", "migration")]
             assert len(shop.activity().jobs) == 2
 
 

@@ -16,6 +16,7 @@ from metastore.node.monitoring.metrics_server import metrics_text
 from metastore.node.tests.sole_node import Bench
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import Claim, Enqueue, LeaseGrant, prefix_end
+from metastore.transport.protocol.queue_keys import PAUSED
 
 MESSAGES, AGE = "metastore_queue_messages", "metastore_queue_oldest_ready_age_seconds"
 OMITTED = "metastore_queues_omitted"
@@ -109,7 +110,7 @@ def test_the_longest_queues_are_shown_and_the_others_are_counted(
     bench.do(add(), add(), add(queue_prefix(b"", b"z")))
     samples = refreshed(bench)
     assert counts(samples) == (2, 0, 0, 0)
-    assert (len(samples), samples[OMITTED,]) == (3 * 5 + 1, 9)
+    assert (len(samples), samples[OMITTED,]) == (3 * 6 + 1, 9)
 
 
 def test_any_names_get_distinct_labels(bench: Bench) -> None:
@@ -162,3 +163,10 @@ def test_a_long_count_pauses_for_writes_and_is_not_repeated(
     bench.do(schema.delete_range(MAILS, prefix_end(MAILS)))
     assert counts(refreshed(bench)) == (0, 0, 0, 0)
     assert not records._counts._counts, "writes no longer pay for the cached count"
+
+
+def test_a_pause_is_shown_even_in_an_empty_queue(bench: Bench) -> None:
+    bench.do(schema.put(MAILS + PAUSED, b""))
+    assert refreshed(bench)["metastore_queue_paused", "", "mails"] == 1
+    bench.do(schema.delete_range(MAILS + PAUSED))
+    assert refreshed(bench)["metastore_queue_paused", "", "mails"] == 0

@@ -85,14 +85,14 @@ def test_each_problem_of_a_job_has_its_finding(simulated: SimulatedCluster) -> N
     put_job(client, "_jobs/every/year 10000", next_tick_ms=10**18)
     findings = Counting(client).activity().findings
     assert [(one.name, one.rule) for one in findings] == [
-        (b"ahead", "job_waiting_for_clock"),
-        (b"crashed", "job_without_process"),
-        (b"failing", "job_failing"),
-        (b"hanging", "job_hanging"),
-        (b"overdue", "job_overdue"),
-        (b"raised", "job_failing"),
-        (b"stopped", "job_without_process"),
-        (b"stuck", "job_hanging"),
+        ("ahead", "job_waiting_for_clock"),
+        ("crashed", "job_without_process"),
+        ("failing", "job_failing"),
+        ("hanging", "job_hanging"),
+        ("overdue", "job_overdue"),
+        ("raised", "job_failing"),
+        ("stopped", "job_without_process"),
+        ("stuck", "job_hanging"),
     ]
     assert findings[2].text == "the job 'failing' has failed 2 times in a row (KeyError: 1)"
 
@@ -113,10 +113,10 @@ def test_a_queue_has_a_backlog_only_if_a_due_message_waits(simulated: SimulatedC
     }.items():
         client.batch([ops.put(b"_queues/%s/#%s" % (name, key), "0") for key in keys])
     assert [(one.name, one.rule) for one in Counting(client).activity().findings] == [
-        (b"dead", "queue_dead_letters"),
-        (b"due", "queue_backlog"),
-        (b"old", "queue_backlog"),
-        (b"starved", "queue_backlog"),
+        ("dead", "queue_dead_letters"),
+        ("due", "queue_backlog"),
+        ("old", "queue_backlog"),
+        ("starved", "queue_backlog"),
     ]
 
 
@@ -156,7 +156,7 @@ def test_a_taken_message_hangs_only_after_the_limit_of_its_consumer(
         client.put(prefix + b"consumers/1-1@consumer,web,9,1", record.encode(), lease=consumer)
         client.put(prefix + b"taken/" + place, str(NOW_MS - 10 * MINUTE_MS), lease=holder)
     (finding,) = Counting(client).activity().findings
-    assert (finding.name, finding.rule) == (b"hung", "queue_hanging")
+    assert (finding.name, finding.rule) == ("hung", "queue_hanging")
     assert "message 7 running for 10 min" in finding.text
     assert "web:9" in finding.text
 
@@ -180,10 +180,10 @@ def test_the_advice_for_a_backlog_names_a_limit_that_is_reached(
 
 def test_a_message_that_returns_without_end_is_found(simulated: SimulatedCluster) -> None:
     client = simulated.client()
-    for name, claims in ((b"again", "12"), (b"usual", "10")):
+    for name, claims in ((b"again", "10"), (b"usual", "9")):
         client.put(b"_queues/%s/#%s" % (name, ready_key(ID, NOW_MS)), claims)
     (finding,) = Counting(client).activity().findings
-    assert (finding.name, finding.rule) == (b"again", "queue_failing")
+    assert (finding.name, finding.rule) == ("again", "queue_failing")
 
 
 @pytest.mark.parametrize("prefix", [b"", b"feed"])
@@ -221,7 +221,7 @@ def test_namespaces_are_found_between_large_folders(
         put_many(client, pattern, 500)
     reads = Counting(client)
     large = reads.activity()
-    assert [job.namespace.decode() for job in large.jobs] == namespaces
+    assert [job.namespace for job in large.jobs] == namespaces
     assert (large.jobs, small.omissions, len(large.omissions)) == (small.jobs, (), 1)
     assert reads.keys_count < 400
 
@@ -238,7 +238,7 @@ def test_many_messages_and_finished_jobs_are_skipped(
     client.put(b"_queues/b/#dead/" + ID, "")
     reads = Counting(client)
     found = reads.activity()
-    assert [one.name for one in found.findings] == [b"z", b"b"]
+    assert [one.name for one in found.findings] == ["z", "b"]
     assert (found.queues[0].ready_count, len(found.omissions)) == (1000, 1)
     assert reads.keys_count < 400
 
@@ -251,7 +251,7 @@ def test_a_job_whose_processes_were_not_read_is_left_out(
     for name in "abc":
         put_job(client, f"_jobs/every/{name}")
     found = Counting(client).activity()
-    assert ([job.name for job in found.jobs], found.findings) == ([b"a", b"b"], ())
+    assert ([job.name for job in found.jobs], found.findings) == (["a", "b"], ())
     assert found.omissions
 
 
@@ -261,7 +261,7 @@ def test_a_key_that_repeats_the_folder_of_queues_hides_no_other_namespace(
     client = simulated.client()
     client.put(("a/" + "_queues/" * KEY_BYTES_MAX)[:KEY_BYTES_MAX], "")
     put_job(client, "b/_jobs/every/job", has_process=False)
-    assert [job.namespace for job in Counting(client).activity().jobs] == [b"b/"]
+    assert [job.namespace for job in Counting(client).activity().jobs] == ["b/"]
 
 
 def test_forged_records_give_short_findings(simulated: SimulatedCluster) -> None:
