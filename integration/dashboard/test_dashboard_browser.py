@@ -435,7 +435,7 @@ def test_a_queue_is_paused_and_its_messages_are_found_retried_and_cancelled(
 
     with one_node.client() as client:
         hooks = client.namespace("calls/").queue(b"hooks\xff", retry_delay_s=900)
-        body = SCRIPT + "é" * 3000
+        body = "." + "é" * 3000 + SCRIPT  # a list cuts it within a character
         ids = [hooks.put(text) for text in (body, *map(str, range(24)))]
         for message in hooks.take_many(25):
             message.fail("HTTP 503")

@@ -35,27 +35,23 @@ from metastore.transport.protocol.queue_keys import public_id
 NAMES_SHOWN = 20  # after a name that looks like a typo
 
 
-class MessageId(click.ParamType):
-    """Checks an ID before any message is changed."""
+def _checked_id(given: str) -> str:
+    try:
+        return public_id(to_message_id(given))
+    except InvalidRequest as error:
+        raise click.BadParameter(str(error)) from None
 
-    name = "ID"
 
-    def __init__(self, *, allows_all: bool = False) -> None:
-        self._allows_all = allows_all
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        if value == ALL and self._allows_all:
-            return ALL
-        try:
-            return public_id(to_message_id(value))
-        except InvalidRequest as error:
-            self.fail(str(error), param, ctx)
+def _checked_id_or_all(given: str) -> str:
+    return ALL if given == ALL else _checked_id(given)
 
 
 def _ids_option(name: str, text: str, *, allows_all: bool = True) -> Callable[[Any], Any]:
+    """Declares an option whose IDs are all checked before any message is changed."""
     return click.option(
         name,
-        type=MessageId(allows_all=allows_all),
+        type=_checked_id_or_all if allows_all else _checked_id,
+        metavar="ID",
         multiple=True,
         callback=lambda _ctx, _param, ids: tuple(dict.fromkeys(ids)),
         help=f"{text} Repeatable.",
@@ -72,7 +68,10 @@ def _ids_option(name: str, text: str, *, allows_all: bool = True) -> Callable[[A
 )
 @click.option("--resume", is_flag=True, help="Resume the paused queue NAME.")
 @click.option(
-    "--message", type=MessageId(), help="Show this message, with its failures and its whole body."
+    "--message",
+    type=_checked_id,
+    metavar="ID",
+    help="Show this message, with its failures and its whole body.",
 )
 @click.option(
     "--state",
