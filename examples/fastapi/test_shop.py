@@ -20,5 +20,5 @@ def test_a_report_comes_every_five_seconds(metastore_clock, capsys):
 def test_a_receipt_is_sent_in_the_background(metastore_clock):
     with TestClient(app) as client:
         client.post("/tickets")
-        metastore_clock.advance(1)  # also waits for the consumer
+        metastore_clock.drain()  # waits for the consumer
         assert client.get("/receipts/100").json() == {"progress": "sent"}

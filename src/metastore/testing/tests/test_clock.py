@@ -175,3 +175,18 @@ def test_a_coroutine_runs_in_the_loop_of_the_test(
 def test_a_clock_refuses_to_work_beside_real_stores() -> None:
     with pytest.raises(ClientMisused, match="real store"), Clock():
         pass
+
+
+def test_time_passes_in_a_paused_queue_without_a_delivery(
+    metastore_store: Client, metastore_clock: Clock
+) -> None:
+    seen: list[str] = []
+    queue = metastore_store.queue("mails")
+    queue.pause()
+    queue.consume(lambda message: seen.append(message.text))
+    queue.put("reminder", delay_s=60)
+    metastore_clock.advance(3600)
+    assert seen == []
+    queue.resume()
+    metastore_clock.drain()
+    assert seen == ["reminder"]
