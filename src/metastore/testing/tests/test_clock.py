@@ -177,6 +177,7 @@ def test_a_clock_refuses_to_work_beside_real_stores() -> None:
         pass
 
 
+@pytest.mark.extended
 def test_time_passes_in_a_paused_queue_without_a_delivery(
     metastore_store: Client, metastore_clock: Clock
 ) -> None:
