@@ -112,7 +112,7 @@ def test_the_failure_of_the_prefetcher_is_logged_and_cannot_be_ignored(
     def refuse(*_: Any, **__: Any) -> None:
         raise InvalidRequest("the claim is refused")
 
-    monkeypatch.setattr(Taker, "take", refuse)
+    monkeypatch.setattr(Taker, "take_from", refuse)
     with idle.connection() as connection:
         kombu.Consumer(connection, [kombu.Queue("celery")], on_message=print).consume()
         for timeout_s in (WAIT_S, 0):
