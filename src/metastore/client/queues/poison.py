@@ -75,7 +75,7 @@ class Isolation:
         return ended
 
     def _after_last_failure(self, message: ClaimedMessage) -> Ended:
-        """Returns the ending that records the failure, and lets the message wait or die."""
+        """Returns the ending that records the failure, for a retry or a dead letter."""
         return message.end_unstarted()
 
     def _endangers_last_attempt(
@@ -85,7 +85,7 @@ class Isolation:
 
 
 class StrictIsolation(Isolation):
-    """Isolation for queues without `max_attempts`, where only a poison message may die.
+    """Isolation for queues without `max_attempts`, where only poison becomes a dead letter.
 
     A message becomes a dead letter after `interruptions_max` interruptions. Its last attempt
     overlaps no other message, however long either of them takes.
