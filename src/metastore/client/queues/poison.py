@@ -38,7 +38,7 @@ class Isolation:
             return free
         if self._now() >= self.alone_until:
             self._overdue.update(running)
-        return min(free, 1) if all(one in self._overdue for one in running) else 0
+        return min(free, 1) if all(message in self._overdue for message in running) else 0
 
     def set_aside(
         self,
@@ -70,8 +70,8 @@ class Isolation:
                 self.alone_until = self._now() + ALONE_S_MAX
                 if not is_alone:
                     ended.append(message.end(Ending.RELEASE))
-        for one in ended:
-            taken.remove(one.message)
+        for ended_claim in ended:
+            taken.remove(ended_claim.message)
         return ended
 
     def _after_last_failure(self, message: ClaimedMessage) -> Ended:
@@ -81,7 +81,7 @@ class Isolation:
     def _endangers_last_attempt(
         self, message: ClaimedMessage, running: Collection[ClaimedMessage], *, is_alone: bool
     ) -> bool:
-        return any(one.rules.is_last(one.attempts) for one in running)
+        return any(other.rules.is_last(other.attempts) for other in running)
 
 
 class StrictIsolation(Isolation):
@@ -96,7 +96,7 @@ class StrictIsolation(Isolation):
         self._interruptions_max = interruptions_max
 
     def capacity(self, free: int, running: Collection[ClaimedMessage]) -> int:
-        if self.alone_until is not None and any(self._is_last(one.past) for one in running):
+        if self.alone_until is not None and any(self._is_last(message.past) for message in running):
             return 0
         return super().capacity(free, running)
 

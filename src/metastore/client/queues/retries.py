@@ -90,17 +90,17 @@ class Failure(NamedTuple):
         if not isinstance(cause, BaseException):
             return cls(str(cause))
         errors = list(_leaves(cause))
-        finals = [one for one in errors if isinstance(one, DoNotRetry)]
-        retries = [one for one in errors if isinstance(one, RetryAfter)]
-        is_expected = all(isinstance(one, DoNotRetry | RetryAfter) for one in errors)
+        finals = [error for error in errors if isinstance(error, DoNotRetry)]
+        retries = [error for error in errors if isinstance(error, RetryAfter)]
+        is_expected = all(isinstance(error, DoNotRetry | RetryAfter) for error in errors)
         if finals:
             return cls(_reason(finals[0]), traceback_of(cause), True, None, is_expected)
         if not retries:
             return cls(reason_of(cause), traceback_of(cause))
-        longest = max(retries, key=lambda one: one._delay_s or 0)
+        longest = max(retries, key=lambda retry: retry._delay_s or 0)
         if is_expected:
             return cls(_reason(longest), delay_s=longest._delay_s, is_expected=True)
-        other = next(one for one in errors if not isinstance(one, RetryAfter))
+        other = next(error for error in errors if not isinstance(error, RetryAfter))
         return cls(reason_of(other), traceback_of(cause), delay_s=longest._delay_s)
 
 
