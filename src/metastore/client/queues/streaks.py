@@ -17,7 +17,8 @@ from metastore.client.queues.yielding import Yielding
 from metastore.transport.protocol.queue_keys import stored_id
 
 # So many messages must have kept failing for so long, which outlasts the usual rate limit window.
-MESSAGES_MIN, FAILING_S = 3, 60
+MESSAGES_MIN = 3
+FAILING_S = 60
 DEAD_LETTERS_MIN = 5  # they are final, so there is nothing to wait for
 GRACE_S = 60  # a report lasts this much longer than the wait for the next retry
 TTL_S_MAX = 600
@@ -37,13 +38,16 @@ class Streak:
         self._retry_reported_at = -math.inf
         self.yielding = Yielding()
         self._success_token = 0  # the highest fencing token of a message that has succeeded
-        self._reported_at = self._reported_until = -math.inf
+        self._reported_at = -math.inf
+        self._reported_until = -math.inf
         self._reset()
 
     def _reset(self) -> None:
         self._ids: set[str] = set()
-        self._attempts_count = self._dead_count = 0
-        self._began_at = self._lapses_at = -math.inf
+        self._attempts_count = 0
+        self._dead_count = 0
+        self._began_at = -math.inf
+        self._lapses_at = -math.inf
 
     def succeed(self, renewer: LeaseRenewer, fencing_token: int) -> None:
         self._success_token = max(self._success_token, fencing_token)
@@ -91,9 +95,11 @@ class Streak:
         until = max(now + ttl_s, self._reported_until)  # an earlier retry can be due later
         if now < self._reported_at + REFRESH_S and until < self._reported_until + REFRESH_S:
             return
-        self._reported_at, self._reported_until = now, until
+        self._reported_at = now
+        self._reported_until = until
         host, pid = renewer.environment.process()
-        error, count = first_line(reason), self._attempts_count
+        error = first_line(reason)
+        count = self._attempts_count
         report = FailureReport(host=host, pid=pid, error=error, count=count)
         renewer.send_later(ops.put(self._key, report.encode(), ttl_s=round(until - now)))
 
