@@ -13,8 +13,6 @@ from metastore.transport.protocol.administration import EVENT
 
 # Events of the core that are logged for operators: the event name and the fields of each line.
 _FOR_OPERATORS = {EventKind.SNAPSHOT_RESTORED: ("snapshot received", ("index", "term"))}
-# Fields of events that need another name, because each log line already has a field of that name.
-_RENAMED = {"event": "event_name", "level": "event_level", "kind": "event_kind"}
 
 
 class Logger:
@@ -61,13 +59,13 @@ def core_tracer(logger: Logger, level_name: str) -> Tracer:
             event, names = event_and_names
             logger.info(event, **{name: fields[name] for name in names})
         elif is_debug:
-            details = {_RENAMED.get(name, name): _plain(value) for name, value in fields.items()}
-            logger.debug(kind.describe(fields), kind=kind.name.lower(), **details)
+            details = {name: _plain(value) for name, value in fields.items()}
+            logger.debug(kind.value, **details)
 
     return trace
 
 
 def _plain(value: object) -> object:
-    """Returns numbers, flags and texts unchanged, and other values, such as a configuration, as
-    text."""
-    return value if isinstance(value, int | float | str | None) else str(value)
+    """Returns numbers, flags, texts and lists unchanged, and other values, such as a
+    configuration, as text."""
+    return value if isinstance(value, int | float | str | list | None) else str(value)

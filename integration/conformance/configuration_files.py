@@ -1,7 +1,8 @@
 """Runs confchange files against the configuration changes of changes.py, without a Raft core."""
 
 from integration.conformance.datadriven import Directive
-from integration.conformance.text import parse_operations
+from integration.conformance.sentences import REFUSALS
+from integration.conformance.text import describe_members, describe_progress, parse_operations
 from metastore.node.raft.changes import Changer, ChangeRefused
 from metastore.node.raft.configuration import Configuration
 from metastore.node.raft.model import NO_LIMIT
@@ -38,8 +39,11 @@ class ConfigurationRunner:
             else:
                 return "unknown command"
         except ChangeRefused as refusal:
-            return f"{refusal}\n"
+            return f"{REFUSALS[refusal.reason]}\n"
         self._configuration, self._progress = result
-        lines = [str(self._configuration)]
-        lines += [f"{node_id}: {progress}" for node_id, progress in sorted(self._progress.items())]
+        lines = [describe_members(self._configuration)]
+        lines += [
+            f"{node_id}: {describe_progress(progress)}"
+            for node_id, progress in sorted(self._progress.items())
+        ]
         return "\n".join(lines)

@@ -18,6 +18,7 @@ from integration.conformance.environment import (
     find_nodes,
     level_named,
 )
+from integration.conformance.sentences import ERRORS
 from integration.conformance.text import describe_message, describe_ready
 from metastore.node.raft.messages import Message, StorageAppend, StorageApply
 from metastore.node.raft.model import RaftError
@@ -122,7 +123,7 @@ def _deliver(env: Environment, node: Node, name: str | None) -> int:
         try:
             node.core.step(message)
         except RaftError as error:
-            env.output.write(f"{error}\n")
+            env.output.write(f"{ERRORS[type(error)]}\n")
     return len(messages)
 
 

@@ -11,8 +11,10 @@ from contextlib import contextmanager
 from typing import Any
 
 from integration.conformance.datadriven import Directive
+from integration.conformance.sentences import Level, describe_event
+from integration.conformance.text import MESSAGE_NAMES
 from metastore.node.raft.config import RaftConfig
-from metastore.node.raft.events import EventKind, Level
+from metastore.node.raft.events import EventKind
 from metastore.node.raft.messages import Message, StorageAppend, StorageApply
 from metastore.node.raft.model import (
     APPEND_THREAD,
@@ -115,11 +117,11 @@ class Environment:
         self.nodes: list[Node] = []
         self.messages: deque[Message] = deque()
 
-    def trace(self, kind: EventKind, fields: dict[str, Any]) -> None:
+    def trace(self, node_id: int, kind: EventKind, fields: dict[str, Any]) -> None:
         # The reasons for dropped messages help engineers, but the expected output does not contain
         # them.
-        if kind is not EventKind.DROPPED and self.output.level <= kind.level:
-            self.output.log(kind.level, kind.describe(fields))
+        if kind is not EventKind.DROPPED:
+            self.output.log(*describe_event(node_id, kind, fields))
 
     def take_messages(self, to: int, name: str | None, keep_local: bool) -> list[Message]:
         """Removes and returns the messages in flight to a node, in order. With `name`, only
@@ -128,7 +130,7 @@ class Environment:
         taken: list[Message] = []
         kept: deque[Message] = deque()
         for message in self.messages:
-            wanted = message.to == to and name in (None, message.name)
+            wanted = message.to == to and name in (None, MESSAGE_NAMES[message.name])
             if wanted and not (keep_local and _is_local(message)):
                 taken.append(message)
             else:

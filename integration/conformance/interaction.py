@@ -6,6 +6,7 @@ the core. The texts of refusals come from the core.
 
 import random
 from collections.abc import Callable
+from functools import partial
 
 from integration.conformance.datadriven import Directive
 from integration.conformance.driving import (
@@ -25,7 +26,14 @@ from integration.conformance.environment import (
     level_named,
     second_number,
 )
-from integration.conformance.text import ROLE_NAMES, describe_entry, describe_message, parse_change
+from integration.conformance.sentences import ERRORS
+from integration.conformance.text import (
+    ROLE_NAMES,
+    describe_entry,
+    describe_message,
+    describe_progress,
+    parse_change,
+)
 from metastore.node.raft.config import RaftConfig
 from metastore.node.raft.messages import ForgetLeader, InstallSnapshot
 from metastore.node.raft.model import NO_LIMIT, ConfigurationState, RaftError, RaftRole, Snapshot
@@ -88,7 +96,7 @@ def _config(
         disable_change_validation=directive.flag("disable-conf-change-validation"),
         step_down_on_removal=directive.flag("step-down-on-removal"),
         random=random.Random(node_id),
-        tracer=env.trace,
+        tracer=partial(env.trace, node_id),
     )
 
 
@@ -107,7 +115,9 @@ class InteractionRunner:
             if handler is None:
                 raise CommandFailed("unknown command")
             handler(self.env, directive)
-        except (CommandFailed, RaftError) as error:
+        except RaftError as error:
+            return output.take() + ERRORS[type(error)]
+        except CommandFailed as error:
             return output.take() + str(error)
         return output.take() or "ok"
 
@@ -218,7 +228,7 @@ def on_raft_state(env: Environment, directive: Directive) -> None:
 def on_status(env: Environment, directive: Directive) -> None:
     raft = first_node(env, directive).core.raft
     for node_id, progress in raft.tracker.progress.items() if raft.role is RaftRole.LEADER else ():
-        env.output.write(f"{node_id}: {progress}\n")
+        env.output.write(f"{node_id}: {describe_progress(progress)}\n")
 
 
 def on_compact(env: Environment, directive: Directive) -> None:

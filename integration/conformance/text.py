@@ -1,7 +1,7 @@
 """Formats entries, messages, snapshots and Ready as the conformance files show them.
 
-Also parses changes in their notation, `v1 l2 r3 u4`. The sender and the receiver of a message are
-hexadecimal. All other ids are decimal.
+Also parses changes in their notation, `v1 l2 r3 u4`. Ids are hexadecimal in `describe_endpoint` and
+`describe_members`, and otherwise decimal.
 """
 
 import unicodedata
@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 
 from integration.conformance.datadriven import Directive
 from metastore.node.raft import messages as m
+from metastore.node.raft.configuration import Configuration
 from metastore.node.raft.model import (
     APPEND_THREAD,
     APPLY_THREAD,
@@ -26,8 +27,35 @@ from metastore.node.raft.model import (
     SoftState,
     Transition,
 )
+from metastore.node.raft.progress import Progress
 from metastore.node.raft.ready import Ready
 
+MESSAGE_NAMES = {
+    "Campaign": "MsgHup",
+    "SendHeartbeats": "MsgBeat",
+    "CheckQuorum": "MsgCheckQuorum",
+    "Propose": "MsgProp",
+    "AppendEntries": "MsgApp",
+    "AppendEntriesReply": "MsgAppResp",
+    "RequestVote": "MsgVote",
+    "RequestPreVote": "MsgPreVote",
+    "RequestVoteReply": "MsgVoteResp",
+    "RequestPreVoteReply": "MsgPreVoteResp",
+    "InstallSnapshot": "MsgSnap",
+    "Heartbeat": "MsgHeartbeat",
+    "HeartbeatReply": "MsgHeartbeatResp",
+    "ReportUnreachable": "MsgUnreachable",
+    "ReportSnapshot": "MsgSnapStatus",
+    "TransferLeadership": "MsgTransferLeader",
+    "TimeoutNow": "MsgTimeoutNow",
+    "ForgetLeader": "MsgForgetLeader",
+    "ReadIndex": "MsgReadIndex",
+    "ReadIndexReply": "MsgReadIndexResp",
+    "StorageAppend": "MsgStorageAppend",
+    "StorageAppendReply": "MsgStorageAppendResp",
+    "StorageApply": "MsgStorageApply",
+    "StorageApplyReply": "MsgStorageApplyResp",
+}
 ROLE_NAMES = {
     RaftRole.FOLLOWER: "StateFollower",
     RaftRole.PRE_CANDIDATE: "StatePreCandidate",
@@ -109,6 +137,37 @@ def describe_configuration(state: ConfigurationState) -> str:
     )
 
 
+def describe_members(configuration: Configuration) -> str:
+    text = "voters=" + _hex(configuration.voters)
+    if configuration.is_joint:
+        text += "&&" + _hex(configuration.voters_outgoing)
+    if configuration.learners:
+        text += " learners=" + _hex(configuration.learners)
+    if configuration.learners_next:
+        text += " learners_next=" + _hex(configuration.learners_next)
+    return text + (" autoleave" if configuration.auto_leave else "")
+
+
+def _hex(ids: Iterable[int]) -> str:
+    return "(" + " ".join(f"{node_id:x}" for node_id in sorted(ids)) + ")"
+
+
+def describe_progress(progress: Progress) -> str:
+    parts = [f"{progress.state.value} match={progress.match_index} next={progress.next_index}"]
+    if progress.is_learner:
+        parts.append("learner")
+    if progress.is_paused:
+        parts.append("paused")
+    if progress.pending_snapshot:
+        parts.append(f"pendingSnap={progress.pending_snapshot}")
+    if not progress.recently_active:
+        parts.append("inactive")
+    if progress.inflights.count:
+        full = "[full]" if progress.inflights.is_full else ""
+        parts.append(f"inflight={progress.inflights.count}{full}")
+    return " ".join(parts)
+
+
 def describe_snapshot(snapshot: Snapshot) -> str:
     configuration = describe_configuration(snapshot.configuration)
     return f"Index:{snapshot.index} Term:{snapshot.term} ConfState:{configuration}"
@@ -125,7 +184,8 @@ def describe_message(message: m.Message, indent: str = "") -> str:
 
 
 def _message_parts(message: m.Message, indent: str) -> Iterator[str]:
-    yield f"{describe_endpoint(message.sender)}->{describe_endpoint(message.to)} {message.name} "
+    yield f"{describe_endpoint(message.sender)}->{describe_endpoint(message.to)} "
+    yield f"{MESSAGE_NAMES[message.name]} "
     state = getattr(message, "hard_state", None) or HardState()
     term = state.term if isinstance(message, m.StorageAppend) else message.term
     log_term, index = _log_position(message)

@@ -15,8 +15,9 @@
 config.py and events.py define the settings and the log events of the core. Tests check the
 conditions in invariants.py after each step.
 
-The core follows the design of etcd-io/raft (https://github.com/etcd-io/raft), and reproduces the
-output of its scenario files. These names correspond to each other:
+The core follows the design of etcd-io/raft (https://github.com/etcd-io/raft), and passes its
+scenario files, for which integration/conformance renders our events in its words. These names
+correspond to each other:
 
     etcd-io/raft                     here
     RawNode, Ready, Config           RaftCore, Ready, RaftConfig

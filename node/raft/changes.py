@@ -5,6 +5,7 @@ refused change has no effect. They take effect only when the caller installs the
 """
 
 from collections.abc import Iterable
+from enum import StrEnum
 
 from metastore.node.raft.configuration import Configuration
 from metastore.node.raft.model import (
@@ -21,9 +22,24 @@ from metastore.node.raft.progress import Inflights, Progress
 Outcome = tuple[Configuration, dict[int, Progress]]
 
 
+class ChangeRefusal(StrEnum):
+    """Why a configuration change is not possible."""
+
+    SIMPLE_WHILE_JOINT = "a simple change must wait until the joint configuration has ended"
+    SEVERAL_VOTERS = "changing several voters requires a joint configuration"
+    ALREADY_JOINT = "the previous joint configuration has not ended yet"
+    JOINT_WITHOUT_VOTERS = "the first voter must be added by a simple change"
+    NOT_JOINT = "there is no joint configuration to leave"
+    NO_VOTER_LEFT = "at least one voter must remain"
+    CHANGE_PENDING = "an earlier change may not be applied yet"
+
+
 class ChangeRefused(Exception):
-    """Raised if the change is not possible from the current configuration. The text contains the
-    reason."""
+    """Raised if the change is not possible from the current configuration."""
+
+    def __init__(self, reason: ChangeRefusal) -> None:
+        super().__init__(reason)
+        self.reason = reason
 
 
 class _Draft:
@@ -103,11 +119,11 @@ class Changer:
         overlap. Raises ChangeRefused if more than one voter changes, if no voter remains, or if the
         configuration is joint."""
         if self._configuration.is_joint:
-            raise ChangeRefused("can't apply simple config change in joint config")
+            raise ChangeRefused(ChangeRefusal.SIMPLE_WHILE_JOINT)
         draft = self._draft()
         self._apply(draft, changes)
         if len(draft.voters ^ self._configuration.voters) > 1:
-            raise ChangeRefused("more than one voter changed without entering joint config")
+            raise ChangeRefused(ChangeRefusal.SEVERAL_VOTERS)
         return draft.finish()
 
     def enter_joint(self, auto_leave: bool, changes: Iterable[Change]) -> Outcome:
@@ -115,9 +131,9 @@ class Changer:
         as the outgoing half. Raises ChangeRefused if the configuration is already joint, or if
         there is no voter before or after the changes."""
         if self._configuration.is_joint:
-            raise ChangeRefused("config is already joint")
+            raise ChangeRefused(ChangeRefusal.ALREADY_JOINT)
         if not self._configuration.voters:
-            raise ChangeRefused("can't make a zero-voter config joint")
+            raise ChangeRefused(ChangeRefusal.JOINT_WITHOUT_VOTERS)
         draft = self._draft()
         draft.outgoing = set(draft.voters)
         self._apply(draft, changes)
@@ -128,7 +144,7 @@ class Changer:
         """Removes the outgoing half of a joint configuration. Raises ChangeRefused if the
         configuration is not joint."""
         if not self._configuration.is_joint:
-            raise ChangeRefused("can't leave a non-joint config")
+            raise ChangeRefused(ChangeRefusal.NOT_JOINT)
         draft = self._draft()
         for node_id in draft.learners_next:
             draft.learners.add(node_id)
@@ -156,7 +172,7 @@ class Changer:
             elif change.type is ChangeType.REMOVE:
                 self._remove(draft, change.node_id)
         if not draft.voters:
-            raise ChangeRefused("removed all voters")
+            raise ChangeRefused(ChangeRefusal.NO_VOTER_LEFT)
 
     def _make_voter(self, draft: _Draft, node_id: int) -> None:
         draft.voters.add(node_id)

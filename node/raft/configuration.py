@@ -74,8 +74,8 @@ def joint_commit(
 _NOBODY: frozenset[int] = frozenset()
 
 
-def _hex(ids: Iterable[int]) -> str:
-    return "(" + " ".join(f"{node_id:x}" for node_id in sorted(ids)) + ")"
+def _listed(ids: Iterable[int]) -> str:
+    return "(" + " ".join(map(str, sorted(ids))) + ")"
 
 
 class Configuration(Struct, frozen=True):
@@ -119,14 +119,14 @@ class Configuration(Struct, frozen=True):
         )
 
     def __str__(self) -> str:
-        text = "voters=" + _hex(self.voters)
+        text = "voters=" + _listed(self.voters)
         if self.is_joint:
-            text += "&&" + _hex(self.voters_outgoing)
+            text += " voters_outgoing=" + _listed(self.voters_outgoing)
         if self.learners:
-            text += " learners=" + _hex(self.learners)
+            text += " learners=" + _listed(self.learners)
         if self.learners_next:
-            text += " learners_next=" + _hex(self.learners_next)
-        return text + (" autoleave" if self.auto_leave else "")
+            text += " learners_next=" + _listed(self.learners_next)
+        return text + (" auto_leave" if self.auto_leave else "")
 
 
 class Tracker:

@@ -1,10 +1,7 @@
 """Messages to other nodes, to the storage threads and to the node itself, one frozen class each.
 
-This module contains only values. `name` is the name of the message in the conformance files and in
-logs. Local messages are never sent over the network.
+This module contains only values. Local messages are never sent over the network.
 """
-
-from typing import ClassVar
 
 from msgspec import Struct
 
@@ -14,41 +11,37 @@ _NO_SNAPSHOT = Snapshot()
 
 
 class Message(Struct, frozen=True, kw_only=True):
-    name: ClassVar[str] = ""
     sender: int = NO_NODE
     to: int = NO_NODE
     term: int = 0
+
+    @property
+    def name(self) -> str:
+        """The type of the message, for logs and errors."""
+        return type(self).__name__
 
 
 class Campaign(Message, frozen=True, kw_only=True):
     """A local message that starts an election immediately."""
 
-    name: ClassVar[str] = "MsgHup"
-
 
 class SendHeartbeats(Message, frozen=True, kw_only=True):
     """A local message that makes the leader send its heartbeats."""
-
-    name: ClassVar[str] = "MsgBeat"
 
 
 class CheckQuorum(Message, frozen=True, kw_only=True):
     """A local message that makes the leader check whether a quorum has replied since the last
     check."""
 
-    name: ClassVar[str] = "MsgCheckQuorum"
-
 
 class Propose(Message, frozen=True, kw_only=True):
     """Entries that the leader must append. The `index` and `term` of the entries are not set yet.
     The `term` of this message stays 0. `sender` is 0 if this node made the proposal."""
 
-    name: ClassVar[str] = "MsgProp"
     entries: tuple[Entry, ...] = ()
 
 
 class AppendEntries(Message, frozen=True, kw_only=True):
-    name: ClassVar[str] = "MsgApp"
     prev_log_index: int = 0
     prev_log_term: int = 0
     entries: tuple[Entry, ...] = ()
@@ -61,7 +54,6 @@ class AppendEntriesReply(Message, frozen=True, kw_only=True):
     prev_log_index. `hint_index` and `hint_term` then name the last entry at which both logs may
     agree."""
 
-    name: ClassVar[str] = "MsgAppResp"
     index: int = 0
     rejected: bool = False
     hint_index: int = 0
@@ -69,31 +61,26 @@ class AppendEntriesReply(Message, frozen=True, kw_only=True):
 
 
 class RequestVote(Message, frozen=True, kw_only=True):
-    name: ClassVar[str] = "MsgVote"
     last_log_index: int = 0
     last_log_term: int = 0
     forced: bool = False  # true in a leadership transfer; voters then ignore the active leader
 
 
 class RequestPreVote(Message, frozen=True, kw_only=True):
-    name: ClassVar[str] = "MsgPreVote"
     last_log_index: int = 0
     last_log_term: int = 0
     forced: bool = False
 
 
 class RequestVoteReply(Message, frozen=True, kw_only=True):
-    name: ClassVar[str] = "MsgVoteResp"
     rejected: bool = False
 
 
 class RequestPreVoteReply(Message, frozen=True, kw_only=True):
-    name: ClassVar[str] = "MsgPreVoteResp"
     rejected: bool = False
 
 
 class InstallSnapshot(Message, frozen=True, kw_only=True):
-    name: ClassVar[str] = "MsgSnap"
     snapshot: Snapshot = _NO_SNAPSHOT
 
 
@@ -102,57 +89,46 @@ class Heartbeat(Message, frozen=True, kw_only=True):
     0 if no read needs a confirmation. The follower returns this number in its reply, which also
     confirms all earlier numbers. `successors` is the order of succession.py."""
 
-    name: ClassVar[str] = "MsgHeartbeat"
     commit_index: int = 0
     read_sequence: int = 0
     successors: tuple[int, ...] = ()
 
 
 class HeartbeatReply(Message, frozen=True, kw_only=True):
-    name: ClassVar[str] = "MsgHeartbeatResp"
     read_sequence: int = 0
 
 
 class ReportUnreachable(Message, frozen=True, kw_only=True):
     """A local report that the last message to the node `sender` was not delivered."""
 
-    name: ClassVar[str] = "MsgUnreachable"
-
 
 class ReportSnapshot(Message, frozen=True, kw_only=True):
     """A local report that the snapshot transfer to the node `sender` has ended. `rejected` is true
     if the transfer failed."""
 
-    name: ClassVar[str] = "MsgSnapStatus"
     rejected: bool = False
 
 
 class TransferLeadership(Message, frozen=True, kw_only=True):
     """A request to transfer leadership. `sender` is the id of the intended new leader."""
 
-    name: ClassVar[str] = "MsgTransferLeader"
-
 
 class TimeoutNow(Message, frozen=True, kw_only=True):
-    name: ClassVar[str] = "MsgTimeoutNow"
+    """Tells the target of a leadership transfer to start an election immediately."""
 
 
 class ForgetLeader(Message, frozen=True, kw_only=True):
     """Only for etcd's scenario files. A node uses succession.py."""
-
-    name: ClassVar[str] = "MsgForgetLeader"
 
 
 class ReadIndex(Message, frozen=True, kw_only=True):
     """A request for the read index of a linearizable read. `term` stays 0. `context` is chosen by
     the caller and identifies the read."""
 
-    name: ClassVar[str] = "MsgReadIndex"
     context: bytes = b""
 
 
 class ReadIndexReply(Message, frozen=True, kw_only=True):
-    name: ClassVar[str] = "MsgReadIndexResp"
     read_index: int = 0
     context: bytes = b""
 
@@ -162,7 +138,6 @@ class StorageAppend(Message, frozen=True, kw_only=True):
     durable, then the hard state. After that, the thread sends `responses`. `hard_state` is None if
     the hard state has not changed."""
 
-    name: ClassVar[str] = "MsgStorageAppend"
     entries: tuple[Entry, ...] = ()
     hard_state: HardState | None = None
     snapshot: Snapshot | None = None
@@ -174,20 +149,17 @@ class StorageAppendReply(Message, frozen=True, kw_only=True):
     `log_term`), all entries up to `index` are durable. `index` is 0 if the reply covers no
     entries."""
 
-    name: ClassVar[str] = "MsgStorageAppendResp"
     index: int = 0
     log_term: int = 0
     snapshot: Snapshot | None = None
 
 
 class StorageApply(Message, frozen=True, kw_only=True):
-    name: ClassVar[str] = "MsgStorageApply"
     entries: tuple[Entry, ...] = ()
     responses: tuple["Message", ...] = ()
 
 
 class StorageApplyReply(Message, frozen=True, kw_only=True):
-    name: ClassVar[str] = "MsgStorageApplyResp"
     entries: tuple[Entry, ...] = ()
 
 

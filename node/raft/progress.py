@@ -15,7 +15,7 @@ from metastore.node.raft.model import RaftFailed
 class ProgressState(Enum):
     """The mode in which the leader sends entries to a peer. PROBE sends one message per round trip,
     and REPLICATE sends messages in a pipeline. SNAPSHOT sends no entries until the peer has
-    received a snapshot."""
+    received a snapshot. The values are public, because the leader's status contains them."""
 
     PROBE = "StateProbe"
     REPLICATE = "StateReplicate"
@@ -190,16 +190,9 @@ class Progress(Struct):
         return replace(self, inflights=self.inflights.copy())
 
     def __str__(self) -> str:
-        parts = [f"{self.state.value} match={self.match_index} next={self.next_index}"]
-        if self.is_learner:
-            parts.append("learner")
-        if self.is_paused:
-            parts.append("paused")
-        if self.pending_snapshot:
-            parts.append(f"pendingSnap={self.pending_snapshot}")
-        if not self.recently_active:
-            parts.append("inactive")
-        if self.inflights.count:
-            full = "[full]" if self.inflights.is_full else ""
-            parts.append(f"inflight={self.inflights.count}{full}")
-        return " ".join(parts)
+        return (
+            f"{self.state.name.lower()} match_index={self.match_index} "
+            f"next_index={self.next_index} pending_snapshot={self.pending_snapshot} "
+            f"in_flight={self.inflights.count} paused={self.is_paused} "
+            f"active={self.recently_active} learner={self.is_learner}"
+        )

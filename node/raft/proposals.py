@@ -6,8 +6,8 @@ when its entry is applied, not when it is appended. At most one change is unappl
 
 from msgspec.structs import replace
 
-from metastore.node.raft.changes import Changer
-from metastore.node.raft.events import EventKind, describe_change
+from metastore.node.raft.changes import Changer, ChangeRefusal
+from metastore.node.raft.events import EventKind
 from metastore.node.raft.messages import Propose
 from metastore.node.raft.model import (
     NO_NODE,
@@ -87,9 +87,11 @@ def _checked(raft: RaftState, entries: tuple[Entry, ...]) -> tuple[tuple[Entry, 
         if reason and not raft.config.disable_change_validation:
             raft.emit(
                 EventKind.CHANGE_IGNORED,
-                change=describe_change(change),
+                change=change,
                 configuration=raft.configuration,
                 reason=reason,
+                pending_index=pending,
+                applied=raft.log.last_applied,
             )
             # Replace the change instead of dropping it. The proposer then detects the refusal when
             # the entry at this index is applied.
@@ -100,16 +102,17 @@ def _checked(raft: RaftState, entries: tuple[Entry, ...]) -> tuple[tuple[Entry, 
     return tuple(checked), pending
 
 
-def _reason_to_refuse(raft: RaftState, change: ConfigurationChange, pending: int) -> str:
-    """Returns why this change must not enter the log now, or "" if it may."""
-    applied = raft.log.last_applied
-    if pending > applied:
-        return f"possible unapplied conf change at index {pending} (applied to {applied})"
+def _reason_to_refuse(
+    raft: RaftState, change: ConfigurationChange, pending: int
+) -> ChangeRefusal | None:
+    """Returns why this change must not enter the log now, or None if it may."""
+    if pending > raft.log.last_applied:
+        return ChangeRefusal.CHANGE_PENDING
     if raft.configuration.is_joint and not change.is_leave_joint:
-        return "must transition out of joint config first"
+        return ChangeRefusal.ALREADY_JOINT
     if not raft.configuration.is_joint and change.is_leave_joint:
-        return "not in joint state; refusing empty conf change"
-    return ""
+        return ChangeRefusal.NOT_JOINT
+    return None
 
 
 def apply_change(raft: RaftState, change: ConfigurationChange) -> ConfigurationState:

@@ -38,10 +38,10 @@ def maybe_send_snapshot(raft: RaftState, to: int, progress: Progress) -> bool:
         index=snapshot.index,
         term=snapshot.term,
         to=to,
-        progress=str(progress),
+        progress=progress,
     )
     progress.become_snapshot(snapshot.index)
-    raft.emit(EventKind.REPLICATION_PAUSED, to=to, progress=str(progress))
+    raft.emit(EventKind.REPLICATION_PAUSED, to=to, progress=progress)
     raft.send(InstallSnapshot(sender=raft.id, to=to, term=raft.term, snapshot=snapshot))
     return True
 

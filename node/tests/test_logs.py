@@ -41,7 +41,7 @@ def json_lines(level: str, *events: tuple[EventKind, dict[str, Any]]) -> list[di
     return [json.loads(line) for line in stream.getvalue().splitlines()]
 
 
-LEADER = (EventKind.BECAME_LEADER, {"id": 26, "term": 3})
+LEADER = (EventKind.BECAME_LEADER, {"term": 3})
 
 
 def test_an_event_of_the_raft_core_is_logged_at_level_debug_with_its_fields() -> None:
@@ -49,25 +49,22 @@ def test_an_event_of_the_raft_core_is_logged_at_level_debug_with_its_fields() ->
     (line,) = json_lines("debug", LEADER)
     assert line.pop("timestamp")
     assert line == {
-        "event": "1a became leader at term 3",
+        "event": "became leader",
         "level": "debug",
-        "kind": "became_leader",
         "node_id": 1,
-        "id": 26,
         "term": 3,
     }
 
 
 def test_a_field_with_an_object_as_its_value_is_logged_as_text() -> None:
     configuration = Configuration(voters=frozenset((1, 2)))
-    fields = {"id": 1, "configuration": configuration}
+    fields = {"configuration": configuration}
     (line,) = json_lines("debug", (EventKind.CONFIGURATION_SWITCHED, fields))
     assert line["configuration"] == str(configuration)
-    assert line["id"] == 1
 
 
 def test_a_received_snapshot_is_logged_at_level_info() -> None:
-    fields = {"id": 1, "commit": 9, "last_index": 9, "last_term": 2, "index": 9, "term": 2}
+    fields = {"commit": 9, "last_index": 9, "last_term": 2, "index": 9, "term": 2}
     (line,) = json_lines("info", (EventKind.SNAPSHOT_RESTORED, fields))
     assert (line["event"], line["level"], line["index"]) == ("snapshot received", "info", 9)
     assert "last_index" not in line

@@ -24,7 +24,7 @@ VOTERS = ConfigurationState(voters=(1, 2))
 
 
 def names(kinds: frozenset[type[m.Message]]) -> list[type[m.Message]]:
-    return sorted(kinds, key=lambda kind: kind.name)
+    return sorted(kinds, key=lambda kind: kind.__name__)
 
 
 def looks(server: Server) -> object:
@@ -32,7 +32,7 @@ def looks(server: Server) -> object:
     return raft.hard_state, raft.soft_state, [str(peer) for peer in raft.tracker.progress.values()]
 
 
-@pytest.mark.parametrize("kind", names(LOCAL), ids=lambda kind: str(kind.name))
+@pytest.mark.parametrize("kind", names(LOCAL), ids=lambda kind: kind.__name__)
 @pytest.mark.parametrize("role", [RaftRole.FOLLOWER, RaftRole.LEADER])
 def test_a_local_message_from_outside_is_refused_and_changes_nothing(
     kind: type[m.Message], role: RaftRole
@@ -42,17 +42,17 @@ def test_a_local_message_from_outside_is_refused_and_changes_nothing(
     if role is RaftRole.LEADER:
         server.lead()
     before = looks(server)
-    with pytest.raises(LocalMessageRefused, match="cannot step raft local message"):
+    with pytest.raises(LocalMessageRefused, match="only valid locally"):
         server.core.step(kind(sender=2, to=1, term=server.core.term))
     assert looks(server) == before
     assert not server.core.has_ready()
 
 
-@pytest.mark.parametrize("kind", names(REPLIES), ids=lambda kind: str(kind.name))
+@pytest.mark.parametrize("kind", names(REPLIES), ids=lambda kind: kind.__name__)
 def test_a_reply_from_a_node_outside_the_configuration_is_refused(kind: type[m.Message]) -> None:
     server = Server(1)
     server.lead()
-    with pytest.raises(PeerNotFound, match="cannot step as peer not found"):
+    with pytest.raises(PeerNotFound, match="not a member"):
         server.core.step(kind(sender=9, to=1, term=5))
     assert (server.core.term, server.core.role) == (1, RaftRole.LEADER)
 

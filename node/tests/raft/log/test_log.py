@@ -172,10 +172,8 @@ def test_a_restored_snapshot_replaces_the_log_and_is_committed() -> None:
     assert log.unstable.has_next
     kind, fields = log.events[-1]
     assert kind is EventKind.RESTORE_STARTED
-    assert kind.describe(fields) == (
-        "log [committed=1, applied=0, applying=0, unstable.offset=3, unstable.offsetInProgress=3, "
-        "len(unstable.Entries)=2] starts to restore snapshot [index: 9, term: 3]"
-    )
+    assert (fields["index"], fields["term"]) == (9, 3)
+    assert (fields["commit"], fields["offset"], fields["count"]) == (1, 3, 2)  # of the old log
     log.unstable.accept_in_progress()
     assert not log.unstable.has_next
     log.unstable.stable_snapshot_to(9)

@@ -4,7 +4,13 @@ from random import Random
 
 import pytest
 
-from metastore.node.raft.changes import Changer, ChangeRefused, check_configuration, restore
+from metastore.node.raft.changes import (
+    Changer,
+    ChangeRefusal,
+    ChangeRefused,
+    check_configuration,
+    restore,
+)
 from metastore.node.raft.configuration import Configuration
 from metastore.node.raft.model import Change, ChangeType, ConfigurationState, RaftFailed
 from metastore.node.raft.progress import Inflights, Progress
@@ -45,16 +51,16 @@ def test_a_simple_change_alters_at_most_one_voter(
 @pytest.mark.parametrize(
     ("before", "change", "reason"),
     [
-        ("v1", "v2 v3", "more than one voter changed without entering joint config"),
-        ("v1 v2", "v3 r2", "more than one voter changed without entering joint config"),
-        ("v1", "r1", "removed all voters"),
-        ("v1 v2", "r1 r2", "removed all voters"),
-        ("v1", "l1", "removed all voters"),
-        ("", "l1", "removed all voters"),
+        ("v1", "v2 v3", ChangeRefusal.SEVERAL_VOTERS),
+        ("v1 v2", "v3 r2", ChangeRefusal.SEVERAL_VOTERS),
+        ("v1", "r1", ChangeRefusal.NO_VOTER_LEFT),
+        ("v1 v2", "r1 r2", ChangeRefusal.NO_VOTER_LEFT),
+        ("v1", "l1", ChangeRefusal.NO_VOTER_LEFT),
+        ("", "l1", ChangeRefusal.NO_VOTER_LEFT),
     ],
 )
 def test_a_refused_simple_change_states_the_reason_and_changes_nothing(
-    before: str, change: str, reason: str
+    before: str, change: str, reason: ChangeRefusal
 ) -> None:
     group = Group(before)
     text, tracked = str(group), {node: str(peer) for node, peer in group.progress.items()}
@@ -70,7 +76,10 @@ def test_a_new_peer_is_probed_at_the_last_index_and_counts_as_active(
     last_index: int, next_index: int
 ) -> None:
     peer = Group("v1", last_index).progress[1]
-    assert str(peer) == f"StateProbe match=0 next={next_index}"
+    assert str(peer) == (
+        f"probe match_index=0 next_index={next_index} pending_snapshot=0 in_flight=0 "
+        "paused=False active=True learner=False"
+    )
     assert peer.recently_active
 
 
@@ -86,7 +95,7 @@ def test_remaining_peers_keep_their_progress_during_a_change() -> None:
 
 def test_a_joint_change_keeps_the_old_voters_as_the_outgoing_half_until_it_is_left() -> None:
     group = Group("v1 v2 v3").enter("r1 v4 l5")
-    assert str(group) == "voters=(2 3 4)&&(1 2 3) learners=(5)"
+    assert str(group) == "voters=(2 3 4) voters_outgoing=(1 2 3) learners=(5)"
     assert list(group.progress) == [1, 2, 3, 4, 5]
     group.leave()
     assert str(group) == "voters=(2 3 4) learners=(5)"
@@ -95,7 +104,7 @@ def test_a_joint_change_keeps_the_old_voters_as_the_outgoing_half_until_it_is_le
 
 def test_a_voter_demoted_in_a_joint_change_becomes_a_learner_when_the_change_ends() -> None:
     group = Group("v1 v2").enter("l2")
-    assert str(group) == "voters=(1)&&(1 2) learners_next=(2)"
+    assert str(group) == "voters=(1) voters_outgoing=(1 2) learners_next=(2)"
     assert group.learners_tracked == []
     group.leave()
     assert str(group) == "voters=(1) learners=(2)"
@@ -105,10 +114,10 @@ def test_a_voter_demoted_in_a_joint_change_becomes_a_learner_when_the_change_end
 @pytest.mark.parametrize(
     ("change", "entered", "left"),
     [
-        ("l2 v2", "voters=(1 2)&&(1 2)", "voters=(1 2)"),
-        ("l2 r2", "voters=(1)&&(1 2)", "voters=(1)"),
-        ("r2 l2", "voters=(1)&&(1 2) learners_next=(2)", "voters=(1) learners=(2)"),
-        ("r2 v2", "voters=(1 2)&&(1 2)", "voters=(1 2)"),
+        ("l2 v2", "voters=(1 2) voters_outgoing=(1 2)", "voters=(1 2)"),
+        ("l2 r2", "voters=(1) voters_outgoing=(1 2)", "voters=(1)"),
+        ("r2 l2", "voters=(1) voters_outgoing=(1 2) learners_next=(2)", "voters=(1) learners=(2)"),
+        ("r2 v2", "voters=(1 2) voters_outgoing=(1 2)", "voters=(1 2)"),
     ],
 )
 def test_later_operations_on_a_node_override_earlier_ones(
@@ -121,24 +130,24 @@ def test_later_operations_on_a_node_override_earlier_ones(
 
 def test_auto_leave_is_cleared_when_a_joint_configuration_is_left() -> None:
     group = Group("v1").enter("v2", auto_leave=True)
-    assert str(group) == "voters=(1 2)&&(1) autoleave"
+    assert str(group) == "voters=(1 2) voters_outgoing=(1) auto_leave"
     assert str(group.leave()) == "voters=(1 2)"
 
 
 def test_a_joint_change_may_be_empty() -> None:
     group = Group("v1").enter("")
-    assert str(group) == "voters=(1)&&(1)"
+    assert str(group) == "voters=(1) voters_outgoing=(1)"
     assert str(group.leave()) == "voters=(1)"
 
 
 def test_an_impossible_joint_change_is_refused_with_its_reason() -> None:
     group = Group("v1").enter("v2")
     for attempt, reason in (
-        (lambda: group.simple("v3"), "can't apply simple config change in joint config"),
-        (lambda: group.enter("v3"), "config is already joint"),
-        (lambda: Group("v1").leave(), "can't leave a non-joint config"),
-        (lambda: Group().enter("v1"), "can't make a zero-voter config joint"),
-        (lambda: Group("v1").enter("r1"), "removed all voters"),
+        (lambda: group.simple("v3"), ChangeRefusal.SIMPLE_WHILE_JOINT),
+        (lambda: group.enter("v3"), ChangeRefusal.ALREADY_JOINT),
+        (lambda: Group("v1").leave(), ChangeRefusal.NOT_JOINT),
+        (lambda: Group().enter("v1"), ChangeRefusal.JOINT_WITHOUT_VOTERS),
+        (lambda: Group("v1").enter("r1"), ChangeRefusal.NO_VOTER_LEFT),
     ):
         with pytest.raises(ChangeRefused) as refused:
             attempt()

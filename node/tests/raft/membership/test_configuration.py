@@ -58,14 +58,14 @@ def tracker(members: Configuration, match: dict[int, int] | None = None) -> Trac
     [
         (configuration(()), "voters=()"),
         (configuration((3, 1, 2)), "voters=(1 2 3)"),
-        (configuration((1, 2, 3), (1,)), "voters=(1 2 3)&&(1)"),
+        (configuration((1, 2, 3), (1,)), "voters=(1 2 3) voters_outgoing=(1)"),
         (configuration((1,), learners=(4,)), "voters=(1) learners=(4)"),
         (
             configuration((2, 3), (1, 2), (4,), (1,), True),
-            "voters=(2 3)&&(1 2) learners=(4) learners_next=(1) autoleave",
+            "voters=(2 3) voters_outgoing=(1 2) learners=(4) learners_next=(1) auto_leave",
         ),
         # in hexadecimal, but ascending as numbers
-        (configuration((16, 9, 10)), "voters=(9 a 10)"),
+        (configuration((16, 9, 10)), "voters=(9 10 16)"),
     ],
 )
 def test_the_text_of_a_configuration_lists_all_its_members(

@@ -123,7 +123,7 @@ def test_a_voter_demoted_by_a_joint_change_counts_until_the_joint_configuration_
     network.catch_up()
     network.try_change(1, "l4 r3", transition=Transition.JOINT_EXPLICIT)
     network.catch_up()
-    assert network[1].members == "voters=(1 2)&&(1 2 3 4) learners_next=(4)"
+    assert network[1].members == "voters=(1 2) voters_outgoing=(1 2 3 4) learners_next=(4)"
     network.kill(3)
     network.partition((1, 2), (4,))  # the old half needs three of four
     network.try_propose(1, "needs 4")

@@ -199,7 +199,8 @@ def test_a_copy_of_a_progress_does_not_change_with_the_original() -> None:
     assert str(twin) == str(peer)
     peer.inflights.add(6, 1)
     peer.maybe_update(6)
-    assert str(twin) == "StateReplicate match=3 next=6 inflight=1"
+    assert twin.state is ProgressState.REPLICATE
+    assert (twin.match_index, twin.next_index, twin.inflights.count) == (3, 6, 1)
 
 
 @pytest.mark.parametrize(
