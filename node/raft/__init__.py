@@ -21,7 +21,7 @@ correspond to each other:
 
     etcd-io/raft                     here
     RawNode, Ready, Config           RaftCore, Ready, RaftConfig
-    raft, stepLeader and the like    Raft and RaftState, the table HANDLERS
+    raft, stepLeader and the like    Raft and ServerState, the table HANDLERS
     raftLog, unstable, Storage       RaftLog, Unstable, LogReader
     ProgressTracker, Progress        Tracker, Progress
     Changer, ConfChangeV2            Changer, ConfigurationChange

@@ -5,10 +5,10 @@ replication.py.
 """
 
 from metastore.node.raft.messages import Heartbeat, HeartbeatReply, SendHeartbeats
-from metastore.node.raft.state import RaftState
+from metastore.node.raft.state import ServerState
 
 
-def on_send_heartbeats(raft: RaftState, _message: SendHeartbeats) -> None:
+def on_send_heartbeats(raft: ServerState, _message: SendHeartbeats) -> None:
     """Sends heartbeats when the heartbeat timer has expired."""
     if not raft.config.check_quorum:
         return broadcast_heartbeats(raft)
@@ -16,14 +16,14 @@ def on_send_heartbeats(raft: RaftState, _message: SendHeartbeats) -> None:
     _broadcast(raft, raft.reads.sequence)  # with a number, the driver can measure the round trip
 
 
-def broadcast_heartbeats(raft: RaftState) -> None:
+def broadcast_heartbeats(raft: ServerState) -> None:
     """Sends a heartbeat to every other node in the configuration.
 
     The replies also confirm pending reads."""
     _broadcast(raft, raft.reads.sequence_to_confirm)
 
 
-def _broadcast(raft: RaftState, sequence: int) -> None:
+def _broadcast(raft: ServerState, sequence: int) -> None:
     commit_index = raft.log.commit_index
     for node in raft.tracker.ids:
         if node == raft.id:
@@ -45,7 +45,7 @@ def _broadcast(raft: RaftState, sequence: int) -> None:
         progress.sent_commit = commit
 
 
-def on_heartbeat(raft: RaftState, heartbeat: Heartbeat) -> None:
+def on_heartbeat(raft: ServerState, heartbeat: Heartbeat) -> None:
     """Updates the follower's commit index and replies to the leader.
 
     The caller has already recorded the sender as the leader."""

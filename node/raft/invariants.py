@@ -7,10 +7,10 @@ The checks only read the state, and raise RaftFailed if a condition is violated.
 from metastore.node.raft.changes import check_configuration
 from metastore.node.raft.model import NO_NODE, RaftRole, invariant
 from metastore.node.raft.progress import Progress, ProgressState
-from metastore.node.raft.state import RaftState
+from metastore.node.raft.state import ServerState
 
 
-def check_invariants(raft: RaftState) -> None:
+def check_invariants(raft: ServerState) -> None:
     """Raises RaftFailed if an invariant is violated. The error describes the first violation. The
     cost depends on the number of members, not on the length of the log."""
     _check_log(raft)
@@ -26,7 +26,7 @@ def check_invariants(raft: RaftState) -> None:
         _check_not_leader(raft)
 
 
-def _check_log(raft: RaftState) -> None:
+def _check_log(raft: ServerState) -> None:
     log = raft.log
     invariant(log.last_applied <= log.applying_index, "applied an entry that was never handed out")
     invariant(log.applying_index <= log.commit_index, "handed out an uncommitted entry")
@@ -40,7 +40,7 @@ def _check_log(raft: RaftState) -> None:
     invariant(unstable.offset_in_progress <= end, "in progress beyond the end of the log")
 
 
-def _check_role(raft: RaftState) -> None:
+def _check_role(raft: ServerState) -> None:
     if raft.role is RaftRole.CANDIDATE:
         invariant(raft.voted_for == raft.id, "a candidate has not voted for itself")
     if raft.role in (RaftRole.CANDIDATE, RaftRole.PRE_CANDIDATE):
@@ -53,7 +53,7 @@ def _check_role(raft: RaftState) -> None:
     invariant(raft.uncommitted_bytes >= 0, "the uncommitted size is negative")
 
 
-def _check_leader(raft: RaftState) -> None:
+def _check_leader(raft: ServerState) -> None:
     invariant(raft.leader_id == raft.id, "a leader considers another node the leader")
     invariant(raft.term > 0, "a leader has term 0")
     invariant(raft.log.last_term == raft.term, "a leader's log does not end in its own term")
@@ -65,7 +65,7 @@ def _check_leader(raft: RaftState) -> None:
     invariant(sequences == sorted(sequences), "pending reads are out of order")
 
 
-def _check_progress(raft: RaftState, node: int, progress: Progress) -> None:
+def _check_progress(raft: ServerState, node: int, progress: Progress) -> None:
     name = f"the progress of {node:x}"
     invariant(
         progress.match_index <= raft.log.last_index,
@@ -87,7 +87,7 @@ def _check_progress(raft: RaftState, node: int, progress: Progress) -> None:
     )
 
 
-def _check_not_leader(raft: RaftState) -> None:
+def _check_not_leader(raft: ServerState) -> None:
     invariant(raft.transfer_target == NO_NODE, "a transfer is pending without a leader")
     invariant(not raft.reads.pending, "reads are pending without a leader")
     invariant(not raft.reads.parked, "reads are parked without a leader")

@@ -21,10 +21,10 @@ from metastore.node.raft.model import (
 )
 from metastore.node.raft.reads import release_confirmed
 from metastore.node.raft.replication import advance_commit, broadcast_append, maybe_send_append
-from metastore.node.raft.state import RaftState
+from metastore.node.raft.state import ServerState
 
 
-def on_propose_as_leader(raft: RaftState, proposal: Propose) -> None:
+def on_propose_as_leader(raft: ServerState, proposal: Propose) -> None:
     """Appends the entries as one batch and sends them to the other nodes.
 
     Raises ProposalDropped if this leader was removed or is transferring its leadership, if too much
@@ -46,7 +46,7 @@ def on_propose_as_leader(raft: RaftState, proposal: Propose) -> None:
     broadcast_append(raft)
 
 
-def on_propose_as_follower(raft: RaftState, proposal: Propose) -> None:
+def on_propose_as_follower(raft: ServerState, proposal: Propose) -> None:
     """Forwards a proposal to the leader.
 
     Raises ProposalDropped if there is no leader or if forwarding is disabled."""
@@ -58,7 +58,7 @@ def on_propose_as_follower(raft: RaftState, proposal: Propose) -> None:
     raft.send(replace(proposal, to=raft.leader_id, sender=proposal.sender or raft.id))
 
 
-def on_propose_as_candidate(raft: RaftState, proposal: Propose) -> None:
+def on_propose_as_candidate(raft: ServerState, proposal: Propose) -> None:
     """Raises ProposalDropped, because there is no leader during an election."""
     raft.emit(EventKind.PROPOSAL_WITHOUT_LEADER, term=raft.term)
     raise ProposalDropped
@@ -67,7 +67,7 @@ def on_propose_as_candidate(raft: RaftState, proposal: Propose) -> None:
 # Configuration changes
 
 
-def _checked(raft: RaftState, entries: tuple[Entry, ...]) -> tuple[tuple[Entry, ...], int]:
+def _checked(raft: ServerState, entries: tuple[Entry, ...]) -> tuple[tuple[Entry, ...], int]:
     """Returns the entries to append and the new pending_change_index.
 
     Each refused configuration change is replaced by an empty entry. Raises ProposalDropped if a
@@ -103,7 +103,7 @@ def _checked(raft: RaftState, entries: tuple[Entry, ...]) -> tuple[tuple[Entry, 
 
 
 def _reason_to_refuse(
-    raft: RaftState, change: ConfigurationChange, pending: int
+    raft: ServerState, change: ConfigurationChange, pending: int
 ) -> ChangeRefusal | None:
     """Returns why this change must not enter the log now, or None if it may."""
     if pending > raft.log.last_applied:
@@ -115,7 +115,7 @@ def _reason_to_refuse(
     return None
 
 
-def apply_change(raft: RaftState, change: ConfigurationChange) -> ConfigurationState:
+def apply_change(raft: ServerState, change: ConfigurationChange) -> ConfigurationState:
     """Applies a committed change and returns the new configuration. Raises ChangeRefused if the
     change is not possible. In that case, nothing changes."""
     tracker = raft.tracker
@@ -132,7 +132,7 @@ def apply_change(raft: RaftState, change: ConfigurationChange) -> ConfigurationS
     return raft.configuration.to_state()
 
 
-def _lead_new_configuration(raft: RaftState) -> None:
+def _lead_new_configuration(raft: ServerState) -> None:
     own = raft.tracker.progress.get(raft.id)
     if own is None or own.is_learner:
         # Without this option, a removed leader continues to lead until another node is elected.
@@ -150,7 +150,7 @@ def _lead_new_configuration(raft: RaftState) -> None:
         raft.transfer_target = NO_NODE
 
 
-def maybe_leave_joint(raft: RaftState) -> None:
+def maybe_leave_joint(raft: ServerState) -> None:
     """Proposes to leave a joint configuration with `auto_leave` after the change that entered this
     configuration has been applied. Has no effect if this node is not the leader."""
     if (

@@ -10,10 +10,10 @@ from metastore.node.raft.configuration import joint_commit
 from metastore.node.raft.heartbeats import broadcast_heartbeats
 from metastore.node.raft.messages import HeartbeatReply, ReadIndex, ReadIndexReply
 from metastore.node.raft.model import NO_NODE, RaftRole, ReadState
-from metastore.node.raft.state import RaftState
+from metastore.node.raft.state import ServerState
 
 
-def on_read_index_as_leader(raft: RaftState, request: ReadIndex) -> None:
+def on_read_index_as_leader(raft: ServerState, request: ReadIndex) -> None:
     # Until an entry of this term is committed, the commit index can be lower than the index of an
     # acknowledged write.
     if not raft.has_committed_in_term:
@@ -31,7 +31,7 @@ def on_read_index_as_leader(raft: RaftState, request: ReadIndex) -> None:
     broadcast_heartbeats(raft)
 
 
-def provisional_read_index_or_none(raft: RaftState) -> int | None:
+def provisional_read_index_or_none(raft: ServerState) -> int | None:
     """Returns the read index of a read whose client collects the quorum itself (decision 0040).
 
     Returns None if this node is not the leader, or has committed no entry of its term."""
@@ -40,27 +40,27 @@ def provisional_read_index_or_none(raft: RaftState) -> int | None:
     return raft.log.commit_index
 
 
-def _is_only_voter(raft: RaftState) -> bool:
+def _is_only_voter(raft: ServerState) -> bool:
     configuration = raft.configuration
     return configuration.is_singleton and raft.id in configuration.voters
 
 
-def on_read_index_as_follower(raft: RaftState, request: ReadIndex) -> None:
+def on_read_index_as_follower(raft: ServerState, request: ReadIndex) -> None:
     """Forwards a request to the leader. `sender` remains the node that made the request."""
     if raft.leader_id == NO_NODE:
         return raft.drop(request, "no leader to ask for a read index")
     raft.send(replace(request, to=raft.leader_id, sender=request.sender or raft.id))
 
 
-def on_read_index_as_candidate(raft: RaftState, request: ReadIndex) -> None:
+def on_read_index_as_candidate(raft: ServerState, request: ReadIndex) -> None:
     raft.drop(request, "no leader to ask for a read index")
 
 
-def on_read_index_reply(raft: RaftState, reply: ReadIndexReply) -> None:
+def on_read_index_reply(raft: ServerState, reply: ReadIndexReply) -> None:
     raft.read_states.append(ReadState(reply.read_index, reply.context))
 
 
-def acknowledge_read(raft: RaftState, reply: HeartbeatReply) -> None:
+def acknowledge_read(raft: ServerState, reply: HeartbeatReply) -> None:
     """Handles the read sequence in a heartbeat reply.
 
     The reply proves that the follower still accepted this leader after all reads up to this
@@ -69,7 +69,7 @@ def acknowledge_read(raft: RaftState, reply: HeartbeatReply) -> None:
         release_confirmed(raft)
 
 
-def release_confirmed(raft: RaftState) -> None:
+def release_confirmed(raft: ServerState) -> None:
     """Answers the reads that a quorum of the configuration has confirmed."""
     reads = raft.reads
     if not reads.pending:
@@ -87,7 +87,7 @@ def release_confirmed(raft: RaftState) -> None:
         _answer(raft, read.request, read.read_index)
 
 
-def release_parked(raft: RaftState) -> None:
+def release_parked(raft: ServerState) -> None:
     """Handles the reads that wait for the first commit of this term, once there is one."""
     if raft.reads.parked and raft.has_committed_in_term:
         parked, raft.reads.parked = raft.reads.parked, []
@@ -95,7 +95,7 @@ def release_parked(raft: RaftState) -> None:
             on_read_index_as_leader(raft, request)
 
 
-def _answer(raft: RaftState, request: ReadIndex, read_index: int) -> None:
+def _answer(raft: ServerState, request: ReadIndex, read_index: int) -> None:
     if request.sender in (NO_NODE, raft.id):
         raft.read_states.append(ReadState(read_index, request.context))
         return

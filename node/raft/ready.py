@@ -26,7 +26,7 @@ from metastore.node.raft.model import (
     total_bytes,
 )
 from metastore.node.raft.proposals import maybe_leave_joint
-from metastore.node.raft.state import RaftState
+from metastore.node.raft.state import ServerState
 
 
 class Ready(Struct, frozen=True):
@@ -53,7 +53,7 @@ class Ready(Struct, frozen=True):
 class ReadyMaker:
     """Creates Ready objects. Stores the last reported states, so that only changes are reported."""
 
-    def __init__(self, raft: RaftState) -> None:
+    def __init__(self, raft: ServerState) -> None:
         self._raft = raft
         self._async = raft.config.async_storage_writes
         self._soft_state = raft.soft_state
@@ -206,14 +206,14 @@ class ReadyMaker:
 # Replies of the storage threads. In sync mode, they come from advance().
 
 
-def on_storage_append_reply(raft: RaftState, reply: StorageAppendReply) -> None:
+def on_storage_append_reply(raft: ServerState, reply: StorageAppendReply) -> None:
     if reply.index:
         raft.log.unstable.stable_to(reply.index, reply.log_term)
     if reply.snapshot is not None:
         _on_snapshot_stable(raft, reply.snapshot)
 
 
-def on_stale_storage_append_reply(raft: RaftState, reply: StorageAppendReply) -> None:
+def on_stale_storage_append_reply(raft: ServerState, reply: StorageAppendReply) -> None:
     """Handles a reply from an earlier term. The written entries are not marked stable, because
     other entries with the same index and term may have replaced them (an ABA problem). A snapshot
     is accepted, because its state is committed."""
@@ -223,7 +223,7 @@ def on_stale_storage_append_reply(raft: RaftState, reply: StorageAppendReply) ->
         _on_snapshot_stable(raft, reply.snapshot)
 
 
-def on_storage_apply_reply(raft: RaftState, reply: StorageApplyReply) -> None:
+def on_storage_apply_reply(raft: ServerState, reply: StorageApplyReply) -> None:
     if not reply.entries:
         return
     _on_applied(raft, reply.entries[-1].index, total_bytes(reply.entries))
@@ -232,12 +232,12 @@ def on_storage_apply_reply(raft: RaftState, reply: StorageApplyReply) -> None:
     raft.uncommitted_bytes = max(raft.uncommitted_bytes - payload_bytes(reply.entries), 0)
 
 
-def _on_snapshot_stable(raft: RaftState, snapshot: Snapshot) -> None:
+def _on_snapshot_stable(raft: ServerState, snapshot: Snapshot) -> None:
     raft.log.unstable.stable_snapshot_to(snapshot.index)
     _on_applied(raft, snapshot.index, 0)
 
 
-def _on_applied(raft: RaftState, index: int, size_bytes: int) -> None:
+def _on_applied(raft: ServerState, index: int, size_bytes: int) -> None:
     # A snapshot may have moved last_applied past entries that were still being applied.
     raft.log.applied_to(max(index, raft.log.last_applied), size_bytes)
     maybe_leave_joint(raft)

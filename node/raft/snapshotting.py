@@ -12,11 +12,11 @@ from metastore.node.raft.messages import (
 )
 from metastore.node.raft.model import NO_NODE, RaftRole, Snapshot
 from metastore.node.raft.progress import Progress, ProgressState
-from metastore.node.raft.state import RaftState
+from metastore.node.raft.state import ServerState
 from metastore.node.raft.storage import LogUnavailable
 
 
-def maybe_send_snapshot(raft: RaftState, to: int, progress: Progress) -> bool:
+def maybe_send_snapshot(raft: ServerState, to: int, progress: Progress) -> bool:
     """Sends the newest snapshot to node `to`.
 
     The leader sends this node no entries until the transfer has succeeded or failed. Returns False
@@ -46,7 +46,7 @@ def maybe_send_snapshot(raft: RaftState, to: int, progress: Progress) -> bool:
     return True
 
 
-def on_report_snapshot(raft: RaftState, report: ReportSnapshot) -> None:
+def on_report_snapshot(raft: ServerState, report: ReportSnapshot) -> None:
     """Handles the end of a snapshot transfer.
 
     The leader probes the follower's log again after the follower's next reply."""
@@ -61,7 +61,7 @@ def on_report_snapshot(raft: RaftState, report: ReportSnapshot) -> None:
     progress.flow_paused = True
 
 
-def on_install_snapshot(raft: RaftState, message: InstallSnapshot) -> None:
+def on_install_snapshot(raft: ServerState, message: InstallSnapshot) -> None:
     """Installs the leader's snapshot if this follower needs it, and replies.
 
     The reply contains the index up to which the follower's log matches the leader's. The caller has
@@ -83,7 +83,7 @@ def on_install_snapshot(raft: RaftState, message: InstallSnapshot) -> None:
     raft.send(AppendEntriesReply(sender=raft.id, to=message.sender, term=raft.term, index=index))
 
 
-def _maybe_restore(raft: RaftState, snapshot: Snapshot) -> str:
+def _maybe_restore(raft: ServerState, snapshot: Snapshot) -> str:
     """Replaces the log and the configuration with those of the snapshot.
 
     Returns "" on success, or the reason why the snapshot was not installed."""

@@ -11,10 +11,10 @@ from metastore.node.raft import elections
 from metastore.node.raft.events import EventKind
 from metastore.node.raft.messages import Campaign, RequestPreVote
 from metastore.node.raft.model import NO_LIMIT, NO_NODE, RaftRole
-from metastore.node.raft.state import RaftState
+from metastore.node.raft.state import ServerState
 
 
-def on_tick(raft: RaftState) -> None:
+def on_tick(raft: ServerState) -> None:
     """Forgets a leader that has been silent for an election timeout, or campaigns once this node's
     slot has arrived."""
     if raft.leader_id == NO_NODE:
@@ -23,7 +23,7 @@ def on_tick(raft: RaftState) -> None:
         lose_leader(raft)
 
 
-def lose_leader(raft: RaftState) -> bool:
+def lose_leader(raft: ServerState) -> bool:
     """Forgets the leader, which is probably down. Returns False if this follower must keep it."""
     if not raft.successors or raft.leader_id in (NO_NODE, raft.id):
         return False
@@ -43,7 +43,7 @@ def lose_leader(raft: RaftState) -> bool:
     return True
 
 
-def on_pre_vote_request(raft: RaftState, request: RequestPreVote) -> None:
+def on_pre_vote_request(raft: ServerState, request: RequestPreVote) -> None:
     """Replies to the request, and decides whether this node or the sender campaigns."""
     elections.on_vote_request(raft, request)
     if not raft.successors:
@@ -62,7 +62,7 @@ def on_pre_vote_request(raft: RaftState, request: RequestPreVote) -> None:
         _maybe_campaign(raft)
 
 
-def _maybe_campaign(raft: RaftState) -> None:
+def _maybe_campaign(raft: ServerState) -> None:
     if (
         raft.ticks >= raft.campaign_tick
         and raft.role is RaftRole.FOLLOWER

@@ -3,7 +3,7 @@
 from dataclasses import asdict, dataclass
 from typing import Literal, TypeAlias
 
-RaftState: TypeAlias = Literal["leader", "follower", "candidate", "pre-candidate", "standalone"]
+RaftStateName: TypeAlias = Literal["leader", "follower", "candidate", "pre-candidate", "standalone"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,7 +23,7 @@ class RaftStatus:
     node_id: int
     term: int
     leader_id: int
-    state: RaftState
+    state: RaftStateName
     applied: int
     commit: int
 

@@ -9,7 +9,7 @@ from typing import Any, Literal, NotRequired, TypedDict, cast
 
 from metastore.health.findings import Finding
 from metastore.health.verdict import judge_node
-from metastore.transport.protocol.raft_status import RaftState
+from metastore.transport.protocol.raft_status import RaftStateName
 from metastore.transport.protocol.raft_status import RaftStatus as RaftStatus
 
 
@@ -36,7 +36,7 @@ class StatusReply(TypedDict):
     node_id: int
     term: int
     leader_id: int
-    state: RaftState
+    state: RaftStateName
     applied: int
     commit: int
     version: str
@@ -96,7 +96,7 @@ class NodeStatus(RaftStatus):
     """
 
     # Wider than in RaftStatus, because this record also describes a node that did not reply.
-    state: RaftState | Literal["unreachable"]  # type: ignore[assignment]
+    state: RaftStateName | Literal["unreachable"]  # type: ignore[assignment]
     error: str = ""
     version: str = ""
     engine: str = ""
