@@ -1,4 +1,4 @@
-"""No encoding changes without its version number. CONTRIBUTING.md says what to do on a failure."""
+"""No encoding changes without its version number. See docs/internals/compatibility.md."""
 
 import json
 from pathlib import Path
@@ -14,7 +14,7 @@ from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import InternalOperation, with_nested
 
 pytestmark = pytest.mark.smoke
-ADVICE = 'see "Changing a format" in CONTRIBUTING.md'
+ADVICE = 'see "Changing a format" in docs/internals/compatibility.md'
 
 
 def contains(now: object, before: object) -> bool:
