@@ -16,12 +16,13 @@ import argparse
 import json
 import sys
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from support import environment
 
 if TYPE_CHECKING:
     from metastore.client.connections.client_keys import ClientSecurity
+    from metastore.transport.protocol.detailed_status import StatusOrError
 
 WATCH_SECONDS = 1.0
 NO_REPLY = (
@@ -75,33 +76,37 @@ def status_sockets(addresses: list[str], security: "ClientSecurity | None") -> l
     return [text if text in literal else nodes[text].status for text in addresses]
 
 
-def by_node_id(sockets: list[str], replies: list[dict[str, Any]]) -> dict[int, dict[str, Any]]:
-    """A silent node that is in no member list gets its position in the list as its id."""
-    ids = {one["status"]: one["node_id"] for reply in replies for one in reply.get("members", ())}
-    return {
-        reply.get("node_id") or ids.get(socket, number): reply
-        for number, (socket, reply) in enumerate(zip(sockets, replies, strict=True), 1)
-    }
+def by_node_id(statuses: "dict[str, StatusOrError]") -> "dict[int, StatusOrError]":
+    """Takes the statuses by socket. A silent node that is in no member list gets its position in
+    the list as its id."""
+    from metastore.transport.protocol.detailed_status import without_errors
+
+    running = without_errors(statuses)
+    ids = {member.status: member.node_id for node in running.values() for member in node.members}
+    ids |= {socket: node.node_id for socket, node in running.items() if node.node_id}
+    return {ids.get(socket, number): statuses[socket] for number, socket in enumerate(statuses, 1)}
 
 
 def show(options: argparse.Namespace, security: "ClientSecurity | None") -> bool:
     """Prints the status once. Returns whether the cluster is healthy."""
     from metastore.cli.local import status
     from metastore.health.verdict import judge
+    from metastore.transport.protocol.detailed_status import StatusError, parse_status
 
     replies = status.ask_all(options.sockets, "status", security=security)
-    verdict = judge(by_node_id(options.sockets, replies))
+    statuses = list(map(parse_status, replies))
+    verdict = judge(by_node_id(dict(zip(options.sockets, statuses, strict=True))))
     if options.json:
-        for address, reply in zip(options.addresses, replies, strict=True):
-            if "error" in reply:
-                fields = {"problem": reply["error"]["message"]}
+        for address, reply, node in zip(options.addresses, replies, statuses, strict=True):
+            if isinstance(node, StatusError):
+                fields = {"problem": node.message}
             else:
                 fields = reply if options.full else {name: reply[name] for name in status.COLUMNS}
             print(json.dumps({"address": address, **fields}, default=repr), flush=True)
     else:
         table = status.status_table(replies, {"address": options.addresses})
         print(table, *verdict.lines(), sep="\n", flush=True)
-    if all(reply.get("error", {}).get("code") == "no_reply" for reply in replies):
+    if all(isinstance(node, StatusError) and node.code == "no_reply" for node in statuses):
         print(NO_REPLY.format(", ".join(options.sockets)), file=sys.stderr, flush=True)
     return verdict.health.name == "HEALTHY"
 

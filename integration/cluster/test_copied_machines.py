@@ -10,6 +10,7 @@ from metastore.health.verdict import judge
 from metastore.testing.node_process import NodeProcess
 from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually
+from metastore.transport.protocol.detailed_status import parse_statuses
 
 
 @pytest.mark.long
@@ -27,7 +28,11 @@ def test_the_status_reports_a_copied_node_until_the_copy_stops(
 
     def problems() -> list[str]:
         answers = {n: ask_status(cluster.address(n, "status"), "status") for n in (1, 2, 3)}
-        return [found.text for found in judge(answers).findings if found.severity != "note"]
+        return [
+            found.text
+            for found in judge(parse_statuses(answers)).findings
+            if found.severity != "note"
+        ]
 
     eventually("the cluster is healthy", lambda: not problems())
     address = "127.0.0.1:" + "+".join(map(str, free_ports(len(SOCKETS))))

@@ -3,7 +3,7 @@
 Both must report each line that ends with `# wrong`, and no other line. The code never runs.
 """
 
-from typing import assert_type
+from typing import Any, assert_type
 
 import metastore
 import metastore.aio
@@ -98,7 +98,7 @@ async def asynchronous(client: metastore.aio.Client) -> None:
 
 
 def clusters(local: LocalCluster) -> None:
-    assert_type(local.status(1)["term"], int)
+    assert_type(local.status(1)["term"], Any)
     local.client(timeout_s=1)
     local.client(tiemout_s=1)  # wrong
     LocalCluster(engine="rocks")  # wrong

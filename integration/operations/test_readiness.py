@@ -14,6 +14,7 @@ import zmq
 
 from integration.support.node_processes import NodeProcesses
 from integration.support.service_notifications import notifications
+from metastore import RaftStatus
 from metastore.testing.links import links
 from metastore.testing.waiting import eventually
 
@@ -96,7 +97,7 @@ def test_a_node_that_has_caught_up_but_cannot_write_is_not_ready(
 
         def reply() -> None:
             status.recv()
-            status.send(msgpack.packb({"node_id": 1, "leader_id": 1, "waits_for": "", **answer}))
+            status.send(msgpack.packb(RaftStatus(1, 4, 2, "follower", 9, 9).as_dict() | answer))
 
         node = threading.Thread(target=reply)
         node.start()

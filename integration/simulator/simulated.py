@@ -7,7 +7,6 @@ the library. While a call waits, simulated time passes. Use one thread only, and
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from types import TracebackType
-from typing import cast
 
 from integration.simulator.clients.environment import simulated_client
 from integration.simulator.cluster import SimulatedNodes
@@ -115,7 +114,7 @@ class SimulatedCluster:
             RuntimeError: The node does not run.
         """
         board = self._node(node_id).real.status_board
-        return cast(StatusReply, board.answer("status"))
+        return StatusReply(board.answer("status"))
 
     def client(
         self,

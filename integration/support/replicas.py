@@ -14,6 +14,7 @@ from metastore import Client
 from metastore.health.verdict import judge_node
 from metastore.testing.waiting import eventually
 from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.protocol.detailed_status import DetailedStatus
 
 
 def details(cluster: NodeProcesses, node_id: int) -> dict[str, Any]:
@@ -25,7 +26,9 @@ def details(cluster: NodeProcesses, node_id: int) -> dict[str, Any]:
 def findings_of(cluster: NodeProcesses, node_id: int) -> str:
     """Returns the findings of a node as one text, or "" if it does not answer."""
     status = details(cluster, node_id)
-    return "\n".join(map(str, judge_node(status).findings)) if status else ""
+    return (
+        "\n".join(map(str, judge_node(DetailedStatus.from_dict(status)).findings)) if status else ""
+    )
 
 
 def bootstrap_of(cluster: NodeProcesses, node_id: int) -> BootstrapId:

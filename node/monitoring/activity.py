@@ -13,7 +13,7 @@ import math
 from collections import Counter
 from collections.abc import Callable, Coroutine, Generator, Sequence
 from types import coroutine
-from typing import Any, get_args
+from typing import get_args
 
 from msgspec.structs import replace
 
@@ -30,6 +30,7 @@ from metastore.metrics.queue_gauges import QueueGauges, read_gauges
 from metastore.node.logs import Logger
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.detailed_status import ActivitySummary
 from metastore.transport.protocol.operations import Flag, Range
 from metastore.transport.protocol.results import RangeOk
 
@@ -67,16 +68,16 @@ class ActivityMonitor:
         self._is_current = is_current
         self._work: Coroutine[None, None, None] | None = None
         self._namespaces = Namespaces(frozenset())
-        self._summary: dict[str, Any] = {}
+        self._summary = ActivitySummary()
         self._gauges: QueueGauges | None = None
         self._read_count = 0  # of the status, at the end of the last survey
         self._surveyed_s = self._searched_s = -math.inf
         self._turns_count = 0  # of the last survey
 
-    def summary(self) -> dict[str, Any]:
+    def summary(self) -> ActivitySummary:
         """Returns the number of findings for each rule, and whether something was left out. Returns
-        an empty map if there is no current result."""
-        return self._summary if self._is_valid() else {}
+        an empty summary if there is no current result."""
+        return self._summary if self._is_valid() else ActivitySummary()
 
     def queue_gauges(self) -> QueueGauges | None:
         """Returns None if there is no current result."""
@@ -118,13 +119,14 @@ class ActivityMonitor:
             counts = Counter(finding.rule for finding in found.findings)
             findings = {rule: counts[rule] for rule in get_args(Rule)}
             is_partial = bool(found.omissions) or reader.is_partial
-            self._summary = {"findings": findings, "is_partial": is_partial}
+            self._summary = ActivitySummary(findings=findings, is_partial=is_partial)
             self._gauges = gauges
         except (StorageDamaged, StorageFailed):
             raise
         except Exception as error:  # clients write these keys, and must not be able to stop a node
             self._log.warning("cannot read the jobs and queues", error=repr(error))
-            self._summary, self._gauges = {"findings": {}, "is_partial": True}, None
+            self._summary = ActivitySummary(findings={}, is_partial=True)
+            self._gauges = None
         self._surveyed_s, self._read_count = clock(), self._board.read_count
 
 

@@ -39,7 +39,8 @@ class _Page(NamedTuple):
 
 def metrics_text(board: StatusBoard) -> bytes:
     """Returns the body of /metrics, and asks the loop to keep the queue gauges up to date."""
-    gauges, status = board.scrape_queues(), board.fresh_reply("status")
+    gauges = board.scrape_queues()
+    status = board.fresh_status()
     metrics = [*of_status(status)]
     # A hanging or stalled node has outdated counts. A full store is when they matter most.
     if gauges is not None and not why_unhealthy(status, ["NOSPACE"], is_local=False):
@@ -149,7 +150,7 @@ class MetricsServer:
             return _Page(HTTPStatus.METHOD_NOT_ALLOWED, b"use GET\n")
         if parts.path == "/metrics":
             return _Page(HTTPStatus.OK, metrics_text(self._board), CONTENT_TYPE)
-        status = self._board.fresh_reply("status")
+        status = self._board.fresh_status()
         # The format and the parameters are those of etcd's /health.
         query = parse_qs(parts.query)
         if parts.path == "/livez":

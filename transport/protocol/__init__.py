@@ -9,5 +9,5 @@ schema                        encodes and decodes requests and results, and refu
 versions                      the cluster version that each operation needs
 rules                         the constants that determine the replicated state
 envelope                      the frames that carry requests, results, watches and backups
-raft_status                   the record that the status socket sends
+raft_status, detailed_status  the records that the status socket sends
 """

@@ -14,6 +14,7 @@ from metastore.node.monitoring import activity
 from metastore.node.runtime.status import details_of
 from metastore.node.tests.sole_node import Bench
 from metastore.transport.protocol import rules, schema
+from metastore.transport.protocol.detailed_status import ActivitySummary
 
 STOPPED = Record(writer=1, schedule="every 60 s").encode()
 
@@ -33,7 +34,8 @@ def scrape(bench: Bench) -> tuple[str, int]:
     board.answer("status")
     while bench.node.monitoring.activity.continue_work():
         turns += 1
-    status = board.answer("status") | details_of(bench.node)
+    board.publish(details_of(bench.node))
+    status = board.status()
     assert not why_unhealthy(status, (), is_local=False)
     return to_text(of_status(status)).decode(), turns
 
@@ -42,7 +44,7 @@ def test_the_survey_runs_in_slices_and_shows_no_names(bench: Bench) -> None:
     jobs = [schema.put(b"shop/_jobs/every/secret%d" % number, STOPPED) for number in range(300)]
     bench.do(*jobs, schema.put(b"_queues/secret/#dead/1", b""))
     bench.tick()
-    assert details_of(bench.node)["activity"] == {}, "nobody has read the status yet"
+    assert details_of(bench.node).activity == ActivitySummary(), "nobody has read the status yet"
     text, turns = scrape(bench)
     assert 'metastore_activity_findings{rule="job_without_process"} 300.0' in text
     assert 'metastore_activity_findings{rule="queue_dead_letters"} 1.0' in text
@@ -51,7 +53,7 @@ def test_the_survey_runs_in_slices_and_shows_no_names(bench: Bench) -> None:
     assert turns > 10
     assert scrape(bench)[1] == 1, "the next scrape gets the same result"
     bench.environment.wait(activity.VALID_S)
-    assert details_of(bench.node)["activity"] == {}
+    assert details_of(bench.node).activity == ActivitySummary()
 
 
 def test_keys_that_cannot_be_read_do_not_stop_the_node(

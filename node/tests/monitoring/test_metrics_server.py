@@ -15,6 +15,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+from msgspec import structs
 
 from integration.support.certificates import Authority
 from metastore.base.tls import Tls, TlsFiles
@@ -83,7 +84,7 @@ def test_a_disconnected_learner_has_no_leader_although_it_keeps_its_id(
     server: MetricsServer, board: Board
 ) -> None:
     board.store.set_raft_node(StubNode(RaftStatus(3, 4, 1, "follower", 17, 18)))
-    board.publish(DETAILS | {"leaderless_s": 2.0})
+    board.publish(structs.replace(DETAILS, leaderless_s=2.0))
     assert ask(server, "/health")[0] == 503
     assert "etcd_server_has_leader 0.0" in ask(server, "/metrics")[2].decode().splitlines()
 

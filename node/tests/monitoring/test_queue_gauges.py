@@ -127,7 +127,7 @@ def test_the_status_has_no_queue_names_and_starts_no_count(bench: Bench) -> None
     board.answer("status")
     while monitor.continue_work():
         pass
-    assert monitor.summary()
+    assert monitor.summary().findings
     assert monitor.queue_gauges() is None
     assert counts(refreshed(bench))
     assert "mails" not in repr(board.answer("status"))

@@ -92,10 +92,10 @@ def test_the_status_contains_the_longest_turn_or_delay_of_the_loop(node: Runtime
 
     node.writes.flush = take_long
     node.loop.turn()
-    assert details_of(node)["counters"]["loop.lag_ms_max"] == 7000
+    assert details_of(node).counters["loop.lag_ms_max"] == 7000
     node.environment.now_s = node.loop.next_turn_s + 9
     node.loop.turn()
-    assert details_of(node)["counters"]["loop.lag_ms_max"] == 9000
+    assert details_of(node).counters["loop.lag_ms_max"] == 9000
 
 
 def test_the_status_shows_the_log_after_a_snapshot_and_the_peers_that_receive_none(
@@ -109,10 +109,10 @@ def test_the_status_shows_the_log_after_a_snapshot_and_the_peers_that_receive_no
         node.loop._on_item(Sent(node_id, False, "no progress"))
     node.environment.now_s += health.UNSENT_S_MIN
     details = details_of(node)
-    assert (details["log"]["first_index"], details["log"]["last_index"]) == (51, 50)
-    assert details["symptoms"]["unsent_snapshots"] == [(3, "no progress")]
+    assert (details.log.first_index, details.log.last_index) == (51, 50)
+    assert details.symptoms.unsent_snapshots == [(3, "no progress")]
     # Node 3 has not replied yet. The log of a restored node begins above a million.
-    assert [peer["lag_entries"] for peer in details["progress"]] == [0, 0]
+    assert [peer.lag_entries for peer in details.progress] == [0, 0]
 
 
 def test_objects_are_excluded_from_garbage_collection_after_a_snapshot_is_saved(

@@ -40,6 +40,7 @@ from metastore.transport.addresses import DEFAULT_ADDRESS, folder_endpoint
 from metastore.transport.encryption.secret import read_secret_file
 from metastore.transport.encryption.tokens import Token, Url, format_url, is_url
 from metastore.transport.errors import SecretFileInvalid
+from metastore.transport.protocol.detailed_status import DetailedStatus
 
 NOTICE_AFTER_S = 5.0  # for a node that shows no progress
 DIAGNOSIS_S = 3.0  # `status` and `doctor` report a node that shows no progress for this time
@@ -271,7 +272,8 @@ def _wait_until_ready(folder: Path, timeout_s: float) -> None:
     deadline = time.monotonic() + timeout_s
     with Client(Target([folder_endpoint(folder)], None), timeout_s=timeout_s) as client:
         while time.monotonic() < deadline:
-            details = [one.details for one in client.admin.status().values() if one.details]
-            if details and not any(one["waits_for"] for one in details):
+            nodes = client.admin.status().values()
+            statuses = [DetailedStatus.from_dict(node.details) for node in nodes if node.details]
+            if statuses and not any(status.waits_for for status in statuses):
                 return
             time.sleep(POLL_INTERVAL_S)

@@ -23,6 +23,7 @@ from metastore.health.verdict import ALL_ALARMS, judge_node, why_unhealthy
 from metastore.node.settings.schema import NodeSettingsInvalid
 from metastore.node.settings.sources import from_flags, options
 from metastore.transport.addresses import folder_status, parse_bind_address
+from metastore.transport.protocol.detailed_status import DetailedStatus, StatusError, parse_status
 
 
 @click.command(params=options(UnlistedOption), options_metavar="[OPTIONS OF SERVE]")
@@ -43,21 +44,23 @@ def ready(ctx: click.Context, /, **flags: Any) -> None:
     address, security, node_id = _find_node(ctx, flags)
     timeout_s = global_options(ctx).timeout_s
     reply = ask_statuses(zmq.Context.instance(), [address], timeout_s, security)[address]
-    node_id = reply.get("node_id") or node_id  # the cluster can have given another one
+    status = parse_status(reply)
+    if isinstance(status, DetailedStatus):
+        node_id = status.node_id or node_id  # the cluster can have given another one
     name = f"node {node_id}" if node_id else "the node"
-    if "error" in reply:
-        fail(f"{name} at {address}: {reply['error']['message']}", ExitCode.UNAVAILABLE)
-    if reply.get("waits_for"):
-        fail(f"{name} is waiting for {reply['waits_for']}")
+    if isinstance(status, StatusError):
+        fail(f"{name} at {address}: {status.message}", ExitCode.UNAVAILABLE)
+    if status.waits_for:
+        fail(f"{name} is waiting for {status.waits_for}")
     # An alarm must not stop a rolling restart, which may be the repair: it raises the quota.
-    if why_unhealthy(reply, ALL_ALARMS):
-        for finding in judge_node(reply).findings:
+    if why_unhealthy(status, ALL_ALARMS):
+        for finding in judge_node(status).findings:
             warn(finding)
         ctx.exit(ExitCode.FAILED)
     # Only a warning for the cluster, but the clients of this gateway must find another one.
-    if broken := [one for one in judge_node(reply).findings if _is_broken_gateway(one)]:
+    if broken := [one for one in judge_node(status).findings if _is_broken_gateway(one)]:
         fail(broken[0])
-    click.echo(f"{name} is ready; node {reply['leader_id']} is the leader")
+    click.echo(f"{name} is ready; node {status.leader_id} is the leader")
 
 
 def _is_broken_gateway(finding: Finding) -> bool:

@@ -4,8 +4,10 @@ The nodes' status sockets reply even without a leader. Nothing is read unless a 
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable
 from typing import Any
+
+from msgspec.structs import asdict
 
 from metastore.base import clock
 from metastore.client.cluster.status_client import STATUS_TIMEOUT_S
@@ -14,28 +16,18 @@ from metastore.etcd.node_client import NodeClient
 from metastore.health.statuses import has_leader
 from metastore.health.verdict import Verdict, judge
 from metastore.transport.addresses import IPC
+from metastore.transport.protocol.detailed_status import (
+    DetailedStatus,
+    MemberStatus,
+    StatusError,
+    StatusOrError,
+    newest_members,
+    parse_statuses,
+)
 from metastore.transport.protocol.operations import ListAlarms
 
 READ_S = 0.5  # the limit for the measured read
 FRESH_S = 0.2  # pages that ask within this time get the same overview
-# Fields of a status that the page shows. The rest can be large.
-_SHOWN = (
-    "state",
-    "term",
-    "leader_id",
-    "commit",
-    "applied",
-    "version",
-    "cluster_name",
-    "engine",
-    "durability",
-    "encrypted",
-    "open_gateway",
-    "uptime_s",
-    "store",
-    "sync_latency_ms",
-)
-_SHOWN_OF_MEMBERS = ("name", "role", "state", "peer")
 
 
 class Overview:
@@ -79,12 +71,17 @@ class Overview:
         finally:
             self._read_at = clock.now()
         replies = {node_id: found[address] for node_id, address in self._addresses.items()}
-        if self._is_open and self._link.node_id in replies:
-            replies[self._link.node_id]["open_gateway"] = True
-        members = _newest(replies.values()).get("members", ())
-        self._addresses = self._with_local(_addresses_of(replies.values()) or self._addresses)
-        verdict = judge(replies)
-        return _as_json(verdict, replies, members) | {
+        statuses = parse_statuses(replies)
+        members = newest_members(statuses.values())
+        self._addresses = self._with_local(_addresses_of(members) or self._addresses)
+        nodes = {str(n): _node_as_json(status, replies[n]) for n, status in statuses.items()}
+        own = statuses.get(self._link.node_id)
+        if self._is_open and isinstance(own, DetailedStatus):
+            own.open_gateway = True
+            nodes[str(self._link.node_id)]["open_gateway"] = True
+        return _verdict_as_json(judge(statuses)) | {
+            "members": list(map(_member_as_json, members)),
+            "nodes": nodes,
             "served_by": str(self._link.node_id),
             "read_ms": read_ms,
         }
@@ -97,7 +94,7 @@ class Overview:
     async def _first_addresses(self) -> dict[int, str]:
         """Returns the status addresses. The own node may have failed before the first page asks."""
         try:
-            return _addresses_of((await self._link.status(STATUS_TIMEOUT_S),))
+            return _addresses_of((await self._link.status(STATUS_TIMEOUT_S)).members)
         except ApiError:
             if members := self._link.known_members():
                 return {member.node_id: member.status for member in members}
@@ -114,27 +111,45 @@ class Overview:
         return round((clock.now() - started) * 1000, 2)
 
 
-def _newest(replies: Iterable[Mapping[str, Any]]) -> Mapping[str, Any]:
-    return max(replies, key=lambda reply: int(reply.get("applied", -1)), default={})
+def _addresses_of(members: Iterable[MemberStatus]) -> dict[int, str]:
+    return {member.node_id: member.status for member in members}
 
 
-def _addresses_of(replies: Iterable[Mapping[str, Any]]) -> dict[int, str]:
-    members = _newest(replies).get("members", ())
-    return {member["node_id"]: member["status"] for member in members}
+def _node_as_json(status: StatusOrError, sent_fields: Container[str]) -> dict[str, Any]:
+    """Returns the fields that the page shows, except those that the node's release lacks."""
+    if isinstance(status, StatusError):
+        return {"error": status.message}
+    fields = {
+        "state": status.state,
+        "term": status.term,
+        "leader_id": str(status.leader_id if has_leader(status) else 0),
+        "commit": status.commit,
+        "applied": status.applied,
+        "version": status.version,
+        "cluster_name": status.cluster_name,
+        "engine": status.engine,
+        "durability": status.durability,
+        "encrypted": status.encrypted,
+        "open_gateway": status.open_gateway,
+        "uptime_s": status.uptime_s,
+        "store": asdict(status.store),
+        "sync_latency_ms": asdict(status.sync_latency_ms),
+    }
+    shown = {name: value for name, value in fields.items() if name in sent_fields}
+    return shown | {"disk_free_bytes": status.counters.get("disk.free_bytes")}
 
 
-def _as_json(
-    verdict: Verdict, replies: Mapping[int, Mapping[str, Any]], members: Iterable[Mapping[str, Any]]
-) -> dict[str, Any]:
-    nodes = {}
-    for node_id, reply in replies.items():
-        if "error" in reply:
-            nodes[str(node_id)] = {"error": str(reply["error"].get("message", ""))}
-            continue
-        shown = {name: reply[name] for name in _SHOWN if name in reply}
-        shown["leader_id"] = str(reply["leader_id"] if has_leader(reply) else 0)
-        shown["disk_free_bytes"] = reply.get("counters", {}).get("disk.free_bytes")
-        nodes[str(node_id)] = shown
+def _member_as_json(member: MemberStatus) -> dict[str, str]:
+    return {
+        "name": member.name,
+        "role": member.role,
+        "state": member.state,
+        "peer": member.peer,
+        "node_id": str(member.node_id),
+    }
+
+
+def _verdict_as_json(verdict: Verdict) -> dict[str, Any]:
     return {
         "health": verdict.health.name.lower(),
         "summary": verdict.summary,
@@ -142,10 +157,4 @@ def _as_json(
             finding.as_dict() | {"nodes": list(map(str, finding.nodes))}
             for finding in verdict.findings
         ],
-        "members": [
-            {name: member.get(name, "") for name in _SHOWN_OF_MEMBERS}
-            | {"node_id": str(member["node_id"])}
-            for member in members
-        ],
-        "nodes": nodes,
     }

@@ -6,7 +6,6 @@ names and converts the status.
 
 import time
 from collections.abc import Iterator
-from typing import Any
 
 from prometheus_client.metrics_core import Metric
 
@@ -14,6 +13,7 @@ from metastore.base.etcd_options import ETCD_VERSION
 from metastore.etcd.calls import Method, Status
 from metastore.metrics.histogram import DURATION_BOUNDS_S, Histogram
 from metastore.metrics.node_metrics import histogram, metric, of_status, to_text
+from metastore.transport.protocol.detailed_status import DetailedStatus
 
 
 class MethodCounts:
@@ -53,7 +53,7 @@ class Metrics:
             counts = self._methods[name] = MethodCounts(method)
         return counts
 
-    def text(self, status: dict[str, Any] | None) -> bytes:
+    def text(self, status: DetailedStatus | None) -> bytes:
         """Returns all metrics as text. `status` is the reply of the node's status socket, or None
         if it did not reply."""
         return to_text((*self._own(), *of_status(status)))

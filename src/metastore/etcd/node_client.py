@@ -31,6 +31,7 @@ from metastore.etcd.shared_requests import TOGETHER_MAX, SharedRequests
 from metastore.transport.limits import DEFAULT_LIMITS, RequestLimits
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import PermissionCheck
+from metastore.transport.protocol.detailed_status import DetailedStatus, StatusError, parse_status
 from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel, TimelineId
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
@@ -136,9 +137,9 @@ class NodeClient:
         give_up_at = clock.now() + LISTED_S
         while clock.now() < give_up_at:
             with suppress(ApiError):
-                members = (await self.status(LISTED_S)).get("members", ())
+                members = (await self.status(LISTED_S)).members
                 if (self.node_id, client_urls) in [
-                    (member["node_id"], member["client_urls"]) for member in members
+                    (member.node_id, member.client_urls) for member in members
                 ]:
                     return
             await asyncio.sleep(LISTED_POLL_S)
@@ -331,17 +332,18 @@ class NodeClient:
             except ApiError as error:
                 raise denial if error.code == Status.UNAVAILABLE else error from None
 
-    async def status(self, timeout_s: float | None = None, address: str = "") -> dict[str, Any]:
+    async def status(self, timeout_s: float | None = None, address: str = "") -> DetailedStatus:
         """Returns the status of the local node, or of the node whose status socket is at `address`.
-        Raises ApiError if no reply arrives."""
+        Raises ApiError if no valid reply arrives."""
         address = address or self.status_address
         limit_s = self._timeout_s if timeout_s is None else timeout_s
         reply = (await self.statuses((address,), limit_s))[address]
-        if "error" in reply:
+        status = parse_status(reply)
+        if isinstance(status, StatusError):
             raise ApiError(Status.UNAVAILABLE, TIMED_OUT)
-        return reply
+        return status
 
-    async def current_status(self, timeout_s: float | None = None) -> dict[str, Any]:
+    async def current_status(self, timeout_s: float | None = None) -> DetailedStatus:
         """Returns the local node's status once it has applied every write that the gateway has
         acknowledged. Returns early if the node has no leader, or after CATCH_UP_S. Raises
         ApiError."""
@@ -349,8 +351,8 @@ class NodeClient:
         give_up_at = clock.now() + CATCH_UP_S
         while True:
             status = await self.status(timeout_s)
-            is_current = status["applied"] >= index and status["store"]["revision"] >= revision
-            if is_current or not status["leader_id"] or clock.now() > give_up_at:
+            is_current = status.applied >= index and status.store.revision >= revision
+            if is_current or not status.leader_id or clock.now() > give_up_at:
                 return status
             await asyncio.sleep(CATCH_UP_POLL_S)
 
@@ -459,10 +461,10 @@ class NodeClient:
         performing = asyncio.ensure_future(self._bridge.perform(call))
         try:
             while not (await asyncio.wait((performing,), timeout=self._timeout_s))[0]:
-                status = (await self.statuses((self.status_address,), POLL_INTERVAL_S))[
-                    self.status_address
-                ]
-                if not (status.get("leader_id") or performing.done()):
+                replies = await self.statuses((self.status_address,), POLL_INTERVAL_S)
+                status = parse_status(replies[self.status_address])
+                has_leader = isinstance(status, DetailedStatus) and status.leader_id
+                if not (has_leader or performing.done()):
                     raise ApiError(Status.UNAVAILABLE, TIMED_OUT)
             await performing
         finally:

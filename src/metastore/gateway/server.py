@@ -82,7 +82,7 @@ async def start_gateway(settings: GatewaySettings, stack: AsyncExitStack) -> Seq
     with suppress(ApiError):  # so that the term and the auth state are known for the first call
         await authenticator.refresh(ReadLevel.LOCAL)
     with suppress(ApiError):  # so that the first requests of a dashboard can fail over
-        rules.learn((await link.status(LEADER_REPLY_S)).get("members", ()))
+        rules.learn((await link.status(LEADER_REPLY_S)).members)
     options = {"tls": _tls_of(settings), "connections_max": settings.connections_max}
     listener = await web.listen(stack, settings.etcd, grpc, **options)
     if settings.etcd_metrics:  # serves no calls, only metrics and health
@@ -138,8 +138,8 @@ async def _report_leader(
     while True:
         try:
             status = await link.status(LEADER_REPLY_S)
-            rules.learn(status.get("members", ()))
-            has_leader = bool(status["leader_id"])
+            rules.learn(status.members)
+            has_leader = bool(status.leader_id)
         except ApiError:
             has_leader = False
         except Exception:

@@ -7,7 +7,8 @@ from typing import NamedTuple
 
 from metastore.health import rules
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding, Severity
-from metastore.health.statuses import Status, Statuses, is_on
+from metastore.health.statuses import Statuses, is_on
+from metastore.transport.protocol.detailed_status import DetailedStatus, StatusOrError
 from metastore.transport.protocol.operations import Alarm
 
 SHOWN_MAX = 3  # findings in the summary
@@ -45,29 +46,30 @@ class Verdict(NamedTuple):
 
 
 def judge(
-    replies: Mapping[int, Status], now: datetime | None = None, more: Iterable[Finding] = ()
+    statuses: Mapping[int, StatusOrError], now: datetime | None = None, more: Iterable[Finding] = ()
 ) -> Verdict:
-    """Returns the verdict on the queried nodes. `replies` contains their statuses by node id, or
-    {"error": {"code": ..., "message": ...}} for a node that did not reply. `more` contains
+    """Returns the verdict on the queried nodes, given their statuses by node id. `more` contains
     the caller's own findings."""
-    cluster = Statuses(replies, now or datetime.now(UTC))
+    cluster = Statuses(statuses, now or datetime.now(UTC))
     found = (one._replace(rule=rule.__name__) for rule in rules.RULES for one in rule(cluster))
-    leader = max((one.get("leader_id", 0) for one in cluster.running.values()), default=0)
+    leader = max((status.leader_id for status in cluster.running.values()), default=0)
     count = len(cluster.members)
     members = "the only member is reachable" if count < 2 else f"all {count} members are reachable"
-    if len(replies) < count:
-        members = f"only {len(replies)} of {count} members were queried"
+    if len(statuses) < count:
+        members = f"only {len(statuses)} of {count} members were queried"
     return Verdict.of(
         [*found, *more], f"node {cluster.leader_id or leader} is the leader, {members}"
     )
 
 
-def judge_node(status: Status) -> Verdict:
+def judge_node(status: DetailedStatus) -> Verdict:
     """Returns the verdict on one node. An error means that a write through this node fails."""
-    return judge({status["node_id"]: status})
+    return judge({status.node_id: status})
 
 
-def why_unhealthy(status: Status, excluded: Collection[str] = (), *, is_local: bool = False) -> str:
+def why_unhealthy(
+    status: DetailedStatus, excluded: Collection[str] = (), *, is_local: bool = False
+) -> str:
     """Returns why a probe of this node fails, using etcd's wording where there is one, or "".
 
     `excluded` contains the names of alarms to ignore. With `is_local`, the result does not depend
@@ -83,7 +85,7 @@ def why_unhealthy(status: Status, excluded: Collection[str] = (), *, is_local: b
     return ""
 
 
-def why_not_alive(status: Status) -> str:
+def why_not_alive(status: DetailedStatus) -> str:
     """Returns why the node should be restarted, or "". Alarms are ignored, because a restart does
     not clear them."""
     return why_unhealthy(status, ALL_ALARMS, is_local=True)

@@ -1,6 +1,6 @@
 """Converts the status of a node to metrics, and metrics to the text that Prometheus reads.
 
-descriptions.py contains the names and help texts. Values that the status does not contain are left
+descriptions.py contains the names and help texts. Optional values that the status lacks are left
 out, because a gateway can belong to a node of a later release.
 """
 
@@ -16,6 +16,7 @@ from metastore.health.statuses import has_leader, is_on
 from metastore.health.verdict import Health, judge_node
 from metastore.metrics.descriptions import BY_NAME
 from metastore.metrics.queue_gauges import QueueGauges, label_of
+from metastore.transport.protocol.detailed_status import DetailedStatus, StoreStatus
 from metastore.transport.protocol.operations import Alarm
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -53,28 +54,27 @@ def _empty(name: str) -> Metric:
     return Metric(name.removesuffix("_total") if kind == "counter" else name, text, kind)
 
 
-def of_status(status: Mapping[str, Any] | None) -> Iterator[Metric]:
-    """Yields the metrics of a node. `status` is the reply of its status socket, or None if the node
-    did not reply."""
+def of_status(status: DetailedStatus | None) -> Iterator[Metric]:
+    """Yields the metrics of a node. `status` is None if the node did not reply."""
     if status is None:
         yield metric("etcd_server_has_leader", ((), 0))
         yield metric("metastore_available", ((), 0))
         yield metric("metastore_finding", (("no_reply", "error", ""), 1))
         return
     yield from _of_raft(status)
-    yield from _of_store(status["store"])
+    yield from _of_store(status.store)
     yield from _of_problems(status)
-    yield from _of_counters(status["counters"])
-    if activity := status.get("activity"):
-        counts = (((rule,), count) for rule, count in activity["findings"].items())
+    yield from _of_counters(status.counters)
+    if (activity := status.activity).findings is not None:
+        counts = (((rule,), count) for rule, count in activity.findings.items())
         yield metric("metastore_activity_findings", *counts)
-        yield metric("metastore_activity_partial", ((), activity["is_partial"]))
+        yield metric("metastore_activity_partial", ((), bool(activity.is_partial)))
     yield _sent_failures(status)
-    for name, found in status.get("histograms", {}).items():
+    for name, found in status.histograms.items():
         if name in BY_NAME:
             # A series has the value of the only label, or "" if there is none.
-            series = (((label,), *rest) for label, *rest in found["series"])
-            yield histogram(name, found["bounds"], series)
+            series = (((label,), *rest) for label, *rest in found.series)
+            yield histogram(name, found.bounds, series)
 
 
 def of_queues(gauges: QueueGauges) -> Iterator[Metric]:
@@ -93,47 +93,47 @@ def of_queues(gauges: QueueGauges) -> Iterator[Metric]:
     yield metric("metastore_queues_omitted", ((), gauges.omitted_count))
 
 
-def _of_raft(status: Mapping[str, Any]) -> Iterator[Metric]:
-    node_id, leader_id = status["node_id"], status["leader_id"]
-    is_learner = node_id in status["configuration"]["learners"]
+def _of_raft(status: DetailedStatus) -> Iterator[Metric]:
+    node_id, leader_id = status.node_id, status.leader_id
+    is_learner = node_id in status.configuration.learners
     yield metric("etcd_server_has_leader", ((), has_leader(status)))
     yield metric("etcd_server_is_leader", ((), leader_id == node_id))
     yield metric("etcd_server_is_learner", ((), is_learner))
     yield metric("etcd_server_id", ((f"{node_id:x}",), 1))
-    yield metric("etcd_server_proposals_committed_total", ((), status["commit"]))
-    yield metric("etcd_server_proposals_applied_total", ((), status["applied"]))
-    yield metric("metastore_log_bytes", ((), status["log"]["bytes"]))
-    lags = (((str(peer["node_id"]),), peer["lag_entries"]) for peer in status.get("progress", ()))
+    yield metric("etcd_server_proposals_committed_total", ((), status.commit))
+    yield metric("etcd_server_proposals_applied_total", ((), status.applied))
+    yield metric("metastore_log_bytes", ((), status.log.bytes))
+    lags = (((str(peer.node_id),), peer.lag_entries) for peer in status.progress)
     yield metric("metastore_peer_lag_entries", *lags)
-    if "version" in status:
-        yield metric("metastore_info", ((status["version"], status["engine"]), 1))
+    if status.version:
+        yield metric("metastore_info", ((status.version, status.engine), 1))
 
 
-def _of_store(store: Mapping[str, Any]) -> Iterator[Metric]:
+def _of_store(store: StoreStatus) -> Iterator[Metric]:
     for name, value in (
-        ("etcd_server_quota_backend_bytes", store["quota_bytes"]),
-        ("etcd_mvcc_db_total_size_in_bytes", store["size_bytes"]),
-        ("etcd_mvcc_db_total_size_in_use_in_bytes", store["size_bytes"]),
-        ("metastore_quota_used_bytes", store["used_bytes"]),
-        ("etcd_debugging_mvcc_keys_total", store["key_count"]),
-        ("etcd_debugging_mvcc_current_revision", store["revision"]),
-        ("etcd_debugging_mvcc_compact_revision", store["compacted_revision"]),
-        ("etcd_debugging_mvcc_watcher_total", store["watches"]),
-        ("metastore_leases", store["leases"]),
+        ("etcd_server_quota_backend_bytes", store.quota_bytes),
+        ("etcd_mvcc_db_total_size_in_bytes", store.size_bytes),
+        ("etcd_mvcc_db_total_size_in_use_in_bytes", store.size_bytes),
+        ("metastore_quota_used_bytes", store.used_bytes),
+        ("etcd_debugging_mvcc_keys_total", store.key_count),
+        ("etcd_debugging_mvcc_current_revision", store.revision),
+        ("etcd_debugging_mvcc_compact_revision", store.compacted_revision),
+        ("etcd_debugging_mvcc_watcher_total", store.watches),
+        ("metastore_leases", store.leases),
     ):
         yield metric(name, ((), value))
 
 
-def _of_problems(status: Mapping[str, Any]) -> Iterator[Metric]:
+def _of_problems(status: DetailedStatus) -> Iterator[Metric]:
     yield metric("metastore_alarm", *(((one.name,), is_on(one, status)) for one in Alarm))
     verdict = judge_node(status)
     yield metric("metastore_available", ((), verdict.health is not Health.UNAVAILABLE))
     labels = {(f.rule, f.severity.value, ",".join(map(str, f.nodes))) for f in verdict.findings}
     yield metric("metastore_finding", *((one, 1) for one in sorted(labels)))
-    ends = status.get("process", {}).get("certificates", {}).items()
+    ends = status.process.certificates.items()
     yield metric("metastore_certificate_expiry_timestamp_seconds", *(((n,), s) for n, s in ends))
-    if "silent" in status:
-        yield metric("metastore_missing_members", ((), len(status["silent"])))
+    if status.silent is not None:
+        yield metric("metastore_missing_members", ((), len(status.silent)))
 
 
 def _of_counters(counters: Mapping[str, int]) -> Iterator[Metric]:
@@ -162,14 +162,14 @@ def _of_counters(counters: Mapping[str, int]) -> Iterator[Metric]:
     )
 
 
-def _sent_failures(status: Mapping[str, Any]) -> Metric:
+def _sent_failures(status: DetailedStatus) -> Metric:
     """Returns one series for each other member. A removed member must not keep an alert active."""
-    counts = {member["node_id"]: 0 for member in status.get("members", ())}
-    counts.pop(status["node_id"], None)
-    for name, count in status["counters"].items():
-        if name.startswith("peers.dropped.") and (node_id := int(name.split(".")[2])) in counts:
-            counts[node_id] += count
-    samples = (((f"{node_id:x}",), count) for node_id, count in counts.items())
+    samples = []
+    for member in status.members:
+        if member.node_id != status.node_id:
+            prefix = f"peers.dropped.{member.node_id}."
+            counts = (count for name, count in status.counters.items() if name.startswith(prefix))
+            samples.append(((f"{member.node_id:x}",), sum(counts)))
     return metric("etcd_network_peer_sent_failures_total", *samples)
 
 

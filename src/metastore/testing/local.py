@@ -27,6 +27,11 @@ from metastore.testing.nodes import ROLES, Engine, Nodes, allocate_ports, checke
 from metastore.testing.ports import LOOPBACK
 from metastore.testing.settling import StatusPoller
 from metastore.testing.waiting import WAIT_S, eventually
+from metastore.transport.protocol.detailed_status import (
+    DetailedStatus,
+    parse_statuses,
+    without_errors,
+)
 
 if TYPE_CHECKING:
     from metastore import aio
@@ -101,7 +106,7 @@ class LocalCluster(Nodes):
 
     def _all_follow(self) -> bool:
         # A new cluster can have a leader before the last node has its place.
-        leaders = [status["leader_id"] for status in self.statuses().values()]
+        leaders = [status.leader_id for status in self._parsed_statuses().values()]
         return leaders == [self.leader_or_zero() or -1] * len(self.running)
 
     def __exit__(
@@ -198,6 +203,9 @@ class LocalCluster(Nodes):
         found = {n: decode_status(n, replies[address]).details for address, n in nodes.items()}
         return {n: reply for n, reply in found.items() if reply is not None}
 
+    def _parsed_statuses(self, *node_ids: int) -> dict[int, DetailedStatus]:
+        return without_errors(parse_statuses(self.statuses(*node_ids)))
+
     def status(self, node_id: int, timeout_s: float = 2.0) -> StatusReply:
         """Returns the status of one node in the format of `metastore status -o json`.
 
@@ -227,33 +235,33 @@ class LocalCluster(Nodes):
     def leader_or_zero(self) -> int:
         """Returns the current leader's ID, or 0 if there is none. Like `leader`, but does not
         wait."""
-        replies = self.statuses()
+        replies = self._parsed_statuses()
         for node_id, reply in replies.items():
-            if reply["state"] == "leader" and self._leads(reply, replies):
+            if reply.state == "leader" and self._leads(reply, replies):
                 return node_id
         return 0
 
-    def _leads(self, leader: StatusReply, replies: Mapping[int, StatusReply]) -> bool:
+    def _leads(self, leader: DetailedStatus, replies: Mapping[int, DetailedStatus]) -> bool:
         """Returns whether a majority of the voters follows this leader. Followers behind a cut link
         do not count, because they report the old leader until their election timeout."""
         cut = self._wiring.cut_directions if self._wiring is not None else ()
-        leader_id = leader["node_id"]
+        leader_id = leader.node_id
         following = {
             node_id
             for node_id, reply in replies.items()
-            if (reply["leader_id"], reply["term"]) == (leader_id, leader["term"])
+            if (reply.leader_id, reply.term) == (leader_id, leader.term)
             and not {(leader_id, node_id), (node_id, leader_id)} & {*cut}
         }
-        voters = set(leader["configuration"]["voters"])
+        voters = set(leader.configuration.voters)
         return len(following & voters) * 2 > len(voters)
 
     def has_role(self, node_id: int, role: str) -> bool:
         """Returns whether the current leader lists the node as a full member with this role."""
         leader = self.leader_or_zero()
-        reply = self.statuses(leader).get(leader) if leader else None
-        members = reply["members"] if reply else []
+        reply = self._parsed_statuses(leader).get(leader) if leader else None
+        members = reply.members if reply else []
         expected = (node_id, role, "member")
-        return any((m["node_id"], m["role"], m["state"]) == expected for m in members)
+        return any((m.node_id, m.role, m.state) == expected for m in members)
 
     def serves_etcd(self, node_id: int) -> bool:
         """Returns whether the etcd gateway of the node reports that it is healthy."""
@@ -296,7 +304,7 @@ class LocalCluster(Nodes):
         with self._logs_on_timeout():
             return self._poller(timeout_s).settle()
 
-    def _poller(self, timeout_s: float) -> StatusPoller[StatusReply]:
+    def _poller(self, timeout_s: float) -> StatusPoller:
         return StatusPoller(lambda n: self.statuses(n).get(n), self.running, timeout_s)
 
     @contextmanager

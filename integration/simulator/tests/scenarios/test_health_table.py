@@ -4,7 +4,6 @@ integration/operations/test_health_indicators.py does the same with processes, c
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any
 
 import pytest
 
@@ -15,10 +14,11 @@ from metastore import MetastoreError
 from metastore.health.verdict import Health, judge, why_not_alive, why_unhealthy
 from metastore.metrics.node_metrics import of_status
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.detailed_status import DetailedStatus, StatusError
 from metastore.transport.protocol.operations import QuarantineChange
 
 NOTICED_S = 20.0  # the idle time before the leader's own write, and the grace period of the rules
-MISSING = {"error": {"code": "no_reply", "message": "no answer"}}
+MISSING = StatusError("no_reply", "no answer")
 Fault = Callable[[SimulatedNodes, Sequence[int]], None]
 
 
@@ -77,7 +77,7 @@ def can_write(cluster: SimulatedNodes) -> bool:
     return True
 
 
-def metric_value(status: dict[str, Any], name: str) -> float:
+def metric_value(status: DetailedStatus, name: str) -> float:
     (found,) = (metric for metric in of_status(status) if metric.name == name)
     return found.samples[0].value
 
@@ -96,7 +96,7 @@ def test_the_indicators_agree_with_a_write(fault: Fault, role: str) -> None:
     cluster.simulation.run_for(NOTICED_S)  # without a client
 
     statuses = {
-        node_id: node.real.status_board.answer("status")
+        node_id: DetailedStatus.from_dict(node.real.status_board.answer("status"))
         for node_id, node in cluster.nodes.items()
         if node.is_running and not node.is_asleep
     }
@@ -137,7 +137,7 @@ def test_followers_that_cannot_reach_each_other_leave_no_fault_tolerance() -> No
     first, second = (node_id for node_id in cluster.nodes if node_id != leader.node_id)
     cluster.links.partition([first], [second])
     cluster.simulation.run_for(NOTICED_S)
-    statuses = {n: node.real.status_board.answer("status") for n, node in cluster.nodes.items()}
+    statuses = {n: node.real.status_board.status() for n, node in cluster.nodes.items()}
     assert judge(statuses).findings[-1].text.startswith(f"if node {leader.node_id} fails, ")
     assert not any(map(why_unhealthy, statuses.values()))
     leader.kill()

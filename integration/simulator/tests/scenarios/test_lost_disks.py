@@ -104,7 +104,7 @@ def test_without_a_majority_of_the_disks_the_cluster_waits_and_says_why(seed: in
     assert cluster.leader_or_none() is None
     assert bootstraps(cluster) == first
     for node_id in victims:
-        verdict = judge_node(cluster.nodes[node_id].real.status_board.answer("status"))
+        verdict = judge_node(cluster.nodes[node_id].real.status_board.status())
         assert "it has no data, and is waiting for a member id" in verdict.summary
 
 

@@ -19,6 +19,7 @@ from metastore.cli.options import global_options
 from metastore.client.cluster.status_client import STATUS_TIMEOUT_S, ask_statuses
 from metastore.client.errors import Unavailable
 from metastore.transport.addresses import folder_or_none
+from metastore.transport.protocol.detailed_status import DetailedStatus, parse_status
 
 
 @click.command()
@@ -56,7 +57,7 @@ def _find_node(ctx: click.Context) -> tuple[str, str]:
     addresses = [node.status for node in nodes]
     replies = ask_statuses(zmq.Context.instance(), addresses, timeout_s, find_security(ctx))
     for node in nodes:
-        if "error" not in replies[node.status]:
+        if isinstance(parse_status(replies[node.status]), DetailedStatus):
             return node.client, node.status
     raise Unavailable(
         f"no reply from the status sockets at {', '.join(addresses)}; see `metastore status`"

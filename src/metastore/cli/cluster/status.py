@@ -40,6 +40,15 @@ from metastore.health.findings import ERROR, NOTE, WARNING, Finding
 from metastore.health.releases import judge_release
 from metastore.health.verdict import Health, Verdict, judge
 from metastore.transport.addresses import FOLDER_STATUS, IPC, NodeAddress, address_for_client
+from metastore.transport.protocol.detailed_status import (
+    DetailedStatus,
+    MemberStatus,
+    StatusError,
+    StatusOrError,
+    newest_members,
+    parse_statuses,
+    without_errors,
+)
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -65,6 +74,10 @@ class ClusterView:
     verdict: Verdict
     endpoint: str | None = None
 
+    def statuses(self) -> dict[int, StatusOrError]:
+        """Parses the replies, which stay as the nodes sent them for `-o json`."""
+        return parse_statuses(self.replies)
+
 
 def view_cluster(ctx: click.Context, previous: ClusterView | None = None) -> ClusterView:
     """Requests the status of all members. With `previous`, reuses that view's addresses instead of
@@ -80,22 +93,23 @@ def view_cluster(ctx: click.Context, previous: ClusterView | None = None) -> Clu
         finding = Finding(ERROR, str(error), advice, rule="no_reply")
         return ClusterView(datetime.now(UTC), {}, {}, Verdict.of([finding]))
     now = datetime.now(UTC)
-    return ClusterView(now, addresses, replies, judge_cluster(ctx, replies, now), endpoint)
+    verdict = judge_cluster(ctx, parse_statuses(replies), now)
+    return ClusterView(now, addresses, replies, verdict, endpoint)
 
 
 def judge_cluster(
-    ctx: click.Context, replies: Mapping[int, dict[str, Any]], now: datetime
+    ctx: click.Context, statuses: Mapping[int, StatusOrError], now: datetime
 ) -> Verdict:
     """Returns the verdict on the nodes, including those that are newer than this installation.
     Without --dir, a newer node is only a note, because a client does not restart it."""
     options, found = global_options(ctx), []
     if options.reached is not None and (failure := options.reached.failure()):
         found.append(Finding(WARNING, failure, rule="no_reply"))
-    for node_id, reply in sorted(replies.items()):
-        if finding := judge_release(f"node {node_id}", reply):
+    for node_id, status in sorted(without_errors(statuses).items()):
+        if finding := judge_release(f"node {node_id}", status.as_dict()):
             severity = NOTE if options.folder is None else finding.severity
             found.append(finding._replace(severity=severity, nodes=(node_id,)))
-    return judge(replies, now, found)
+    return judge(statuses, now, found)
 
 
 def reply_timeout_s(ctx: click.Context) -> float:
@@ -144,7 +158,8 @@ def _ask(
         return {node_id: found[address] for node_id, address in sockets.items()}
 
     replies = ask(addresses)
-    members = _status_addresses(replies.values())
+    running = without_errors(parse_statuses(replies))
+    members = {member.node_id: member.status for member in newest_members(running.values())}
     if not members:
         return addresses, replies
     # A restored member has no address in the member list until it registers.
@@ -153,7 +168,7 @@ def _ask(
     corrected = {
         node_id: address
         for node_id, address in members.items()
-        if addresses.get(node_id) != address and "error" in replies.get(node_id, {"error": {}})
+        if addresses.get(node_id) != address and node_id not in running
     }
     addresses, replies = {**addresses, **corrected}, replies | ask(corrected)
     return (
@@ -162,16 +177,8 @@ def _ask(
     )
 
 
-def _status_addresses(replies: Iterable[dict[str, Any]]) -> dict[int, str]:
-    """Returns the status addresses by node id, according to the node with the highest applied
-    index."""
-    newest = max(replies, key=lambda reply: int(reply.get("applied", -1)), default={})
-    return {int(member["node_id"]): str(member["status"]) for member in newest.get("members", ())}
-
-
 INTERVAL_S = 2.0
 COLUMNS = ("node", "state", "term", "leader", "applied", "commit", "role", "address")
-FIELDS = ("node_id", "state", "term", "leader_id", "applied", "commit")
 
 
 @click.command()
@@ -263,27 +270,42 @@ def _document(view: ClusterView) -> dict[str, Any]:
 
 def _table(view: ClusterView) -> "Table":
     rows = []
-    members = _members(view.replies.values())
+    statuses = view.statuses()
+    running = without_errors(statuses)
+    members = _members(running.values())
     # The engines differ during a conversion. Otherwise, their column would only widen the table.
-    engines = {reply["engine"] for reply in view.replies.values() if reply.get("engine")}
-    optional = ("engine",) if len(engines) > 1 else ()
+    engines = {node_id: status.engine for node_id, status in running.items() if status.engine}
+    shows_engines = len(set(engines.values())) > 1
     for node_id, socket in sorted(view.addresses.items()):
-        reply = view.replies[node_id]
-        if "error" in reply:
-            reply = {"node_id": node_id, "state": str(reply["error"].get("code", "error"))}
-        cells = (reply.get(field, "-") for field in FIELDS)
-        member = members.get(node_id, {})
+        member = members.get(node_id) or MemberStatus(node_id=node_id)
         # A restored member has no address until it registers. Its status socket may be known.
-        address = NodeAddress(*(str(member.get(name)) for name in NodeAddress._fields))
+        address = NodeAddress(
+            peer=member.peer, client=member.client, status=member.status, snapshot=member.snapshot
+        )
         shown = str(address) or socket.removeprefix(IPC).removesuffix(f"/{FOLDER_STATUS}")
-        optional_cells = (reply.get(field, "-") for field in optional)
-        rows.append((*cells, member.get("role", "-"), shown, *optional_cells))
-    numbers = ("node", "term", "leader", "applied", "commit")
-    return make_table((*COLUMNS, *optional), rows, numbers=numbers)
+        row = [*_raft_cells(node_id, statuses[node_id]), member.role or "-", shown]
+        if shows_engines:
+            row.append(engines.get(node_id, "-"))
+        rows.append(row)
+    columns = (*COLUMNS, "engine") if shows_engines else COLUMNS
+    return make_table(columns, rows, numbers=("node", "term", "leader", "applied", "commit"))
 
 
-def _members(replies: Iterable[dict[str, Any]]) -> dict[int, dict[str, Any]]:
+def _raft_cells(node_id: int, status: StatusOrError) -> tuple[object, ...]:
+    if isinstance(status, StatusError):
+        return (node_id, status.code, "-", "-", "-", "-")
+    return (
+        status.node_id,
+        status.state,
+        status.term,
+        status.leader_id,
+        status.applied,
+        status.commit,
+    )
+
+
+def _members(statuses: Iterable[DetailedStatus]) -> dict[int, MemberStatus]:
     """Returns the members by node id, including those that do not reply. If the lists differ, the
     node with the highest applied index decides."""
-    ordered = sorted(replies, key=lambda reply: int(reply.get("applied", -1)))
-    return {int(m["node_id"]): m for reply in ordered for m in reply.get("members") or ()}
+    ordered = sorted(statuses, key=lambda status: status.applied)
+    return {member.node_id: member for status in ordered for member in status.members}

@@ -27,6 +27,7 @@ from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.secret import fingerprint_of
 from metastore.transport.encryption.tokens import Token, format_url
 from metastore.transport.protocol.auth_ops import ROOT, UserAdd, UserGrant
+from metastore.transport.protocol.detailed_status import parse_statuses, without_errors
 
 NO_SECRET = (
     "tokens require a cluster with a secret; specify its file: metastore --secret-file FILE token"
@@ -125,8 +126,9 @@ def create(
 def _secrets_of_nodes(client: Client, security: ClientSecurity | None) -> list[Sequence[str]]:
     """Returns the fingerprints in the secret file of each node that answers, the newest last."""
     addresses = [node.status for node in client.admin.known_nodes()]
-    statuses = ask_statuses(zmq.Context.instance(), addresses, STATUS_TIMEOUT_S, security)
-    return [status["secrets"] for status in statuses.values() if status.get("secrets")]
+    replies = ask_statuses(zmq.Context.instance(), addresses, STATUS_TIMEOUT_S, security)
+    statuses = without_errors(parse_statuses(replies))
+    return [status.secrets for status in statuses.values() if status.secrets]
 
 
 def _state_of(fingerprints: Collection[str], files: Collection[Sequence[str]]) -> str:

@@ -19,10 +19,10 @@ from metastore.client.cluster.certificates import served_ends
 from metastore.client.errors import OperationalError
 from metastore.health import rules, space
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding
-from metastore.health.statuses import Status
 from metastore.health.verdict import Verdict
 from metastore.node.services.capacity import KEY_BYTES
 from metastore.node.settings.sources import given_flags, options
+from metastore.transport.protocol.detailed_status import StoreStatus, without_errors
 
 HOUR_S = 3600
 
@@ -96,17 +96,18 @@ def _check_cluster(ctx: click.Context) -> tuple[str, list[Finding]]:
     """Returns what was checked, and the findings of `metastore status`. Also reads the certificates
     of gateways that run without a node, because no status contains them."""
     view = view_cluster(ctx)
-    for node_id, status in view.replies.items():
-        ends = status.setdefault("process", {}).setdefault("certificates", {})
-        for member in status.get("members", ()):
-            if member["node_id"] == node_id and "etcd_cert_file" not in ends:
-                served = served_ends(member["client_urls"].split(","), reply_timeout_s(ctx))
-                ends |= {url: end.timestamp() for url, end in served.items()}
-    verdict = judge_cluster(ctx, view.replies, view.time) if view.replies else view.verdict
+    statuses = view.statuses()
+    running = without_errors(statuses)
+    for status in running.values():
+        if "etcd_cert_file" not in status.process.certificates:
+            urls = status.own_member().client_urls.split(",")
+            for url, end in served_ends(urls, reply_timeout_s(ctx)).items():
+                status.process.certificates[url] = end.timestamp()
+    verdict = judge_cluster(ctx, statuses, view.time) if statuses else view.verdict
     findings = list(verdict.findings)
     for finding in verdict.findings:
         if finding.rule == rules.store_full.__name__:
-            findings += _check_space(ctx, view.endpoint, view.replies[finding.nodes[0]]["store"])
+            findings += _check_space(ctx, view.endpoint, running[finding.nodes[0]].store)
     # A full store refuses writes, but still serves reads.
     if all(one.rule == rules.store_full.__name__ for one in findings if one.severity is ERROR):
         findings += _check_activity(ctx, view.endpoint)
@@ -114,7 +115,7 @@ def _check_cluster(ctx: click.Context) -> tuple[str, list[Finding]]:
     return f"the cluster with {count} member{'s' if count != 1 else ''}", findings
 
 
-def _check_space(ctx: click.Context, endpoint: str | None, store: Status) -> list[Finding]:
+def _check_space(ctx: click.Context, endpoint: str | None, store: StoreStatus) -> list[Finding]:
     try:
         with open_client(ctx, endpoint=endpoint) as client:
             key_bytes = KEY_BYTES if space.is_derived(store) else 0

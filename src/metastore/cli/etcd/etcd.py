@@ -25,6 +25,7 @@ from metastore.client.errors import Unavailable
 from metastore.engines.contract import FromLaterRelease
 from metastore.node import process
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, read_identity
+from metastore.transport.protocol.detailed_status import DetailedStatus
 
 ASK_S = 15.0
 STATUS_S = 3.0  # a member that is down delays the start by this time
@@ -135,9 +136,10 @@ def _ask_the_cluster(layout: MemberLayout, secret_file: str | None) -> MemberIds
     if newest is None:
         raise click.UsageError("no member of --initial-cluster responded at its peer port + 6000")
     peer = layout.own.address("peer")
-    for member in newest["members"]:
-        if member["peer"] == peer:
-            return MemberIds(member["node_id"], newest["cluster_id"])
+    status = DetailedStatus.from_dict(newest)
+    for member in status.members:
+        if member.peer == peer:
+            return MemberIds(member.node_id, status.cluster_id)
     raise click.UsageError(
         f"the cluster has no member at {layout.peer_urls}: add it first (`etcdctl member add`)"
     )

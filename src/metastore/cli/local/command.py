@@ -22,6 +22,7 @@ from metastore.cli.local.layout import NODES_MAX, ClusterLayout, LayoutFailed, N
 from metastore.cli.options import TrustedPath
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.transport.errors import SecretFileInvalid
+from metastore.transport.protocol.detailed_status import newest_members, parse_status
 
 LEADER_SECONDS_MAX = 30.0
 REMOVED = 7  # exit code of a node that was removed from the cluster
@@ -37,7 +38,8 @@ def _lists(node: NodeLayout, urls: Collection[str], security: ClientSecurity | N
     except (OSError, HTTPException):
         return False
     (reply,) = status.ask_all([node.status], "status", _REPLY_SECONDS, security)
-    return set(urls) <= {member["client_urls"] for member in reply.get("members", ())}
+    members = newest_members([parse_status(reply)])
+    return set(urls) <= {member.client_urls for member in members}
 
 
 class LaunchFailed(Exception):

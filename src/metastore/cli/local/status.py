@@ -8,6 +8,7 @@ import zmq
 from metastore.cli.terminal.printing import UNCUT_WIDTH, make_table, table_text
 from metastore.client.cluster.status_client import STATUS_TIMEOUT_S, ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
+from metastore.transport.protocol.detailed_status import StatusError, parse_status
 
 COLUMNS = ("node_id", "state", "term", "leader_id", "commit", "applied")
 
@@ -35,6 +36,8 @@ def status_table(replies: Sequence[Mapping[str, Any]], more: Mapping[str, Sequen
     """Returns a table with one row for each reply. `more` contains further columns by heading."""
     rows = []
     for reply, *cells in zip(replies, *more.values(), strict=True):
-        problem = reply["error"]["message"] if "error" in reply else ""
-        rows.append((*(reply.get(name, "-") for name in COLUMNS), *cells, problem))
+        if isinstance(error := parse_status(reply), StatusError):
+            rows.append((*["-"] * len(COLUMNS), *cells, error.message))
+        else:
+            rows.append((*(reply[name] for name in COLUMNS), *cells, ""))
     return table_text(make_table((*COLUMNS, *more, ""), rows), UNCUT_WIDTH)

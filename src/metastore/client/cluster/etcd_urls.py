@@ -7,11 +7,10 @@ module, which therefore also tries etcd's convention that the peer port follows 
 
 import http.client
 import ssl
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from functools import partial
-from typing import Any
 
 import zmq
 
@@ -28,6 +27,12 @@ from metastore.transport.addresses import (
     parse_url,
 )
 from metastore.transport.errors import BadAddress
+from metastore.transport.protocol.detailed_status import (
+    DetailedStatus,
+    StatusError,
+    parse_statuses,
+    without_errors,
+)
 from metastore.transport.protocol.envelope import MemberAddresses
 
 THREADS_MAX = 16
@@ -53,21 +58,25 @@ def find_by_urls(
         for url in urls
         for step in (0, 1)
     }
-    replies = ask({address for address, _ in guesses})
-    found = [address for address, port in guesses if port in _ports_of(replies[address])]
+    guessed = without_errors(parse_statuses(ask({address for address, _ in guesses})))
+    found = {
+        address: guessed[address]
+        for address, port in guesses
+        if address in guessed and port in _ports_of(guessed[address])
+    }
     if not found:
         with ThreadPoolExecutor(THREADS_MAX) as threads:
             named = list(filter(None, threads.map(partial(_named_by_gateway, timeout_s), urls)))
-        replies |= ask(named)
-        found = [address for address in named if "error" not in replies[address]]
-        if named and not found:
-            where, reason = named[0].removeprefix("tcp://"), replies[named[0]]["error"]["message"]
+        statuses = parse_statuses(ask(named))
+        found = without_errors(statuses)
+        if named and not found and isinstance(error := statuses[named[0]], StatusError):
+            where = named[0].removeprefix("tcp://")
             raise Unavailable(
-                f"the gateway is responding, but its node at {where} is not: {reason}"
+                f"the gateway is responding, but its node at {where} is not: {error.message}"
             )
     return [
-        MemberAddresses(replies[at]["node_id"], _own_member(replies[at]).get("client", ""), at)
-        for at in found
+        MemberAddresses(status.node_id, status.own_member().client, address)
+        for address, status in found.items()
     ]
 
 
@@ -78,16 +87,10 @@ def _urls_in(texts: Iterable[str]) -> Iterator[HttpUrl]:
                 yield parse_url(url.rstrip("/"))
 
 
-def _own_member(status: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Returns the node's record in its member list, or {}."""
-    members = status.get("members", ())
-    return next((one for one in members if one["node_id"] == status["node_id"]), {})
-
-
-def _ports_of(status: Mapping[str, Any]) -> set[int]:
+def _ports_of(status: DetailedStatus) -> set[int]:
     """Returns the ports of the node's URLs. Another node of the same machine may have replied."""
-    own = _own_member(status)
-    texts = [own.get("peer", "").removeprefix("tcp://"), *own.get("client_urls", "").split(",")]
+    own = status.own_member()
+    texts = [own.peer.removeprefix("tcp://"), *own.client_urls.split(",")]
     return {url.port for url in _urls_in(texts)}
 
 

@@ -1,81 +1,16 @@
-"""A node's status as a typed record, and the types of the full reply from its status socket.
+"""The summary of a node's detailed status that `admin.status()` returns."""
 
-node/monitoring/status_board.py builds the reply. Sizes are in bytes.
-"""
-
-from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Literal, NotRequired, TypedDict, cast
+from typing import Any, Literal, NewType, cast
 
 from metastore.health.findings import Finding
 from metastore.health.verdict import judge_node
+from metastore.transport.protocol.detailed_status import StatusError, parse_status
 from metastore.transport.protocol.raft_status import RaftStateName
 from metastore.transport.protocol.raft_status import RaftStatus as RaftStatus
 
-
-class MemberReply(TypedDict):
-    """One member in the status of a node."""
-
-    node_id: int
-    role: str
-    state: str
-    peer: str
-    client: str
-    status: str
-    snapshot: str
-    directory_id: int
-    priority: int
-    name: str
-    client_urls: str
-    peer_urls: str
-
-
-class StatusReply(TypedDict):
-    """Everything that a node reports, as in `metastore status -o json`."""
-
-    node_id: int
-    term: int
-    leader_id: int
-    state: RaftStateName
-    applied: int
-    commit: int
-    version: str
-    cluster_version: int
-    cluster_version_max: int
-    formats: dict[str, int]
-    cluster_id: int
-    cluster_name: str
-    directory_id: int
-    incarnation: int
-    engine: str
-    durability: str
-    election_timeout_ms: int
-    request_bytes_max: int
-    txn_operations_max: int
-    encrypted: bool
-    open_gateway: bool
-    bootstrap: list[int]
-    members: list[MemberReply]
-    uptime_s: float
-    age_s: float
-    waits_for: str
-    configuration: dict[str, list[int]]
-    alive: list[int]
-    silent: list[dict[str, float]]
-    leaderless_s: float
-    progress: list[dict[str, int | str]]
-    log: dict[str, int]
-    store: dict[str, int | str]
-    engine_limits: list[str]
-    activity: dict[str, dict[str, int] | bool]
-    sync_latency_ms: dict[str, float]
-    secrets: list[str]
-    quarantined: list[int]
-    alarms: list[str]
-    symptoms: dict[str, object]
-    counters: dict[str, int]
-    histograms: dict[str, object]
-    process: NotRequired[dict[str, object]]  # a simulated node has no process
+# The map that a node has sent, as in `metastore status -o json`. DetailedStatus defines its fields.
+StatusReply = NewType("StatusReply", dict[str, Any])
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,28 +45,26 @@ class NodeStatus(RaftStatus):
     details: StatusReply | None = field(default=None, repr=False, compare=False)
 
 
-def decode_status(node_id: int, reply: Mapping[str, Any]) -> NodeStatus:
+def decode_status(node_id: int, reply: dict[str, Any]) -> NodeStatus:
     """Returns the record for a reply of status_client.py, which can be an error."""
-    try:
-        if "error" in reply:
-            return _unreachable(node_id, reply["error"]["message"])
-        store = reply.get("store", {})
-        return NodeStatus(
-            **{name: reply[name] for name in RaftStatus.__annotations__},
-            version=reply.get("version", ""),
-            engine=reply.get("engine", ""),
-            uptime_s=reply.get("uptime_s", 0.0),
-            revision=store.get("revision", 0),
-            key_count=store.get("key_count", 0),
-            used_bytes=store.get("used_bytes", 0),
-            quota_bytes=store.get("quota_bytes", 0),
-            alarms=tuple(reply.get("alarms", ())),
-            findings=judge_node(reply).findings,
-            details=cast(StatusReply, reply),
-        )
-    except (AttributeError, KeyError, TypeError):
-        return _unreachable(node_id, "the reply contains no status; check the node's port")
-
-
-def _unreachable(node_id: int, error: str) -> NodeStatus:
-    return NodeStatus(node_id, 0, 0, "unreachable", 0, 0, error)
+    status = parse_status(reply)
+    if isinstance(status, StatusError):
+        return NodeStatus(node_id, 0, 0, "unreachable", 0, 0, status.message or status.code)
+    return NodeStatus(
+        node_id=status.node_id,
+        term=status.term,
+        leader_id=status.leader_id,
+        state=cast(RaftStateName, status.state),  # a later release may add a state
+        applied=status.applied,
+        commit=status.commit,
+        version=status.version,
+        engine=status.engine,
+        uptime_s=status.uptime_s or 0.0,
+        revision=status.store.revision,
+        key_count=status.store.key_count,
+        used_bytes=status.store.used_bytes,
+        quota_bytes=status.store.quota_bytes,
+        alarms=tuple(status.alarms),
+        findings=judge_node(status).findings,
+        details=StatusReply(reply),
+    )

@@ -237,7 +237,7 @@ async def test_calls_after_close_fail_with_server_stopped(link: NodeClient) -> N
 
 async def test_the_status_is_read_from_the_node_and_times_out_if_the_node_is_silent() -> None:
     async with linked(1) as (cluster, link):
-        assert (await link.status())["term"] == 7
+        assert (await link.status()).term == 7
         # The port of a stopped node could go to a node of another test, which would answer.
         cluster[1]._answer_status = cluster[1]._status.recv_multipart
         with pytest.raises(ApiError) as caught:
@@ -248,7 +248,7 @@ async def test_the_status_is_read_from_the_node_and_times_out_if_the_node_is_sil
 async def test_the_status_of_another_node_is_read_from_its_own_address() -> None:
     async with linked(2) as (cluster, link):
         reported = await link.status(5.0, cluster[2].status_address)
-        assert (reported["node_id"], (await link.status())["node_id"]) == (2, 1)
+        assert (reported.node_id, (await link.status()).node_id) == (2, 1)
 
 
 async def test_close_waits_for_a_status_request_whose_caller_was_cancelled(

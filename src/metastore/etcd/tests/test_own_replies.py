@@ -13,8 +13,10 @@ from metastore.etcd import node_client, own_node
 from metastore.etcd.calls import ApiError
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.tests.scripted_link import CALLER, PUT, READ, link_to
+from metastore.transport.protocol.detailed_status import DetailedStatus
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 from metastore.transport.protocol.operations import Compact
+from metastore.transport.tests.protocol.statuses import status_with
 
 LEADER, OWN = 1, 2
 
@@ -93,12 +95,12 @@ async def test_a_status_waits_for_the_own_node_if_there_is_a_leader(
     monkeypatch.setattr(node_client, "CATCH_UP_S", 60.0)
     indexes = iter(range(8, 12))
 
-    async def status(timeout_s: float | None) -> dict[str, Any]:
-        return {"applied": next(indexes), "leader_id": leader_id, "store": {"revision": 2}}
+    async def status(timeout_s: float | None) -> DetailedStatus:
+        return status_with(applied=next(indexes), leader_id=leader_id, store={"revision": 2})
 
     await link.ask(CALLER, PUT)
     monkeypatch.setattr(link, "status", status)
-    assert (await link.current_status())["applied"] == applied
+    assert (await link.current_status()).applied == applied
 
 
 async def test_the_gateway_remembers_its_compactions(

@@ -5,14 +5,14 @@ Such a page must not be able to read or write keys. Browsers identify the page i
 header, which other clients do not send.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from ipaddress import ip_address
-from typing import Any
 from urllib.parse import urlsplit
 
 from aiohttp import web
 
 from metastore.etcd.calls import ApiError, Status
+from metastore.transport.protocol.detailed_status import MemberStatus
 
 FOREIGN_PAGE = "metastore: cross-origin requests from web pages are not allowed"
 UNSAFE_NAME = (
@@ -31,9 +31,9 @@ class BrowserRules:
         self.gateways: frozenset[str] = frozenset()
         self._origins: frozenset[str] = frozenset()
 
-    def learn(self, members: Iterable[Mapping[str, Any]]) -> None:
+    def learn(self, members: Iterable[MemberStatus]) -> None:
         """Stores the URLs of the gateways from a member list."""
-        texts = (str(member.get("client_urls", "")) for member in members)
+        texts = (member.client_urls for member in members)
         self.gateways = frozenset(
             url for text in texts for url in text.split(",") if origin_of(url)
         )

@@ -5,7 +5,6 @@ The responses match etcd 3.5.21. `/livez` and `/readyz` follow the Kubernetes co
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any
 
 from aiohttp import web
 
@@ -18,6 +17,7 @@ from metastore.etcd.web.http_server import HEADERS, json_bytes, json_response, p
 from metastore.health.statuses import is_on
 from metastore.health.verdict import ALL_ALARMS, why_not_alive, why_unhealthy
 from metastore.metrics.node_metrics import CONTENT_TYPE
+from metastore.transport.protocol.detailed_status import DetailedStatus
 from metastore.transport.protocol.operations import Alarm
 from metastore.transport.protocol.schema import range_
 
@@ -121,12 +121,12 @@ class HealthPages:
         return await self._by_status(
             lambda status: (
                 "not supported for learner"
-                if status["node_id"] in status["configuration"]["learners"]
+                if status.node_id in status.configuration.learners
                 else ""
             )
         )
 
-    async def _by_status(self, judge: Callable[[dict[str, Any]], str]) -> str:
+    async def _by_status(self, judge: Callable[[DetailedStatus], str]) -> str:
         try:
             return judge(await self._link.status(CHECK_S))
         except ApiError as error:

@@ -4,6 +4,7 @@ import itertools
 from typing import Any
 
 from metastore.testing.settling import StatusPoller
+from metastore.transport.tests.protocol.statuses import RAFT_FIELDS
 
 
 def test_settle_returns_details_that_were_collected_after_the_last_write_was_applied() -> None:
@@ -13,7 +14,7 @@ def test_settle_returns_details_that_were_collected_after_the_last_write_was_app
         """Each poll takes a second, and the node collects its details every five seconds."""
         now = next(polls)
         collected = now - now % 5
-        return {
+        return RAFT_FIELDS | {
             "uptime_s": now,
             "age_s": now - collected,
             "commit": 8 if now >= 3 else 7,  # the write was acknowledged before the first poll

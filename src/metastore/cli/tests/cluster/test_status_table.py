@@ -5,10 +5,13 @@ from datetime import UTC, datetime
 from metastore.cli.cluster.status import ClusterView, _table
 from metastore.cli.terminal.printing import table_text
 from metastore.health.verdict import Verdict
+from metastore.transport.tests.protocol.statuses import RAFT_FIELDS
 
 
 def last_column(*engines: str) -> list[str]:
-    replies = {n: {"node_id": n, "engine": engine} for n, engine in enumerate(engines, 1)}
+    replies = {
+        n: RAFT_FIELDS | {"node_id": n, "engine": engine} for n, engine in enumerate(engines, 1)
+    }
     view = ClusterView(datetime.now(UTC), dict.fromkeys(replies, "a"), replies, Verdict.of([]))
     return [line.split()[-1] for line in table_text(_table(view)).splitlines()]
 

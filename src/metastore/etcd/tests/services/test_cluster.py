@@ -12,6 +12,7 @@ from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services.cluster import ClusterService
 from metastore.transport.protocol.auth_ops import Need
+from metastore.transport.protocol.detailed_status import DetailedStatus
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import (
@@ -26,6 +27,7 @@ from metastore.transport.protocol.member_ops import (
 )
 from metastore.transport.protocol.operations import Operation
 from metastore.transport.protocol.schema import decode_client_request, encode_request
+from metastore.transport.tests.protocol.statuses import status_with
 
 CALLER = Caller(token="admin")
 HEADER = rpc.ResponseHeader(cluster_id=77, member_id=1, raft_term=5)
@@ -59,9 +61,9 @@ class MembersLink:
         if (caller, need) != (CALLER, Need.ADMIN):
             raise AssertionError("asked for another right, or for somebody else")
 
-    async def status(self, timeout_s: float | None = None, address: str = "") -> dict[str, Any]:
+    async def status(self, timeout_s: float | None = None, address: str = "") -> DetailedStatus:
         self.asked_statuses.append(address)
-        return {"alive": self.alive}
+        return status_with(alive=self.alive)
 
     async def ask_as_gateway(
         self,

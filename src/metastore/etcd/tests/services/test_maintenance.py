@@ -12,11 +12,13 @@ from metastore.etcd.failures import TIMED_OUT
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services.maintenance import MaintenanceService
 from metastore.transport.protocol.auth_ops import Need
+from metastore.transport.protocol.detailed_status import DetailedStatus
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import MoveLeader, MoveOk
 from metastore.transport.protocol.operations import Alarm, AlarmChange, ListAlarms, Unquarantine
 from metastore.transport.protocol.results import AlarmsOk, HashOk, Ok, StoreOk
+from metastore.transport.tests.protocol.statuses import status_with
 
 CALLER = Caller(token="whose")
 GET, ACTIVATE, DEACTIVATE = 0, 1, 2
@@ -56,8 +58,8 @@ class Link:
     def header(self, revision: int = 0, term: int = 0) -> Any:
         return rpc.ResponseHeader(member_id=1, revision=revision, raft_term=term or 6)
 
-    async def status(self) -> dict[str, Any]:
-        return self.reported
+    async def status(self) -> DetailedStatus:
+        return status_with(**self.reported)
 
     async def ask(self, caller: Caller, operation: Any) -> Ok:
         assert caller is CALLER

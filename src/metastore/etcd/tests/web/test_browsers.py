@@ -7,10 +7,14 @@ import pytest
 
 from metastore.etcd.tests.web.web_serving import Served, served
 from metastore.etcd.web.browsers import BrowserRules
+from metastore.transport.protocol.detailed_status import MemberStatus
 
 PUT, KEY = "/v3/kv/put", '{"key":"YQ=="}'
 OWN = "http://x"
-MEMBERS = [{"client_urls": "http://127.0.0.1:2379,https://a.example.com"}, {"client_urls": ""}]
+MEMBERS = [
+    MemberStatus(node_id=1, client_urls="http://127.0.0.1:2379,https://a.example.com"),
+    MemberStatus(node_id=2),
+]
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ from metastore.etcd.metrics import Metrics
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.web.app import WebApp
 from metastore.transport.limits import DEFAULT_LIMITS
+from metastore.transport.protocol.detailed_status import DetailedStatus
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.results import StoreOk
 
@@ -128,6 +129,7 @@ class ScriptedNode:
         self.scripted_status: dict[str, Any] | None = {
             "node_id": 255,
             "leader_id": 255,
+            "state": "leader",
             "term": 2,
             "commit": 31,
             "applied": 30,
@@ -155,10 +157,10 @@ class ScriptedNode:
             },
         }
 
-    async def status(self, timeout_s: float | None = None) -> dict[str, Any]:
+    async def status(self, timeout_s: float | None = None) -> DetailedStatus:
         if self.scripted_status is None:
             raise ApiError(Status.UNAVAILABLE, "etcdserver: request timed out")
-        return self.scripted_status
+        return DetailedStatus.from_dict(self.scripted_status)
 
     async def current_status(self, timeout_s: float) -> Any:
         return await self.status(timeout_s)
