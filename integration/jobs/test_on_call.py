@@ -229,3 +229,27 @@ def test_an_export_is_complete_and_an_overview_says_what_it_shortens(
         True,
         10**6,
     )
+
+
+def test_a_drained_queue_is_found_in_its_namespace() -> None:
+    with LocalCluster(1, secret=True) as cluster:
+        admin = cluster.client()
+        shop = admin.namespace("shop:")
+        environment = {"METASTORE_URL": url_of(cluster, add_token(admin, "shop", write="shop:"))}
+        CliRunner().invoke(cli, ["queues", "shop:mails", "--pause", "--yes"], env=environment)
+        assert shop.queue("mails").resume()
+
+
+def test_a_name_that_two_namespaces_share_is_refused(node: LocalCluster, first: Client) -> None:
+    shop = first.namespace("shop:")
+    shop.queue("other").put("")
+    command(node, "queues", "shop:mails", "--pause", "--yes")
+    assert shop.queue("mails").resume()
+
+    command(node, "queues", "--namespace", "", "shop:mails", "--pause", "--yes")
+    shop.queue("mails").put("")
+    refused = command(node, "queues", "shop:mails", "--pause", code=2)
+    assert "--namespace 'shop:' 'mails'" in refused.stderr
+    command(node, "queues", "--namespace", "", "shop:mails", "--resume")
+    command(node, "queues", "shop:mails", "--pause")
+    assert shop.queue("mails").resume()

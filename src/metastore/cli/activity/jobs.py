@@ -10,7 +10,7 @@ from metastore.activity.job_listing import FOLDER_OF, JobInfo, JobKind, RunInfo
 from metastore.activity.names import shown_name
 from metastore.activity.participants import Participant
 from metastore.cli.activity.listing import (
-    find_or_none,
+    find_all,
     list_all,
     name_of,
     namespace_option,
@@ -100,7 +100,7 @@ def jobs(
         def handle(prefix: str | bytes, rest: str | bytes) -> Job:
             return (client.namespace(prefix) if prefix else client).job(rest, kind=kind)
 
-        job = find_or_none(namespace, name, lambda *parts: handle(*parts).info())
+        job = next(find_all(namespace, name, lambda *parts: handle(*parts).info()), None)
         if job is None:
             fail(f"there is no job {namespace + name!r}; `metastore jobs` lists the jobs")
         if actions:

@@ -1,7 +1,7 @@
 """Looks up a job or queue by name, and prints times, rows and findings."""
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime
 from typing import Any, TypeVar
@@ -46,25 +46,25 @@ def list_all(requests: Requests, namespace: str, subject: Subject) -> Activity:
     return activity
 
 
-def find_or_none(namespace: str, name: str, read: Callable[[bytes, bytes], T | None]) -> T | None:
-    """Returns the first result of `read(namespace, name)`.
+def find_all(namespace: str, name: str, read: Callable[[bytes, bytes], T | None]) -> Iterator[T]:
+    """Yields each result of `read(namespace, name)`, beginning with the shortest namespace.
 
     Listings concatenate the two, so the namespace can end at any position in `name`. Raises
     PermissionDenied if none of these namespaces is readable.
     """
-    start, whole = len(os.fsencode(namespace)), os.fsencode(namespace + name)
     if not name:
         raise click.UsageError("NAME must not be empty")
+    start = len(os.fsencode(namespace))
+    whole = os.fsencode(namespace + name)
     refusals = []
     for end in range(start, len(whole)):
         try:
             if (found := read(whole[:end], whole[end:])) is not None:
-                return found
+                yield found
         except PermissionDenied as error:
             refusals.append(error)
     if len(refusals) == len(whole) - start:
         raise refusals[0]
-    return None
 
 
 def report_findings(ctx: click.Context, findings: Sequence[ActivityFinding]) -> None:

@@ -4,16 +4,17 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from difflib import get_close_matches
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
+from click.core import ParameterSource
 
 from metastore.activity.messages import MESSAGE_STATES
 from metastore.activity.queue_listing import is_in_use, read_queue_names
 from metastore.activity.queues import queue_prefix
 from metastore.activity.survey import QUEUES_MAX
 from metastore.cli.activity.listing import (
-    find_or_none,
+    find_all,
     list_all,
     namespace_option,
     plain,
@@ -33,6 +34,14 @@ from metastore.client.errors import InvalidRequest, PermissionDenied
 from metastore.transport.protocol.queue_keys import public_id
 
 NAMES_SHOWN = 20  # after a name that looks like a typo
+
+
+class _Candidate(NamedTuple):
+    """One way to split the argument NAME."""
+
+    namespace: bytes
+    name: bytes
+    is_used: bool  # the queue has messages, consumers or a pause
 
 
 def _checked_id(given: str) -> str:
@@ -144,11 +153,16 @@ def queues(
             _show_all(ctx, requests, namespace, output)
             return
         reader = RequestReader(requests)
-        found = _find_or_none(reader, namespace, name)
-        if found is None:
+        found = _find(ctx, reader, namespace, name)
+        if not found.is_used:
             _check_unused(reader, namespace, name, options, yes=yes)
-            found = os.fsencode(namespace), os.fsencode(name)
-        _act(ctx, QueueActions(requests, *found, output), options, limit, yes=yes)
+            if options["pause"]:
+                warn(
+                    f"taking '{text_of(found.name)}' as the queue's name; if that is wrong, undo "
+                    "this with --resume, and pass the queue's namespace as --namespace"
+                )
+        queue = QueueActions(requests, found.namespace, found.name, output)
+        _act(ctx, queue, options, limit, yes=yes)
 
 
 def _act(
@@ -190,13 +204,28 @@ def _show_all(ctx: click.Context, requests: Requests, namespace: str, output: st
     report_findings(ctx, activity.findings)
 
 
-def _find_or_none(reader: RequestReader, namespace: str, name: str) -> tuple[bytes, bytes] | None:
-    """Returns the namespace and the name of a queue that has messages, consumers or a pause."""
+def _find(ctx: click.Context, reader: RequestReader, namespace: str, name: str) -> _Candidate:
+    """Decides where the namespace ends in NAME. Exits if several queues in use have this name."""
 
-    def if_used(prefix: bytes, rest: bytes) -> tuple[bytes, bytes] | None:
-        return (prefix, rest) if run(is_in_use(reader, queue_prefix(prefix, rest))) else None
+    def read(prefix: bytes, rest: bytes) -> _Candidate:
+        return _Candidate(prefix, rest, run(is_in_use(reader, queue_prefix(prefix, rest))))
 
-    return find_or_none(namespace, name, if_used)
+    readable = list(find_all(namespace, name, read))
+    used = [candidate for candidate in readable if candidate.is_used]
+    if ctx.get_parameter_source("namespace") is not ParameterSource.DEFAULT:
+        return (used or readable)[0]
+    if len(used) > 1:
+        choices = (f"--namespace '{text_of(prefix)}' '{text_of(rest)}'" for prefix, rest, _ in used)
+        ctx.fail(f"several queues have this name; use {' or '.join(choices)}")
+    if used:
+        return used[0]
+    # A drained queue has no keys, so the other queues of a namespace are the only evidence.
+    for candidate in reversed(readable):
+        with suppress(PermissionDenied):
+            names, _ = run(read_queue_names(reader, candidate.namespace, 1))
+            if names:
+                return candidate
+    return readable[0]
 
 
 def _check_unused(
@@ -208,11 +237,6 @@ def _check_unused(
     except InvalidRequest as error:
         raise click.UsageError(str(error)) from None
     if options["pause"] and yes:
-        if "/" in name:  # no key shows where the namespace ends
-            warn(
-                f"taking all of {name!r} as the queue's name; if it begins with a namespace, "
-                "undo this with --resume, and pass that part as --namespace"
-            )
         return
     whole = text_of(os.fsencode(namespace + name))
     text = f"the queue '{whole}' has no messages, no consumers and no pause; check its name"
