@@ -219,6 +219,9 @@ class ClientEnvironment:
     def wall_time(self) -> float:
         return WALL_START_MS / 1000 + self.simulation.now
 
+    def store_time(self) -> float:
+        return self.wall_time()
+
     def process(self) -> tuple[str, int]:
         return self.name, 1
 

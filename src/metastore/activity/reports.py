@@ -7,7 +7,7 @@
 
 Each key has a TTL, and is written again while its problem lasts. It therefore disappears when the
 problem or the process does. Reports are sent in the background and errors are ignored, so that they
-never hold up an application. A full store refuses them.
+never hold up an application. A full store refuses all but the last one.
 """
 
 from contextlib import suppress

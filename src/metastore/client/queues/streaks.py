@@ -11,6 +11,7 @@ from weakref import WeakKeyDictionary
 from metastore.activity.queues import FAILING_KEY, RETRYING_KEY
 from metastore.activity.reports import FailureReport, first_line
 from metastore.client import ops
+from metastore.client.admission import exempt
 from metastore.client.arguments import TTL_MAX_S
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.queues.yielding import Yielding
@@ -88,7 +89,8 @@ class Streak:
         if now >= self._retry_reported_at + REFRESH_S:
             self._retry_reported_at = now
             ttl_s = min(math.ceil(delay_s) + GRACE_S, TTL_MAX_S)
-            renewer.send_later(ops.put(self._retrying_key, stored_id(message_id), ttl_s=ttl_s))
+            report = ops.put(self._retrying_key, stored_id(message_id), ttl_s=ttl_s)
+            renewer.send_later(exempt(report))
 
     def _report(self, renewer: LeaseRenewer, reason: str, ttl_s: int) -> None:
         now = renewer.now()

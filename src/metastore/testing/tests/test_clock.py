@@ -191,3 +191,10 @@ def test_time_passes_in_a_paused_queue_without_a_delivery(
     queue.resume()
     metastore_clock.drain()
     assert seen == ["reminder"]
+
+
+def test_a_lookup_counts_an_advance_once(metastore_store: Client, clock: Clock) -> None:
+    queue = metastore_store.queue("mails")
+    message_id = queue.put("", delay_s=600)
+    clock.advance(400)
+    assert [message.id for message in queue.messages("delayed")] == [message_id]

@@ -241,3 +241,20 @@ def test_invalid_ids_and_states_are_refused_at_the_call(
     for method in (queue.message, queue.retry_now, queue.messages):
         with pytest.raises(InvalidRequest, match=r"not a message ID|state must be one of"):
             method(wrong)
+
+
+def test_a_queue_is_no_longer_listed_after_a_late_success(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    queue = client.queue("calls", retry_delay_s=0.001)
+    queue.put("")
+    for _ in range(10):
+        queue.take(5).fail("HTTP 503")
+    queue.take(5).done()
+    assert not client.activity().queues
+
+
+def test_a_listed_dead_letter_can_be_requeued(simulated: SimulatedCluster) -> None:
+    queue = simulated.client().queue("calls", max_attempts=1)
+    queue.put("")
+    fail_all(queue)
+    assert [queue.requeue(message) for message in queue.messages("dead")] == [True]
