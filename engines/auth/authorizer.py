@@ -145,10 +145,10 @@ class UserRights:
             self.checked_leases[permitted, lease_id] = permitted.covers_all(keys_from)
         return self.checked_leases[permitted, lease_id]
 
-    def read(self, key: bytes, range_end: bytes = b"") -> str:
+    def missing_to_read(self, key: bytes, range_end: bytes = b"") -> str:
         return "" if self.reads.covers(key, range_end) else f"read {_shown(key, range_end)}"
 
-    def write(self, key: bytes, range_end: bytes = b"") -> str:
+    def missing_to_write(self, key: bytes, range_end: bytes = b"") -> str:
         return "" if self.writes.covers(key, range_end) else f"write {_shown(key, range_end)}"
 
     def owns(self, owner: str | None) -> bool:
@@ -156,7 +156,7 @@ class UserRights:
         share the leases and sessions that have no owner."""
         return not self.has_token if owner is None else bool(owner) and owner == self.name
 
-    def use_lease(self, lease_id: int) -> str:
+    def missing_to_use_lease(self, lease_id: int) -> str:
         """Checks whether the user may renew the lease, or attach keys to it."""
         if not self.has_token and self.missing_to_grant_lease():
             return "write any key, which is required to use a lease"
@@ -169,41 +169,41 @@ class UserRights:
             return ""
         return f"use lease {lease_id:x}, which belongs to another user"
 
-    def revoke_lease(self, lease_id: int) -> str:
+    def missing_to_revoke_lease(self, lease_id: int) -> str:
         """Owning the lease is not enough, because the administrator can attach any key to it."""
         may_delete = self._covers_lease(self.writes, lease_id)
         missing = "" if may_delete else f"delete all keys attached to lease {lease_id:x}"
-        return self.use_lease(lease_id) or missing
+        return self.missing_to_use_lease(lease_id) or missing
 
     def missing_to_grant_lease(self) -> str:
         may_grant = self.writes if self.is_strict else self.is_known
         return "" if may_grant else "write any key, which is required to grant a lease"
 
-    def see_lease(self, lease_id: int, *, with_keys: bool) -> str:
+    def missing_to_see_lease(self, lease_id: int, *, with_keys: bool) -> str:
         # The lease 0 never exists. The dashboard asks for it in order to check a login.
         if not (self.roles if lease_id and self.is_strict else self.is_known):
             return "view leases without a role"
         may_see = not with_keys or self._covers_lease(self.reads, lease_id)
         return "" if may_see else f"read all keys attached to lease {lease_id:x}"
 
-    def list_leases(self) -> str:
+    def missing_to_list_leases(self) -> str:
         may_list = self.reads.covers(b"\0", b"\0")
         return "" if may_list else "read all keys, which is required to list all leases"
 
-    def list_alarms(self) -> str:
+    def missing_to_list_alarms(self) -> str:
         return "" if self.name else "list alarms without logging in"
 
-    def use_session(self, session_id: int) -> str:
+    def missing_to_use_session(self, session_id: int) -> str:
         session = self.sessions.get(session_id)
         return "" if session is None or self.owns(session.owner) else "use another user's session"
 
-    def see_user(self, name: str) -> str:
+    def missing_to_see_user(self, name: str) -> str:
         return "" if name == self.name else _ONLY_ROOT
 
-    def see_role(self, name: str) -> str:
+    def missing_to_see_role(self, name: str) -> str:
         return "" if name in self.roles else _ONLY_ROOT
 
-    def administer(self) -> str:
+    def missing_to_administer(self) -> str:
         return _ONLY_ROOT
 
 

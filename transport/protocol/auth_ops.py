@@ -173,10 +173,10 @@ class PermissionCheck(AuthRead, frozen=True, tag=82):
 
     def missing_permission(self, rights: Rights) -> str:
         if self.need == Need.READ:
-            return rights.read(self.key, self.range_end)
+            return rights.missing_to_read(self.key, self.range_end)
         if self.need == Need.WRITE:
-            return rights.write(self.key, self.range_end)
-        return rights.administer()
+            return rights.missing_to_write(self.key, self.range_end)
+        return rights.missing_to_administer()
 
 
 # Users
@@ -214,7 +214,7 @@ class UserGet(AuthRead, frozen=True, tag=73):
     result_type = NamesOk
 
     def missing_permission(self, rights: Rights) -> str:
-        return rights.see_user(self.user)
+        return rights.missing_to_see_user(self.user)
 
 
 class ListUsers(AuthRead, frozen=True, tag=74):
@@ -251,7 +251,7 @@ class RoleGet(AuthRead, frozen=True, tag=79):
     result_type = GrantsOk
 
     def missing_permission(self, rights: Rights) -> str:
-        return rights.see_role(self.role)
+        return rights.missing_to_see_role(self.role)
 
 
 class ListRoles(AuthRead, frozen=True, tag=80):
