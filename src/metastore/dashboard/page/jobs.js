@@ -108,7 +108,7 @@ function questionOf({ action, namespace, name, kind, id }) {
       action: "Remove the job",
     },
     cancel: {
-      title: `Cancel the message ${id} of ${shown}?`,
+      title: `Delete the message ${id} of ${shown}?`,
       text: "This permanently deletes the message, so that it is never delivered again.",
       action: "Delete the message",
     },
