@@ -251,5 +251,7 @@ def test_a_name_that_two_namespaces_share_is_refused(node: LocalCluster, first: 
     refused = command(node, "queues", "shop:mails", "--pause", code=2)
     assert "--namespace 'shop:' 'mails'" in refused.stderr
     command(node, "queues", "--namespace", "", "shop:mails", "--resume")
+    command(node, "queues", "--namespace", "", "shop:mails", "--purge", "--yes", code=1)
+    assert shop.queue("mails").count() == 1
     command(node, "queues", "shop:mails", "--pause")
     assert shop.queue("mails").resume()

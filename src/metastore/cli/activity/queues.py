@@ -125,7 +125,8 @@ def queues(
     """List the queues, and report any problems.
 
     With NAME, show that queue's consumers and its taken and failed messages, pause it, or find,
-    retry or delete its messages.
+    retry or delete its messages. NAME can begin with the queue's namespace. If you pass
+    --namespace instead, it must be the queue's whole namespace.
 
     \b
     metastore queues
@@ -210,10 +211,10 @@ def _find(ctx: click.Context, reader: RequestReader, namespace: str, name: str) 
     def read(prefix: bytes, rest: bytes) -> _Candidate:
         return _Candidate(prefix, rest, run(is_in_use(reader, queue_prefix(prefix, rest))))
 
+    if name and ctx.get_parameter_source("namespace") is not ParameterSource.DEFAULT:
+        return read(os.fsencode(namespace), os.fsencode(name))
     readable = list(find_all(namespace, name, read))
     used = [candidate for candidate in readable if candidate.is_used]
-    if ctx.get_parameter_source("namespace") is not ParameterSource.DEFAULT:
-        return (used or readable)[0]
     if len(used) > 1:
         choices = (f"--namespace '{text_of(prefix)}' '{text_of(rest)}'" for prefix, rest, _ in used)
         ctx.fail(f"several queues have this name; use {' or '.join(choices)}")
