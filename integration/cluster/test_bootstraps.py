@@ -29,10 +29,12 @@ def test_a_new_cluster_waits_for_its_last_member_and_says_so(make_cluster: MakeC
     cluster = make_cluster(3)
     cluster.start(1, 2)
     reason = f"a new cluster requires {cluster.endpoint(3)}"
-    eventually("node 2 says why", lambda: reason in details(cluster, 2).get("waits_for", ""))
+    eventually(
+        "both say why",
+        lambda: all(reason in details(cluster, n).get("waits_for", "") for n in (1, 2)),
+    )
     shown = CliRunner().invoke(cli, ["--endpoints", cluster.endpoint(1), "status"])
-    assert "a new cluster starts once" in shown.output
-    assert "node 3 is not responding" in shown.output
+    assert "start node 3" in shown.output
     cluster.start(3)
     cluster.leader()
 

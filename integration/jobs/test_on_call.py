@@ -208,8 +208,9 @@ def test_a_purge_shows_the_count_and_asks(
 
 
 def test_an_export_is_complete_and_an_overview_says_what_it_shortens(
-    node: LocalCluster, first: Client
+    node: LocalCluster, first: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
+    caplog.set_level(logging.CRITICAL, "metastore.jobs")  # xdist cannot report logged surrogates
     name = os.fsdecode(b"\xff")
     queue = first.queue(b"\xff", max_attempts=1)
     bodies = [b"\xfe" * 1_000_000] * 10 + [b"%d" % number for number in range(60)]
