@@ -15,6 +15,9 @@ REMOVED = 7  # exit code
 
 
 def call(system: Endpoint, method: str, **fields: Any) -> Any:
+    # etcd 3.5.1 replies to a member change before its Raft node counts it as applied, and silently
+    # drops a second change in between. A write without an effect waits until that has passed.
+    system.ask("DeleteRange", rpc.DeleteRangeRequest(key=b"missing"))
     name = f"Member{method.capitalize()}"
     return system.ask(name, getattr(rpc, f"{name}Request")(**fields))
 
