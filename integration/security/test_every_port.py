@@ -135,6 +135,8 @@ DASHBOARD = {
         {"namespace": b64("a/"), "name": KEY, "kind": "once", "action": "remove"}, READER
     ),
     "api/queue": Rule({"namespace": b64("a/"), "name": KEY, "id": "1", "action": "discard"}),
+    "api/message": Rule({"namespace": b64("a/"), "name": KEY, "id": "1"}, READER),
+    "api/messages": Rule({"namespace": b64("a/"), "name": KEY, "state": "ready"}, READER),
     "api/locks": Rule({"prefix": b64("a/")}, READER),
     "api/session": Rule({}, USERS),
     "api/transfer": Rule({"node_id": "1"}),
