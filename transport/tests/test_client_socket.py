@@ -301,7 +301,9 @@ def test_a_client_that_reads_no_replies_gets_no_more_while_other_clients_do(
         identities.append(identity)
     page = bytes(LARGE_REPLY_BYTES // 4)
     delivered = [server.reply(identities[0], [page]) for _ in range(100)]
-    assert delivered[-1] is Delivery.SLOW
+    # A page can be accepted after a refusal, when earlier pages have moved into the socket buffers.
+    assert set(delivered) == {Delivery.SENT, Delivery.SLOW}
+    assert delivered.count(Delivery.SENT) * len(page) < 4 * SIZE
     assert server.unsent_bytes() < 3 * SIZE
     for _ in range(20):
         # libzmq can still hold the page that the client has just received.
