@@ -254,5 +254,6 @@ def test_a_name_that_two_namespaces_share_is_refused(node: LocalCluster, first: 
     command(node, "queues", "--namespace", "", "shop:mails", "--resume")
     command(node, "queues", "--namespace", "", "shop:mails", "--purge", "--yes", code=1)
     assert shop.queue("mails").count() == 1
+    assert "whole namespace" in command(node, "queues", "--namespace=s", "hop:mails", code=1).stderr
     command(node, "queues", "shop:mails", "--pause")
     assert shop.queue("mails").resume()

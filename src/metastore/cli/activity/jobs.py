@@ -13,7 +13,6 @@ from metastore.cli.activity.listing import (
     find_all,
     list_all,
     name_of,
-    namespace_option,
     plain,
     report_findings,
     when,
@@ -42,7 +41,12 @@ ACTIONS = {
 
 @click.command()
 @click.argument("name", required=False)
-@namespace_option
+@click.option(
+    "--namespace",
+    metavar="PREFIX",
+    default="",
+    help="Search only this namespace, such as shop/, and the namespaces nested in it.",
+)
 @click.option("--run-now", is_flag=True, help="Request one run of NAME, even if it is paused.")
 @click.option(
     "--pause",

@@ -25,13 +25,6 @@ from metastore.client.errors import PermissionDenied
 _UNITS = ((86400, "d"), (3600, "h"), (60, "min"))
 T = TypeVar("T")
 
-namespace_option = click.option(
-    "--namespace",
-    metavar="PREFIX",
-    default="",
-    help="Search only this namespace, such as shop/, and the namespaces nested in it.",
-)
-
 
 def list_all(requests: Requests, namespace: str, subject: Subject) -> Activity:
     """Reads the jobs or the queues, and reports any that were left out."""

@@ -16,7 +16,6 @@ from metastore.activity.survey import QUEUES_MAX
 from metastore.cli.activity.listing import (
     find_all,
     list_all,
-    namespace_option,
     plain,
     report_findings,
     text_of,
@@ -69,7 +68,13 @@ def _ids_option(name: str, text: str, *, allows_all: bool = True) -> Callable[[A
 
 @click.command()
 @click.argument("name", required=False)
-@namespace_option
+@click.option(
+    "--namespace",
+    metavar="PREFIX",
+    default="",
+    help="The whole namespace of NAME, such as shop/. Without NAME, list only this namespace and "
+    "the namespaces nested in it.",
+)
 @click.option(
     "--pause",
     is_flag=True,
@@ -125,8 +130,7 @@ def queues(
     """List the queues, and report any problems.
 
     With NAME, show that queue's consumers and its taken and failed messages, pause it, or find,
-    retry or delete its messages. NAME can begin with the queue's namespace. If you pass
-    --namespace instead, it must be the queue's whole namespace.
+    retry or delete its messages. NAME can begin with the queue's namespace.
 
     \b
     metastore queues
@@ -241,6 +245,8 @@ def _check_unused(
         return
     whole = text_of(os.fsencode(namespace + name))
     text = f"the queue '{whole}' has no messages, no consumers and no pause; check its name"
+    if namespace:
+        text += " and that --namespace is its whole namespace"
     if options["message"]:
         warn(text)
         return
