@@ -15,16 +15,23 @@ Results = Mapping[str, Any]
 
 TIE_SHARE = 0.1  # short rounds cannot rank figures that differ by less
 TITLES = {"memory": "memory", "rocksdb": "RocksDB", "etcd": "etcd"}
-README_SERVERS = ("memory", "etcd", "ZooKeeper", "Redis")
+README_TITLES = {  # by the name of the servers
+    "folder": "MetaStore folder",
+    "syncing Redis": "Redis, syncing",
+    "Redis": "Redis",
+    "memory": "MetaStore cluster",
+    "etcd": "etcd",
+    "ZooKeeper": "ZooKeeper",
+}
 README_ROWS = (
-    programs.CRASH,
-    programs.SILENCE,
     programs.GET,
     programs.PUT,
     programs.PUT_BY_TASKS,
     programs.LOCK,
     programs.HIT,
     programs.CELERY_WITH_RESULTS,
+    programs.CRASH,
+    programs.SILENCE,
 )
 README_TABLE = re.compile(r"(?<=<!-- scripts/bench pages writes this table -->\n\n)(\|.*\n)+")
 
@@ -247,11 +254,11 @@ def _exceeds(first: Sequence[float], second: Sequence[float]) -> bool:
 def _readme_table(rows: Mapping[str, Samples]) -> str:
     """Returns a table with one column for each system, whichever library is better."""
     peers = [peer for peer in programs.PEERS if peer.name in rows[programs.PUT]]
-    columns = [found for s in README_SERVERS if (found := [p for p in peers if p.servers == s])]
+    columns = [found for s in README_TITLES if (found := [p for p in peers if p.servers == s])]
     lines = [[name, *_cells(name, rows[name], columns)] for name in README_ROWS]
     lines.append(["replicates", *(column[0].replicates for column in columns)])
     lines.append(["syncs each write", *(column[0].syncs for column in columns)])
-    return _table((column[0].name.partition(",")[0] for column in columns), lines)
+    return _table((README_TITLES[column[0].servers] for column in columns), lines)
 
 
 def _with_ranges(systems: Mapping[str, Samples]) -> str:
