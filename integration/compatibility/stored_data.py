@@ -73,6 +73,10 @@ def fill(client: Client, part: str) -> list[object]:
     queue.put("normal")
     queue.put("urgent", priority=5)
     queue.put("delayed", at=datetime(2200, 1, 1, tzinfo=UTC))
+    paused = store.queue("webhooks", retry_delay_s=CENTURY_S)
+    paused.put("retried")
+    paused.take(timeout_s=30).fail("HTTP 503")
+    paused.pause()
 
     store.once("migration", lambda: None)
     with store.every("0 0 1 1 *", lambda: None, name="report"):
@@ -112,6 +116,11 @@ def check(client: Client, part: str) -> None:
     assert (dead.value, dead.reason) == (b"undeliverable", "no such mailbox")
     assert queue.count() == 3
     assert [message.value for message in queue.take_many(9, 30)] == [b"urgent", b"normal"]
+    paused = store.queue("webhooks")
+    assert paused.retry_all_now() == 1
+    assert paused.take(timeout_s=0) is None
+    assert paused.resume()
+    assert paused.take(timeout_s=30).value == b"retried"
 
     assert not store.once("migration", lambda: None)
     job = store.job("report").info()
