@@ -159,6 +159,16 @@ def test_one_small_entry_that_deletes_many_keys_is_worth_a_snapshot_at_a_stop(no
     assert not node.manager.save_before_stop()
 
 
+def test_a_stop_waits_for_a_snapshot_that_has_already_begun(node: Driver) -> None:
+    node.apply(1)
+    node.manager.save_now()
+    assert not node.manager.policy.is_due_at_stop()
+    assert node.manager.save_before_stop()
+    assert node.store.pause_s() == 0
+    node.finish()
+    assert not node.manager.save_before_stop()
+
+
 def test_a_stop_takes_only_one_snapshot_while_entries_keep_arriving(node: Driver) -> None:
     node.manager.policy.replay_s_min = 100
     node.apply(3000)
