@@ -244,9 +244,10 @@ def _check_unused(
     if options["pause"] and yes:
         return
     whole = text_of(os.fsencode(namespace + name))
-    text = f"the queue '{whole}' has no messages, no consumers and no pause; check its name"
+    text = f"the queue '{text_of(os.fsencode(name))}' has no messages, no consumers and no pause"
+    text += "; check its name"
     if namespace:
-        text += " and that --namespace is its whole namespace"
+        text += f" and that '{text_of(os.fsencode(namespace))}' is its whole namespace"
     if options["message"]:
         warn(text)
         return
