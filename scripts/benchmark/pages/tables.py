@@ -44,6 +44,9 @@ have 128 bytes unless a row says otherwise. All figures are medians. All systems
 encryption and authentication, except in the column "MetaStore with a secret". That column is what a
 real cluster gets, because nodes on a network need a secret; its programs use a token.
 
+The machine is virtual, and its speed can change by a factor of two within minutes. Compare the
+systems within a row, and not the figures of different rows or sections.
+
 ## What a Python program gets
 
 {programs_context}
