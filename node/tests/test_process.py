@@ -58,6 +58,12 @@ class StubLoop:
         return NodeExitCode.OK
 
 
+@pytest.fixture(autouse=True)
+def keep_crash_reports(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node would send the traceback of any later crash of pytest to the captured stderr."""
+    monkeypatch.setattr("faulthandler.enable", lambda: None)
+
+
 @pytest.fixture
 def run_with(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
