@@ -7,7 +7,8 @@ encoding.
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable
-from typing import Any
+
+from google.protobuf.descriptor import FileDescriptor
 
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.protocol.messages import health, pool, reflection
@@ -34,12 +35,14 @@ class HealthService:
             self._changed.set()
             self._changed = asyncio.Event()
 
-    async def check(self, request: Any, caller: Caller) -> Any:
+    async def check(self, request: health.HealthCheckRequest, caller: Caller) -> _Response:
         if request.service not in self._services:
             raise ApiError(Status.NOT_FOUND, UNKNOWN_SERVICE)
         return _Response(status=self._status_of(request.service))
 
-    async def watch(self, request: Any, caller: Caller) -> AsyncIterator[Any]:
+    async def watch(
+        self, request: health.HealthCheckRequest, caller: Caller
+    ) -> AsyncIterator[_Response]:
         """Yields the current status, and then each status that differs from the previous one."""
         sent = None
         while True:
@@ -51,7 +54,7 @@ class HealthService:
             if changed is self._changed:
                 await changed.wait()
 
-    def _status_of(self, service: str) -> Any:
+    def _status_of(self, service: str) -> "_Response.ServingStatus":
         if service not in self._services:
             return _Response.SERVICE_UNKNOWN
         return _Response.SERVING if self._is_serving else _Response.NOT_SERVING
@@ -64,8 +67,8 @@ class Reflection:
         self._services = sorted(services)
 
     async def server_reflection_info(
-        self, requests: AsyncIterator[Any], caller: Caller
-    ) -> AsyncIterator[Any]:
+        self, requests: AsyncIterator[reflection.ServerReflectionRequest], caller: Caller
+    ) -> AsyncIterator[reflection.ServerReflectionResponse]:
         async for request in requests:
             response = reflection.ServerReflectionResponse(valid_host=request.host)
             # Copy the encoded bytes, because the request may have the class of the other version.
@@ -73,7 +76,11 @@ class Reflection:
             self._fill(request, response)
             yield response
 
-    def _fill(self, request: Any, response: Any) -> None:
+    def _fill(
+        self,
+        request: reflection.ServerReflectionRequest,
+        response: reflection.ServerReflectionResponse,
+    ) -> None:
         kind = request.WhichOneof("message_request")
         if kind == "list_services":
             for name in self._services:
@@ -101,7 +108,7 @@ class Reflection:
         response.file_descriptor_response.file_descriptor_proto.extend(files.values())
 
 
-def _collect(file: Any, files: dict[str, bytes]) -> None:
+def _collect(file: FileDescriptor, files: dict[str, bytes]) -> None:
     """Adds the file and everything that it imports to `files`, as encoded FileDescriptorProtos."""
     if file.name in files:
         return

@@ -15,7 +15,7 @@ import tempfile
 import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import BinaryIO
 
 from metastore.client import errors
 from metastore.client.cluster.backups import fetch_backup
@@ -70,7 +70,7 @@ class SnapshotFiles:
         self._link = link
         self._slots = asyncio.Semaphore(AT_ONCE_MAX)
 
-    async def messages(self, user: str = "") -> AsyncIterator[Any]:
+    async def messages(self, user: str = "") -> AsyncIterator[rpc.SnapshotResponse]:
         """Yields the SnapshotResponse messages. The node logs `user`. Raises ApiError."""
         try:
             async with self._slots:
@@ -130,7 +130,7 @@ class SnapshotFiles:
         )
 
 
-async def _messages(descriptor: int) -> AsyncIterator[Any]:
+async def _messages(descriptor: int) -> AsyncIterator[rpc.SnapshotResponse]:
     size_bytes = os.fstat(descriptor).st_size - HASH_BYTES
     done = 0
     while done < size_bytes:
@@ -143,5 +143,5 @@ async def _messages(descriptor: int) -> AsyncIterator[Any]:
     yield _message(0, os.pread(descriptor, HASH_BYTES, size_bytes))
 
 
-def _message(remaining_bytes: int, blob: bytes) -> Any:
+def _message(remaining_bytes: int, blob: bytes) -> rpc.SnapshotResponse:
     return rpc.SnapshotResponse(remaining_bytes=remaining_bytes, blob=blob, version=VERSION)

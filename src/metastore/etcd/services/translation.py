@@ -5,11 +5,14 @@ request. Their order and texts are etcd's. The functions are pure. `to_x` conver
 operation. `fill_x` writes a result into a response. The caller fills the header of the response.
 """
 
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Callable, Iterable
+from typing import cast
+
+from google.protobuf.message import Message
 
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import INVALID_SORT_OPTION, TOO_LARGE, TOO_MANY_OPERATIONS
+from metastore.etcd.protocol.messages import mvcc, rpc
 from metastore.transport.limits import RequestLimits
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
@@ -42,7 +45,7 @@ def _refusal(message: str) -> ApiError:
     return ApiError(Status.INVALID_ARGUMENT, message)
 
 
-def check_size(request: Any, limits: RequestLimits) -> None:
+def check_size(request: Message, limits: RequestLimits) -> None:
     """Checks the size of a request that will be written to the log. Raises ApiError if it is too
     large."""
     if request.ByteSize() + ENVELOPE_BYTES > limits.size_bytes:
@@ -52,7 +55,7 @@ def check_size(request: Any, limits: RequestLimits) -> None:
 # Requests
 
 
-def to_put(request: Any, limits: RequestLimits) -> Put:
+def to_put(request: rpc.PutRequest, limits: RequestLimits) -> Put:
     key, value, lease = request.key, request.value, request.lease
     ignore_value, ignore_lease = request.ignore_value, request.ignore_lease
     if not key:
@@ -75,7 +78,7 @@ def to_put(request: Any, limits: RequestLimits) -> Put:
     )
 
 
-def to_delete_range(request: Any, limits: RequestLimits) -> DeleteRange:
+def to_delete_range(request: rpc.DeleteRangeRequest, limits: RequestLimits) -> DeleteRange:
     key, range_end = request.key, request.range_end
     if not key:
         raise _refusal(Reason.KEY_NOT_PROVIDED.message)
@@ -84,7 +87,7 @@ def to_delete_range(request: Any, limits: RequestLimits) -> DeleteRange:
     return delete_range(key, range_end, prev_kv=request.prev_kv)
 
 
-def to_range(request: Any) -> Range:
+def to_range(request: rpc.RangeRequest) -> Range:
     key = request.key
     if not key:
         raise _refusal(Reason.KEY_NOT_PROVIDED.message)
@@ -110,8 +113,8 @@ def to_range(request: Any) -> Range:
         raise _refusal(INVALID_SORT_OPTION)
     return filtered_range(
         plain,
-        sort_order=order,
-        sort_target=target,
+        sort_order=SortOrder(order),
+        sort_target=SortTarget(target),
         min_mod_revision=request.min_mod_revision,
         max_mod_revision=request.max_mod_revision,
         min_create_revision=request.min_create_revision,
@@ -119,7 +122,7 @@ def to_range(request: Any) -> Range:
     )
 
 
-def to_txn(request: Any, limits: RequestLimits) -> Txn:
+def to_txn(request: rpc.TxnRequest, limits: RequestLimits) -> Txn:
     """Converts a transaction. As in etcd, the length of its longest list is subtracted from the
     limit for nested transactions."""
     compares, success, failure = request.compare, request.success, request.failure
@@ -134,14 +137,14 @@ def to_txn(request: Any, limits: RequestLimits) -> Txn:
     )
 
 
-def is_serializable(request: Any) -> bool:
+def is_serializable(request: rpc.TxnRequest) -> bool:
     """Returns whether a read-only transaction allows stale data, which requires that all of its
     reads do."""
     parts = (*request.success, *request.failure)
     return bool(parts) and all(part.request_range.serializable for part in parts)
 
 
-def _to_part(part: Any, limits: RequestLimits) -> TxnStep:
+def _to_part(part: rpc.RequestOp, limits: RequestLimits) -> TxnStep:
     kind = part.WhichOneof("request")
     if kind == "request_put":
         return to_put(part.request_put, limits)
@@ -154,7 +157,7 @@ def _to_part(part: Any, limits: RequestLimits) -> TxnStep:
     raise _refusal(Reason.KEY_NOT_FOUND.message)  # etcd's text for an empty operation
 
 
-def _to_compare(comparison: Any) -> Compare:
+def _to_compare(comparison: rpc.Compare) -> Compare:
     key = comparison.key
     if not key:
         raise _refusal(Reason.KEY_NOT_PROVIDED.message)
@@ -162,7 +165,11 @@ def _to_compare(comparison: Any) -> Compare:
     if not 0 <= result <= _RESULT_MAX or not 0 <= target <= _COMPARED_MAX:
         return _undefined_comparison(result, target, key, range_end)
     # If the union contains a field that does not fit the target, this is 0 or b"", as in etcd.
-    return Compare(result, target, key, range_end, getattr(comparison, _OPERANDS[target]))
+    operand = getattr(comparison, _OPERANDS[target])
+    # The numbers equal ours, and a cast avoids two enum lookups in each comparison.
+    return Compare(
+        cast(CompareResult, result), cast(CompareTarget, target), key, range_end, operand
+    )
 
 
 def _undefined_comparison(result: int, target: int, key: bytes, range_end: bytes) -> Compare:
@@ -182,32 +189,32 @@ def _undefined_comparison(result: int, target: int, key: bytes, range_end: bytes
 # Results
 
 
-def fill_kv(m: Any, kv: Row) -> None:
-    """Fills `m`, which is a mvccpb.KeyValue."""
+def fill_kv(m: mvcc.KeyValue, kv: Row) -> None:
     m.key, m.value, m.create_revision, m.mod_revision, m.version, m.lease = kv
 
 
-def fill_put(reply: Any, result: PutOk) -> None:
+def fill_put(reply: rpc.PutResponse, result: PutOk) -> None:
     if result.previous is not None:
         fill_kv(reply.prev_kv, result.previous)
 
 
-def fill_delete_range(reply: Any, result: DeleteOk) -> None:
+def fill_delete_range(reply: rpc.DeleteRangeResponse, result: DeleteOk) -> None:
     reply.deleted = result.deleted
-    _add_kvs(reply.prev_kvs, result.previous)
+    _add_kvs(reply.prev_kvs.add, result.previous)
 
 
-def fill_range(reply: Any, result: RangeOk) -> None:
+def fill_range(reply: rpc.RangeResponse, result: RangeOk) -> None:
     """Adds the keys to those that the response already has."""
-    _add_kvs(reply.kvs, result.rows)
+    _add_kvs(reply.kvs.add, result.rows)
     reply.more, reply.count = result.more, result.count
 
 
-def fill_txn(reply: Any, result: TxnOk) -> None:
+def fill_txn(reply: rpc.TxnResponse, result: TxnOk) -> None:
     """Fills the response of a transaction. The headers of nested responses contain only a revision.
     The headers of nested transactions are empty."""
     reply.succeeded = result.succeeded
     responses = reply.responses
+    nested: rpc.PutResponse | rpc.DeleteRangeResponse | rpc.RangeResponse | rpc.TxnResponse
     for step in result.results:
         response = responses.add()
         match step:
@@ -228,8 +235,7 @@ def fill_txn(reply: Any, result: TxnOk) -> None:
         nested.header.revision = step.revision
 
 
-def _add_kvs(kvs: Any, found: Iterable[Row]) -> None:
-    add = kvs.add
+def _add_kvs(add: Callable[[], mvcc.KeyValue], found: Iterable[Row]) -> None:
     for kv in found:
         m = add()
         m.key, m.value, m.create_revision, m.mod_revision, m.version, m.lease = kv

@@ -34,7 +34,7 @@ def as_reason(error: ApiError) -> str:
     return f"rpc error: code = {error.code.go_name} desc = {error.message}"
 
 
-def refusal(link: NodeClient, reason: str) -> Any:
+def refusal(link: NodeClient, reason: str) -> rpc.WatchResponse:
     """Returns the response to a WatchCreateRequest that is refused."""
     return rpc.WatchResponse(
         header=link.header(link.revision),
@@ -45,7 +45,7 @@ def refusal(link: NodeClient, reason: str) -> Any:
     )
 
 
-def key_value(kv: Sequence[Any]) -> Any:
+def key_value(kv: Sequence[Any]) -> mvcc.KeyValue:
     key, value, create_revision, mod_revision, version, lease = kv
     return mvcc.KeyValue(
         key=key,
@@ -57,7 +57,7 @@ def key_value(kv: Sequence[Any]) -> Any:
     )
 
 
-def event_message(event: WatchEvent) -> Any:
+def event_message(event: WatchEvent) -> mvcc.Event:
     """Returns the event as etcd's mvccpb.Event. A deleted key has only its name and the revision of
     the deletion."""
     kv, previous = event
@@ -87,7 +87,7 @@ class EventEncoder:
 def split(events: Sequence[WatchEvent], bytes_max: int) -> Iterator[tuple[bytes, bool]]:
     """Encodes the events in fragments. Yields each fragment, and whether another one follows. An
     event that is larger than a fragment gets a fragment of its own."""
-    filling: list[Any] = []
+    filling: list[mvcc.Event] = []
     size = _RESPONSE_HEAD_BYTES
     for event in map(event_message, events):
         event_bytes = event.ByteSize() + _EVENT_HEAD_BYTES

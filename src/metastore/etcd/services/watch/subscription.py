@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Any
+from typing import TypeAlias
 
 from metastore.base.etcd_options import PROGRESS_MS
 from metastore.client.connections.watch_state import EventBatch
@@ -34,6 +34,9 @@ FILTERS = {0: WatchFlag.NO_PUT, 1: WatchFlag.NO_DELETE}  # WatchCreateRequest.Fi
 
 ASKED_MAX = 32  # progress reports that one stream requests at the same time
 ASK_AGAIN_S = 0.1  # pause before the next request to a node that has not reached the revision
+
+# One response, or the responses of a large batch, which are encoded as they are sent.
+Piece: TypeAlias = rpc.WatchResponse | AsyncIterator[rpc.WatchResponse]
 
 
 class BufferedBytes:
@@ -73,7 +76,7 @@ class WatchSpec:
     asked_revision: int  # the start revision as the client gave it; can be negative
 
     @classmethod
-    def from_request(cls, request: Any) -> "WatchSpec":
+    def from_request(cls, request: rpc.WatchCreateRequest) -> "WatchSpec":
         """Converts a WatchCreateRequest. As in etcd, an empty key means the smallest key."""
         flags = WatchFlag.PREV_KV if request.prev_kv else 0
         for kind in request.filters:
@@ -189,7 +192,7 @@ class Subscription:
         self._sizes = deque([kept_bytes] if keeps_first else ())
         return watch
 
-    def take(self, encoder: EventEncoder) -> Sequence[Any]:
+    def take(self, encoder: EventEncoder) -> Sequence[Piece]:
         """Takes the next batch, and returns its responses. There may be none. For a large batch,
         the only item is an asynchronous generator of the responses."""
         batch = self._next_batch_or_none()
@@ -242,7 +245,9 @@ class Subscription:
             return list(messages.split(events, FRAGMENT_BYTES_MAX))
         return [(encoded, False)]
 
-    async def _in_slices(self, revision: int, events: Sequence[WatchEvent]) -> AsyncIterator[Any]:
+    async def _in_slices(
+        self, revision: int, events: Sequence[WatchEvent]
+    ) -> AsyncIterator[rpc.WatchResponse]:
         in_fragments = self.spec.in_fragments
         whole = self._response(revision)
         bytes_max = FRAGMENT_BYTES_MAX if in_fragments else SLICE_BYTES
@@ -255,7 +260,9 @@ class Subscription:
         if not in_fragments:
             yield whole
 
-    def _response(self, revision: int, encoded: bytes = b"", is_fragment: bool = False) -> Any:
+    def _response(
+        self, revision: int, encoded: bytes = b"", is_fragment: bool = False
+    ) -> rpc.WatchResponse:
         response = rpc.WatchResponse(watch_id=self.watch_id, fragment=is_fragment)
         if encoded:
             response.MergeFromString(encoded)
