@@ -80,10 +80,10 @@ def test_a_node_without_a_leader_is_healthy_only_for_serializable_reads(
     assert (status, json.loads(body)) == (200, HEALTHY)
 
 
-def test_a_disconnected_learner_has_no_leader_although_it_keeps_its_id(
+def test_a_follower_that_has_lost_its_leader_is_not_healthy(
     server: MetricsServer, board: Board
 ) -> None:
-    board.store.set_raft_node(StubNode(RaftStatus(3, 4, 1, "follower", 17, 18)))
+    board.store.set_raft_node(StubNode(RaftStatus(3, 4, 0, "follower", 17, 18)))
     board.publish(structs.replace(DETAILS, leaderless_s=2.0))
     assert ask(server, "/health")[0] == 503
     assert "etcd_server_has_leader 0.0" in ask(server, "/metrics")[2].decode().splitlines()

@@ -13,7 +13,6 @@ from metastore.base import clock
 from metastore.client.cluster.status_client import STATUS_TIMEOUT_S
 from metastore.etcd.calls import ApiError
 from metastore.etcd.node_client import NodeClient
-from metastore.health.statuses import has_leader
 from metastore.health.verdict import Verdict, judge
 from metastore.transport.addresses import IPC
 from metastore.transport.protocol.detailed_status import (
@@ -122,7 +121,7 @@ def _node_as_json(status: StatusOrError, sent_fields: Container[str]) -> dict[st
     fields = {
         "state": status.state,
         "term": status.term,
-        "leader_id": str(status.leader_id if has_leader(status) else 0),
+        "leader_id": str(status.leader_id),
         "commit": status.commit,
         "applied": status.applied,
         "version": status.version,

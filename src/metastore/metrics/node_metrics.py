@@ -12,7 +12,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.metrics_core import Metric
 from prometheus_client.process_collector import ProcessCollector
 
-from metastore.health.statuses import has_leader, is_on
+from metastore.health.statuses import is_on
 from metastore.health.verdict import Health, judge_node
 from metastore.metrics.descriptions import BY_NAME
 from metastore.metrics.queue_gauges import QueueGauges, label_of
@@ -96,7 +96,7 @@ def of_queues(gauges: QueueGauges) -> Iterator[Metric]:
 def _of_raft(status: DetailedStatus) -> Iterator[Metric]:
     node_id, leader_id = status.node_id, status.leader_id
     is_learner = node_id in status.configuration.learners
-    yield metric("etcd_server_has_leader", ((), has_leader(status)))
+    yield metric("etcd_server_has_leader", ((), bool(leader_id)))
     yield metric("etcd_server_is_leader", ((), leader_id == node_id))
     yield metric("etcd_server_is_learner", ((), is_learner))
     yield metric("etcd_server_id", ((f"{node_id:x}",), 1))
