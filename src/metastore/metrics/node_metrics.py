@@ -112,8 +112,8 @@ def _of_raft(status: DetailedStatus) -> Iterator[Metric]:
 def _of_store(store: StoreStatus) -> Iterator[Metric]:
     for name, value in (
         ("etcd_server_quota_backend_bytes", store.quota_bytes),
-        ("etcd_mvcc_db_total_size_in_bytes", store.size_bytes),
-        ("etcd_mvcc_db_total_size_in_use_in_bytes", store.size_bytes),
+        ("etcd_mvcc_db_total_size_in_bytes", store.etcd_size_bytes),
+        ("etcd_mvcc_db_total_size_in_use_in_bytes", store.etcd_size_bytes),
         ("metastore_quota_used_bytes", store.used_bytes),
         ("etcd_debugging_mvcc_keys_total", store.key_count),
         ("etcd_debugging_mvcc_current_revision", store.revision),

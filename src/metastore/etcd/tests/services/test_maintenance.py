@@ -107,6 +107,11 @@ def test_the_status_is_that_of_the_node_not_of_the_gateway() -> None:
     assert not reply.errors
 
 
+def test_an_empty_store_has_a_size_that_etcdctl_can_divide_by() -> None:
+    reply = ask(Link(store={"size_bytes": 0}), "status", rpc.StatusRequest())
+    assert (reply.dbSize, reply.dbSizeInUse) == (1, 1)
+
+
 def test_the_status_reports_a_learner_a_missing_leader_and_alarms() -> None:
     alarms = ["NOSPACE", "99"]
     link = Link(node_id=4, leader_id=0, alarms=alarms)

@@ -60,6 +60,15 @@ async def test_the_metrics_of_the_node_have_the_names_of_etcd(one: Served) -> No
     assert named(found, "process_resident_memory_bytes") > 0
 
 
+async def test_an_empty_store_has_sizes_that_alert_rules_can_divide_by(one: Served) -> None:
+    assert one.node.scripted_status is not None
+    one.node.scripted_status["store"] = {"revision": 1, "size_bytes": 0}
+    found = await samples(one)
+    assert named(found, "etcd_mvcc_db_total_size_in_bytes") == 1
+    assert named(found, "etcd_mvcc_db_total_size_in_use_in_bytes") == 1
+    assert named(found, "metastore_quota_used_bytes") == 0
+
+
 async def test_without_a_reply_of_the_node_the_metrics_report_no_leader_and_no_node_values(
     one: Served,
 ) -> None:
