@@ -51,6 +51,8 @@ _DROPPED = ("cluster_id", "member_id", "raft_term", "memberID", "token")
 
 def without_ids(fields: dict[str, Any]) -> dict[str, Any]:
     """Also rounds the remaining time of a lease up to minutes."""
+    if "grpc_code" in fields:
+        fields.pop("code", None)  # an expected difference: the stream errors of 3.5.1 lack it
     if "grantedTTL" in fields:
         fields["TTL"] = math.ceil(int(fields["TTL"]) / 60)
     return {name: value for name, value in fields.items() if name not in _DROPPED}
@@ -71,6 +73,13 @@ def test_json_requests_get_the_same_replies_as_from_etcd(systems: tuple[System, 
         if theirs != ours:
             differences.append(f"{path} {str(body)[:200]}\n  etcd {theirs}\n  ours {ours}")
     assert not differences, "\n".join(differences)
+
+
+@pytest.mark.parametrize("body", [{"key": "YQ"}, {"key": "-_8="}, key("a", limit=1.0)])
+def test_json_that_only_a_newer_etcd_accepts_is_an_expected_difference(
+    systems: tuple[System, System], body: dict[str, Any]
+) -> None:
+    assert [system.ask_json("/v3/kv/range", body)[0] for system in systems] == [400, 200]
 
 
 def without_words(answer: tuple[int, Any]) -> tuple[int, Any]:
@@ -189,7 +198,8 @@ def scenario_with_users(system: System) -> Iterator[Any]:
     for headers in (
         {},
         {"Authorization": "wrong"},
-        {"Authorization": f"Bearer {tokens[0]}"},
+        {"Authorization": "Bearer wrong"},
+        {"Authorization": "Bearer "},
         *({"Authorization": token} for token in tokens),
         {"Grpc_Metadata_Token": tokens[1]},
         {"Authorization": tokens[1], "Grpc_Metadata_Token": "wrong"},
@@ -198,6 +208,9 @@ def scenario_with_users(system: System) -> Iterator[Any]:
     ):
         for path, body in (("range", key("a")), ("range", key("b")), ("put", key("a"))):
             yield path, headers.keys(), without_revisions(system, f"/v3/kv/{path}", body, headers)
+    # An expected difference: etcd 3.7 accepts the prefix, but 3.5.1 does not.
+    status, _ = system.ask_json("/v3/kv/range", key("a"), Authorization=f"Bearer {tokens[0]}")
+    assert status == {"etcd": 401, "ours": 200}[system.name]
     yield system.ask("/health", "", "GET")
     yield system.ask_json("/v3/auth/disable", {}, Authorization=tokens[0])[0]
 

@@ -74,6 +74,8 @@ class Caller:
 
     def with_metadata(self, token: str, requires_leader: bool) -> "Caller":
         """Returns the caller of one call on the connection that this caller describes."""
+        # The prefix alone stays an invalid token, because an empty token would mean no login.
+        token = token.removeprefix("Bearer ") or token
         name = self.certificate_name
         return Caller(token, name, requires_leader, self.address, self.has_certificate)
 

@@ -69,7 +69,7 @@ def http_server(serve: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]
 
 
 def caller_of(request: web.BaseRequest) -> Caller:
-    """Returns the caller. A token from Authenticate has no prefix such as `Bearer`."""
+    """Returns the caller, as described by the request's headers and its connection."""
     headers = request.headers
     token = next((headers[name] for name in _TOKEN_HEADERS if name in headers), "")
     transport = request.transport  # None if the client has left
@@ -114,6 +114,7 @@ def last_line_of(error: ApiError) -> bytes:
         "http_code": status,
         "message": error.message,
         "http_status": HTTPStatus(status).phrase,
+        "code": int(error.code),  # etcd 3.7 uses this name instead of grpc_code
     }
     return json_bytes({"error": inner}) + b"\n"
 

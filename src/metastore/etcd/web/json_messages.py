@@ -1,9 +1,9 @@
 """Converts messages to and from JSON, in the same way as etcd's gateway.
 
 The protobuf library's JSON functions are several times slower, and they behave differently. They
-accept input that etcd rejects (unpadded base64, `1.0`), and reject input that etcd accepts (both
-spellings of a name, several fields of a oneof). The fields of each message type are looked up only
-once.
+reject input that etcd 3.5 accepts (both spellings of a name, several fields of a oneof). This
+module also accepts what etcd 3.7 adds: unpadded and URL-safe base64, and `60.0` for an integer. The
+fields of each message type are looked up only once.
 """
 
 import base64
@@ -11,6 +11,8 @@ import binascii
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from decimal import Decimal, InvalidOperation
 from functools import cache
 from typing import Any, NamedTuple
 
@@ -29,6 +31,9 @@ DEPTH_MAX = 100  # for messages within messages, as in protobuf itself
 _INTEGER = re.compile(r"[ \t\r\n]*(-?(?:0|[1-9][0-9]*))[ \t\r\n]*")
 _SURROGATE = re.compile("[\ud800-\udfff]")
 _REPLACEMENT = "\ufffd"
+_EXACT_FLOAT_MAX = (1 << 53) - 1  # the sender of a larger float may already have rounded it
+# The characters are swapped, so that a mixture of the two alphabets stays invalid, as in etcd.
+_FROM_URL_SAFE = str.maketrans("-_+/", "+/-_")
 
 _F = FieldDescriptor
 _RANGES = {
@@ -50,8 +55,8 @@ class JsonInvalid(Exception):
     client."""
 
 
-class Fraction(str):
-    """A number that is not written as an integer, such as `1.0`. No message has a field for it."""
+class FloatLiteral(str):
+    """A number that is not written as an integer, such as `1.0`. As text, it is not rounded."""
 
     __slots__ = ()
 
@@ -60,7 +65,7 @@ def _refuse_constant(text: str) -> Any:
     raise ValueError(f"invalid character {text[0]!r} looking for beginning of value")
 
 
-_decoder = json.JSONDecoder(parse_float=Fraction, parse_constant=_refuse_constant)
+_decoder = json.JSONDecoder(parse_float=FloatLiteral, parse_constant=_refuse_constant)
 
 
 def first_value(text: str) -> Any:
@@ -303,6 +308,8 @@ def _integer_reader(kind: str, lowest: int, highest: int) -> Read:
             if matched is None:
                 raise JsonInvalid(f"json: cannot unmarshal {value!r} into Go value of type {kind}")
             value = int(matched[1]) if len(value) < 100 else highest + 1
+        elif type(value) is FloatLiteral:
+            value = _whole_number(value, kind)
         if type(value) is not int:
             raise _mismatch(value, kind)
         if not lowest <= value <= highest:
@@ -312,12 +319,29 @@ def _integer_reader(kind: str, lowest: int, highest: int) -> Read:
     return read
 
 
+def _whole_number(literal: FloatLiteral, kind: str) -> int:
+    with suppress(InvalidOperation):  # the exponent is too large for Decimal
+        number = Decimal(literal)
+        if -_EXACT_FLOAT_MAX <= number <= _EXACT_FLOAT_MAX and number == int(number):
+            return int(number)
+    raise _mismatch(literal, kind)
+
+
+def _from_base64(text: str) -> bytes:
+    text = text.replace("\r", "").replace("\n", "")
+    if "-" in text or "_" in text:
+        text = text.translate(_FROM_URL_SAFE)
+    if not text.endswith("="):
+        text += "=" * (-len(text) % 4)
+    try:
+        return base64.b64decode(text, validate=True)
+    except ValueError:  # binascii.Error is a ValueError
+        raise JsonInvalid("illegal base64 data") from None
+
+
 def _bytes(value: Any) -> bytes:
     if type(value) is str:
-        try:
-            return base64.b64decode(value.replace("\r", "").replace("\n", ""), validate=True)
-        except ValueError:  # binascii.Error is a ValueError
-            raise JsonInvalid("illegal base64 data") from None
+        return _from_base64(value)
     if isinstance(value, list):  # Go also accepts bytes as a list of numbers
         try:
             return bytes(value)
@@ -347,5 +371,5 @@ def _as_it_is(value: Any) -> Any:
 
 
 def _mismatch(value: Any, go_type: str) -> JsonInvalid:
-    kind = f"number {value}" if isinstance(value, Fraction) else _KINDS.get(type(value), "null")
+    kind = f"number {value}" if isinstance(value, FloatLiteral) else _KINDS.get(type(value), "null")
     return JsonInvalid(f"json: cannot unmarshal {kind} into Go value of type {go_type}")

@@ -166,6 +166,13 @@ async def test_a_service_receives_the_token_address_and_certificate_name_of_its_
         }
 
 
+@pytest.mark.parametrize(("sent", "token"), [("Bearer one", "one"), ("Bearer ", "Bearer ")])
+async def test_the_bearer_prefix_is_removed_only_before_a_token(sent: str, token: str) -> None:
+    async with served() as (echo, _, channel):
+        await channel.unary_unary(PUT)(put(b"k"), timeout=LIMIT_S, metadata=(("token", sent),))
+        assert echo.callers[0].token == token
+
+
 async def test_a_token_of_30000_bytes_is_accepted() -> None:
     async with served() as (echo, _, channel):
         token = "t" * 30_000

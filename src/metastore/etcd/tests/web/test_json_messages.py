@@ -47,6 +47,10 @@ def txn(text: str) -> Any:
         ('{"key":"Y\\r\\nQ=="}', {"key": b"a"}),
         ('{"key":"YR=="}', {"key": b"a"}),
         ('{"key":"+/8="}', {"key": b"\xfb\xff"}),
+        ('{"key":"-_8="}', {"key": b"\xfb\xff"}),
+        ('{"key":"YQ","range_end":"-_8"}', {"key": b"a", "range_end": b"\xfb\xff"}),
+        ('{"limit":60.0,"revision":-1.5e1}', {"limit": 60, "revision": -15}),
+        ('{"limit":0e999999999}', {}),
         ('{"key":[97,98]}', {"key": b"ab"}),
         ('{"key":""}', {}),
         ('{"sort_order":"DESCEND","sortTarget":1}', {"sort_order": 2, "sort_target": 1}),
@@ -67,15 +71,21 @@ def test_json_is_converted_to_the_same_message_as_in_etcd(
         ('"text"', "cannot unmarshal string"),
         ("true", "cannot unmarshal bool"),
         ('{"key":"not base64!"}', "illegal base64"),
-        ('{"key":"YQ"}', "illegal base64"),
-        ('{"key":"_-8="}', "illegal base64"),
+        ('{"key":"Y"}', "illegal base64"),
+        ('{"key":"YQ="}', "illegal base64"),
+        ('{"key":"_+8="}', "illegal base64"),
         ('{"key":"YQ==YQ=="}', "illegal base64"),
         ('{"key":"\u00e4"}', "illegal base64"),
         ('{"key":5}', "cannot unmarshal number"),
         ('{"key":[256]}', "cannot unmarshal array"),
         ('{"key":["a"]}', "cannot unmarshal array"),
-        ('{"limit":1.0}', "cannot unmarshal number 1.0"),
-        ('{"limit":1e0}', "cannot unmarshal number 1e0"),
+        ('{"limit":60.5}', "cannot unmarshal number"),
+        ('{"limit":1.00000000000000000001}', "cannot unmarshal number"),
+        ('{"limit":9007199254740993.0}', "cannot unmarshal number"),
+        ('{"limit":1e999999999}', "cannot unmarshal number"),
+        ('{"limit":1e-999999999}', "cannot unmarshal number"),
+        ('{"limit":1e99999999999999999999}', "cannot unmarshal number"),
+        ('{"key":1e10}', "cannot unmarshal number 1e10"),
         ('{"limit":"1.0"}', "int64"),
         ('{"limit":"many"}', "int64"),
         ('{"limit":""}', "int64"),
@@ -93,7 +103,7 @@ def test_json_is_converted_to_the_same_message_as_in_etcd(
         ('{"sort_order":true}', "cannot unmarshal bool"),
     ],
 )
-def test_json_that_etcd_refuses_is_refused(text: str, reason: str) -> None:
+def test_json_that_does_not_fit_the_message_is_refused(text: str, reason: str) -> None:
     with pytest.raises(JsonInvalid, match=reason):
         ranged(text)
 

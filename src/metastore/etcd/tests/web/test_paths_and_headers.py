@@ -16,7 +16,7 @@ KEY = '{"key":"YQ=="}'
     ("headers", "token"),
     [
         ({"Authorization": "plain"}, "plain"),
-        ({"Authorization": "Bearer plain"}, "Bearer plain"),
+        ({"Authorization": "Bearer plain"}, "plain"),
         ({"Grpc_Metadata_Token": "plain"}, "plain"),
         ({"Grpc_Metadata_Authorization": "plain"}, "plain"),
         ({"Authorization": "other", "Grpc_Metadata_Token": "plain"}, "plain"),
@@ -24,7 +24,7 @@ KEY = '{"key":"YQ=="}'
         ({}, ""),
     ],
 )
-async def test_the_token_is_the_unchanged_value_of_its_header(
+async def test_the_token_is_the_value_of_its_header_without_the_bearer_prefix(
     one: Served, headers: dict[str, str], token: str
 ) -> None:
     await one.ask(RANGE, KEY, **headers)

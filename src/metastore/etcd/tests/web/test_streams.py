@@ -163,6 +163,7 @@ async def test_an_error_before_the_first_answer_has_its_http_status(one: Served)
         assert answer.value == {
             "error": {
                 "grpc_code": 7,
+                "code": 7,
                 "http_code": 403,
                 "message": "etcdserver: permission denied",
                 "http_status": "Forbidden",
@@ -179,7 +180,7 @@ async def test_an_error_after_the_first_response_is_sent_as_the_last_line(one: S
         b'{"result":{"blob":"/w=="}}',
         b'{"result":{"remaining_bytes":"1","blob":"/w=="}}',
         b'{"error":{"grpc_code":14,"http_code":503,"message":"etcdserver: no leader",'
-        b'"http_status":"Service Unavailable"}}',
+        b'"http_status":"Service Unavailable","code":14}}',
     ]
 
 
