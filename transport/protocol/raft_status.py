@@ -13,7 +13,8 @@ class RaftStatus:
     Attributes:
         node_id: The ID of this node, or 0 if it is still waiting for a cluster to assign one.
         term: The node's current Raft term.
-        leader_id: The ID of the leader, or 0 if the node knows no leader.
+        leader_id: The ID of the leader, or 0 if the node has not heard from a leader within the
+            election timeout. A leader names itself.
         state: "leader", "follower", "candidate" or "pre-candidate". A store that has no Raft node
             reports "standalone".
         applied: The index of the last log entry that the node has applied to its store.

@@ -11,6 +11,7 @@ from typing import Any, Protocol, TypeVar
 from metastore.client import members, ops, tokens
 from metastore.client.arguments import Level, to_level, to_timeout
 from metastore.client.cluster.node_status import NodeStatus, decode_status
+from metastore.client.cluster.status_client import is_from_wrong_node, replies_by_member
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Predicate
 from metastore.client.coroutine_runner import run
@@ -39,6 +40,8 @@ from metastore.transport.protocol.operations import Operation
 # first transfer its leadership, an election.
 CHANGE_S_MIN = 15.0
 CHECK_S_MIN = 60.0
+
+REFRESH_S = 0.2  # time to wait for a newer member list, because a node may have moved
 
 T = TypeVar("T")
 
@@ -88,12 +91,25 @@ class BaseAdmin(ProcessBound):
 
     async def _status(self, timeout_s: float | timedelta | None) -> dict[int, NodeStatus]:
         deadline = self._backend.now() + self._limit(timeout_s)
-        nodes = await self._known_nodes(timeout_s)
-        addresses = [node.status for node in nodes]
-        replies = await self._backend.ask_statuses(
-            addresses, max(0, deadline - self._backend.now())
-        )
-        return {node.node_id: decode_status(node.node_id, replies[node.status]) for node in nodes}
+        discovery = self._backend.discovery
+
+        def left_s() -> float:
+            return max(0, deadline - self._backend.now())
+
+        async def ask() -> dict[int, dict[str, Any]]:
+            addresses = {node.node_id: node.status for node in await self._known_nodes(timeout_s)}
+            found = await self._backend.ask_statuses(list(addresses.values()), left_s())
+            return replies_by_member(addresses, found)
+
+        replies = await ask()
+        if any(map(is_from_wrong_node, replies.values())):
+            # The member list may be outdated: a node that has lost its disk returns with a new ID.
+            known = dict(discovery.members)
+            refresh_s = min(REFRESH_S, left_s())
+            await self._backend.probe_nodes(lambda: discovery.members != known, refresh_s)
+            if discovery.members != known and left_s():
+                replies = await ask()
+        return {node_id: decode_status(node_id, reply) for node_id, reply in replies.items()}
 
     async def _disarm(self, timeout_s: float | timedelta | None) -> AlarmList:
         deadline = self._backend.now() + self._limit(timeout_s)
@@ -154,7 +170,8 @@ class Admin(BaseAdmin):
     def status(self, *, timeout_s: float | timedelta | None = None) -> dict[int, NodeStatus]:
         """Returns the status of every member by node ID. Works without a Raft leader.
 
-        If a node does not reply in time, its status has `error` set.
+        If a node does not reply in time, or another node replies at its address, its status has
+        `error` set.
 
         Raises:
             Unavailable: The client has no member list yet, and no node replied.

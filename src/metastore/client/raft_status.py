@@ -4,14 +4,12 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from metastore.client.admin import AdminBackend
+from metastore.client.admin import REFRESH_S, AdminBackend
 from metastore.client.arguments import check_number
 from metastore.client.cluster.status_client import STATUS_TIMEOUT_S
 from metastore.client.errors import InvalidRequest, Unavailable
 from metastore.client.members import NODE_ID_MAX
 from metastore.transport.protocol.raft_status import RaftStatus
-
-REFRESH_S = 0.2  # for updating the member list between two rounds, because a node may have moved
 
 
 async def read_raft_status(

@@ -10,7 +10,7 @@ from typing import Any
 from msgspec.structs import asdict
 
 from metastore.base import clock
-from metastore.client.cluster.status_client import STATUS_TIMEOUT_S
+from metastore.client.cluster.status_client import STATUS_TIMEOUT_S, replies_by_member
 from metastore.etcd.calls import ApiError
 from metastore.etcd.node_client import NodeClient
 from metastore.health.verdict import Verdict, judge
@@ -69,9 +69,12 @@ class Overview:
             )
         finally:
             self._read_at = clock.now()
-        replies = {node_id: found[address] for node_id, address in self._addresses.items()}
+        replies = replies_by_member(self._addresses, found)
         statuses = parse_statuses(replies)
-        members = newest_members(statuses.values())
+        # If all known members were replaced, only their successors have the member list.
+        members = newest_members(statuses.values()) or newest_members(
+            parse_statuses(found).values()
+        )
         self._addresses = self._with_local(_addresses_of(members) or self._addresses)
         nodes = {str(n): _node_as_json(status, replies[n]) for n, status in statuses.items()}
         own = statuses.get(self._link.node_id)

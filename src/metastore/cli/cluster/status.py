@@ -34,7 +34,12 @@ from metastore.cli.terminal.printing import (
     write_document,
     write_item,
 )
-from metastore.client.cluster.status_client import REFUSED_S, STATUS_TIMEOUT_S, ask_statuses
+from metastore.client.cluster.status_client import (
+    REFUSED_S,
+    STATUS_TIMEOUT_S,
+    ask_statuses,
+    replies_by_member,
+)
 from metastore.client.errors import Unavailable
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding
 from metastore.health.releases import judge_release
@@ -148,18 +153,20 @@ def _ask(
     """Returns the status addresses and the replies by node id. Also asks the members that are
     missing in `addresses`."""
 
-    def ask(sockets: Mapping[int, str]) -> dict[int, dict[str, Any]]:
+    def ask(sockets: Mapping[int, str]) -> dict[str, dict[str, Any]]:
         context: zmq.Context[Any] = zmq.Context.instance()
         security = find_security(ctx)
         refused_s = given_timeout(ctx) or REFUSED_S
-        found = ask_statuses(
+        return ask_statuses(
             context, sockets.values(), reply_timeout_s(ctx), security, refused_s=refused_s
         )
-        return {node_id: found[address] for node_id, address in sockets.items()}
 
-    replies = ask(addresses)
+    by_address = ask(addresses)
+    replies = replies_by_member(addresses, by_address)
     running = without_errors(parse_statuses(replies))
-    members = {member.node_id: member.status for member in newest_members(running.values())}
+    # If all known members were replaced, only their successors have the member list.
+    listed = newest_members(running.values()) or newest_members(parse_statuses(by_address).values())
+    members = {member.node_id: member.status for member in listed}
     if not members:
         return addresses, replies
     # A restored member has no address in the member list until it registers.
@@ -170,7 +177,8 @@ def _ask(
         for node_id, address in members.items()
         if addresses.get(node_id) != address and node_id not in running
     }
-    addresses, replies = {**addresses, **corrected}, replies | ask(corrected)
+    addresses = addresses | corrected
+    replies |= replies_by_member(corrected, ask(corrected))
     return (
         {node_id: addresses[node_id] for node_id in members},
         {node_id: replies[node_id] for node_id in members},

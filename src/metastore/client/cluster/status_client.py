@@ -8,7 +8,7 @@ why a node refused the connection.
 
 import math
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
@@ -31,7 +31,7 @@ from metastore.client.connections.sockets import (
     CooperativePoller,
     has_descriptors,
 )
-from metastore.health.rules import ADD_ADDRESS
+from metastore.health.rules import ADD_ADDRESS, WRONG_NODE
 from metastore.transport.addresses import IPC
 from metastore.transport.dialing import Dialing
 from metastore.transport.poller import PolledSocket
@@ -88,6 +88,29 @@ def ask_statuses(
         or _error("no_reply", f"no reply within {round(limit_s, 2):g} s{question.failure_hint}")
         for question in questions
     }
+
+
+def replies_by_member(
+    addresses: Mapping[int, str], replies: Mapping[str, dict[str, Any]]
+) -> dict[int, dict[str, Any]]:
+    """Returns the replies of `ask_statuses` by node ID, given each member's status address.
+
+    A member gets an error if another node now has its address. The ID 0 belongs to a node that is
+    still starting, which can be any member."""
+    by_member = {}
+    for node_id, address in addresses.items():
+        reply = replies[address]
+        sender_id = reply.get("node_id")
+        if node_id and sender_id and sender_id != node_id:
+            reply = _error(WRONG_NODE, f"node {sender_id} replied instead at {address}")
+        by_member[node_id] = reply
+    return by_member
+
+
+def is_from_wrong_node(reply: Mapping[str, Any]) -> bool:
+    """Returns whether `replies_by_member` has replaced another node's reply with an error."""
+    error = reply.get("error")
+    return isinstance(error, dict) and error.get("code") == WRONG_NODE
 
 
 async def ask_raft_status(

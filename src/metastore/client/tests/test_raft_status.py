@@ -1,4 +1,4 @@
-"""Which node `get_raft_status` asks, and what it raises."""
+"""Which node `get_raft_status` and `admin.status` ask, and what they report."""
 
 import asyncio
 import socket
@@ -20,6 +20,7 @@ from metastore import (
 )
 from metastore.client.aio.bridge import STATUS_REQUESTS_MAX
 from metastore.client.tests.fake_node import WAIT_S, FakeNode
+from metastore.testing.waiting import eventually
 from metastore.transport.protocol.envelope import ErrorCode
 
 
@@ -116,6 +117,26 @@ def test_a_node_that_has_moved_is_not_confused_with_the_node_at_its_old_address(
         client.admin.known_nodes()
         cluster[2].status_address = new_address
         assert client.get_raft_status(2, timeout_s=WAIT_S).node_id == 2
+
+
+def test_a_member_is_unreachable_while_another_node_has_its_address(make_cluster: Any) -> None:
+    cluster = make_cluster(2)
+    new_address, cluster[2].status_address = cluster[2].status_address, cluster[1].status_address
+    with Client(cluster[1].address) as client:
+        status = client.admin.status()[2]
+        assert (status.node_id, status.state) == (2, "unreachable")
+        assert "node 1 replied instead" in status.error
+
+        cluster[2].status_address = new_address
+        eventually("the client finds the new address", lambda: not client.admin.status()[2].error)
+
+
+def test_a_starting_node_without_an_id_counts_as_the_member_at_its_address(cluster: Any) -> None:
+    starting = cluster[1]._status_answer() | {"node_id": 0}
+    cluster[1]._status_answer = lambda: starting
+    with Client(cluster[1].address) as client:
+        status = client.admin.status()[1]
+    assert (status.node_id, status.error) == (0, "")
 
 
 @pytest.mark.parametrize("reply", [{}, {"error": 1}, {"node_id": 1}])
