@@ -65,7 +65,7 @@ class RecoveredLog(Struct, frozen=True):
     entries: Sequence[LogRecord] = ()
     warnings: Sequence[str] = ()  # e.g. "cut a torn record of 17 bytes at FILE:OFFSET"
     durable_commit_index: int = 0  # the commit index on disk; can be higher than the last entry
-    has_obsolete_files: bool = False  # its directory was copied over an earlier copy
+    has_obsolete_files: bool = False  # True if the log directory was copied over an older copy
 
 
 class StorageFailed(Exception):

@@ -8,24 +8,24 @@ may differ between replicas. The prices are CPU times, measured with Python 3.11
 from typing import NamedTuple
 
 # Replaying the log. In addition, each unit of a request's budget (meter.py) takes about 1 ns.
-ENTRY_NS = 40_000  # reading an entry and passing it through Raft
+ENTRY_NS = 40_000  # the cost of reading an entry and passing it through Raft
 ENTRY_BYTE_NS = 4
 OPERATION_NS = 4_000
-COMPOUND_OPERATION_NS = 50_000  # added for a transaction, a range delete or a queue operation
-CHANGE_NS = 5_000  # for each key that is put or deleted
+COMPOUND_OPERATION_NS = 50_000  # extra cost of a transaction, range delete or queue operation
+CHANGE_NS = 5_000  # the cost of putting or deleting one key
 
 # What an entry takes in addition to its data. The renewal of a lease has only about 20 bytes.
-ENTRY_DISK_BYTES = 60  # its record, and half a commit record, which it can share with a stamp
-ENTRY_MEMORY_BYTES = 220  # its Python objects during a start
+ENTRY_DISK_BYTES = 60  # the entry's log record, plus its share (half) of a commit record
+ENTRY_MEMORY_BYTES = 220  # the Python objects that hold the entry during startup
 
 # Snapshots. Writing includes the verification.
 LOAD_RECORD_NS = 2_500
 LOAD_BYTE_NS = 1
-WRITE_NS = 20_000_000  # creating, syncing and removing files
+WRITE_NS = 20_000_000  # the fixed cost of creating, syncing and removing files
 WRITE_RECORD_NS = 6_000
 WRITE_BYTE_NS = 3
 
-ROW_BYTES = 64  # the typical size of a meta row
+ROW_BYTES = 64  # the typical size of a metadata row (meta_rows.py)
 
 
 class SnapshotSize(NamedTuple):

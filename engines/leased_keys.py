@@ -18,12 +18,12 @@ from metastore.transport.protocol.operations import prefix_end
 LEASED_ROW = b"leased/"
 LEASED_ROWS_END = prefix_end(LEASED_ROW)
 LEASE_ID = struct.Struct(">q")
-KEY_OFFSET = len(LEASED_ROW) + LEASE_ID.size  # in the name of a row
+KEY_OFFSET = len(LEASED_ROW) + LEASE_ID.size  # where the key starts within a row's name
 
 LISTED_KEYS_MAX = 20_000  # a lease with more keys keeps them in a SortedList
 # Locks and keys with a TTL have leases with few keys, and end often. They need no search.
 CACHED_KEYS_MAX = 8
-LOADED_AT_ONCE = 64  # rows
+LOADED_AT_ONCE = 64  # the number of rows fetched per database read
 
 KeyList: TypeAlias = list[bytes] | SortedList
 """Keys in ascending order. A plain list needs less memory, but an insertion moves all later
@@ -61,7 +61,7 @@ def read_keys(rows: LeasedRows, lease: int, start: bytes, limit: int) -> list[by
 
 def delete_rows(rows: LeasedRows, lease: int, keys: Sequence[bytes]) -> None:
     prefix = leased_row(lease)
-    if len(keys) > CACHED_KEYS_MAX:  # probably a slice of a large delete
+    if len(keys) > CACHED_KEYS_MAX:  # so many keys are probably one step of a large delete
         rows.look_for_gap(prefix + keys[0])
         rows.set_all(dict.fromkeys(prefix + key for key in keys))
     else:

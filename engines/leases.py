@@ -60,7 +60,7 @@ LEASE_ROW = b"lease/"
 
 _LEASE = struct.Struct(">qqqB")
 _STAMP = struct.Struct(">qqq")
-_IS_OWN, _HAS_STAMP = 1, 2  # the flags in the meta row of a lease
+_IS_OWN, _HAS_STAMP = 1, 2  # flag bits for `is_own` and `stamp` in an encoded StoredLease
 _U64 = (1 << 64) - 1
 
 
@@ -84,7 +84,7 @@ class StoredLease(Struct):
     remaining_s: int = 0
     is_own: bool = False
     owner: str | None = None
-    keys: KeyList | None = field(default_factory=list)  # None if only the database has them
+    keys: KeyList | None = field(default_factory=list)  # None if the keys are only on disk
     moment: int = 0
     stamp: Stamp | None = None
 
@@ -113,16 +113,18 @@ class Leases:
         self._stored = stored
         self._leases: dict[int, StoredLease] = {}
         self._moment = 0
-        self.salt = 0  # differs between timelines, in which the same indexes can recur
+        self.salt = 0  # makes lease IDs differ after a restore, when log indexes can repeat
         # {lease id: seconds left, or 0 if the lease is gone}, in the order of the last changes. The
         # lease clock of the node takes these changes.
         self.changes: dict[int, int] = {}
-        self.changed_rows: dict[bytes, bytes | None] | None = None  # None if not collected
-        self.emptied: list[int] = []  # a heap that includes all own leases without a key
-        self.next_owner: str | None = None  # of the leases that are added from now on
+        self.changed_rows: dict[bytes, bytes | None] | None = None  # None if changes are untracked
+        # A heap that includes every lease that was created for a key's TTL and now has no key.
+        self.emptied: list[int] = []
+        self.next_owner: str | None = None  # the owner that new leases will get
         # The leases that the next stamp must examine. None stands for all, and needs no memory.
         self._unstamped: set[int] | None = None
-        self._listings: WeakSet[KeyListing] = WeakSet()  # a node can drop a read at any pause
+        # Weak references, because the node can abandon a paused read without notice.
+        self._listings: WeakSet[KeyListing] = WeakSet()
 
     def __len__(self) -> int:
         return len(self._leases)

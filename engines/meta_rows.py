@@ -24,7 +24,7 @@ from metastore.transport.protocol.operations import Alarm
 MetaRow: TypeAlias = tuple[bytes, bytes]
 """(name, value)"""
 
-SORTED_AT_ONCE = 2_000  # items; no other thread can run while they are sorted
+SORTED_AT_ONCE = 2_000  # items per sort call; a sort holds the GIL and blocks other threads
 SCALARS_ROW = b"scalars"
 
 

@@ -22,11 +22,11 @@ from metastore.transport.protocol import rules
 from metastore.transport.protocol.results import Result
 from metastore.transport.protocol.schema import encode_results
 
-DELETED_AT_ONCE = 500  # the size of a slice; takes about 2 ms in memory, and 10 ms with RocksDB
-DELETE_PACE = 32 << 10  # of one key
+DELETED_AT_ONCE = 500  # keys deleted between pauses: about 2 ms in memory, 10 ms with RocksDB
+DELETE_PACE = 32 << 10  # the work that deleting one key counts towards the next pause
 LOOKUP_PACE = 4 << 10
-OPERATION_PACE = 3 << 10  # so that the largest batch of plain puts needs no pause
-SEARCH_PACE = 192 << 10  # RocksDB loads the next value even for an empty range
+OPERATION_PACE = 3 << 10  # low enough that the largest batch of plain puts needs no pause
+SEARCH_PACE = 192 << 10  # high, because RocksDB loads the next value even for an empty range
 
 
 class BudgetExceeded(Exception):

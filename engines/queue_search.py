@@ -48,7 +48,7 @@ class Cursor(NamedTuple):
     revision: int
     position: bytes
     skipped: int
-    freed: tuple[bytes, ...]  # ascending
+    freed: tuple[bytes, ...]  # sorted in key order
 
     @property
     def changes_max(self) -> int:
@@ -64,7 +64,7 @@ class Cursors:
 
     def __init__(self) -> None:
         self._cursors: dict[bytes, Cursor] = {}
-        self.changed_rows: dict[bytes, bytes | None] | None = None  # None if not collected
+        self.changed_rows: dict[bytes, bytes | None] | None = None  # None if changes are untracked
 
     def get(self, name: bytes) -> Cursor | None:
         return self._cursors.get(name)
@@ -121,7 +121,7 @@ class Search:
         self._kind = kind
         # A hash, because a queue's prefix can have thousands of bytes.
         self._name = CURSOR_ROW + blake2b(queue + kind, digest_size=16).digest()
-        self._position, self._skipped = kind, 0  # as in Cursor
+        self._position, self._skipped = kind, 0  # the same meaning as the fields of Cursor
         self._freed: list[bytes] = []
         self._page: list[KeyValue] = []  # the next records from `_position` on, in reverse order
         self._page_keys = 1  # the first index key is often all that a claim needs

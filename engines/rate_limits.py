@@ -23,16 +23,17 @@ from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import HIT_INDEX, Hit, Put, prefix_end
 from metastore.transport.protocol.results import HitOk, Result
 
-CROWDED_SHARE = 0.8  # of `counters_max`; from here on, the node reports a warning
+CROWDED_SHARE = 0.8  # the node warns when this fraction of `counters_max` is in use
 _COUNTER = re.compile(rb"(\d{1,16}) ([1-9]\d{0,15}) (\d{1,16}) (\d{1,19}) (\d{1,19})")
 _SUMMARY = re.compile(rb"(\d{1,18}) (\d{1,16}) (\d{1,16}) (\d{1,15})")
 _ENTRY = re.compile(rb"(\d{16})([^~].{0,%d})" % (rules.HIT_NAME_BYTES_MAX - 1), re.DOTALL)
 
 
 class Counter(NamedTuple):
-    start_ms: int  # of the current window
+    start_ms: int  # when the current window began
     window_ms: int
-    expires_ms: int  # a sliding window still needs the count during the next window
+    # Can be after the window's end, because a sliding window also needs the previous count.
+    expires_ms: int
     previous: int
     current: int
 
@@ -53,8 +54,8 @@ class Counter(NamedTuple):
 
 class Summary(NamedTuple):
     entries: int
-    first_ms: int  # no entry is earlier; a search from here passes no deleted entries
-    latest_ms: int  # the time of the index at the last change of the summary
+    first_ms: int  # a lower bound on the index keys' times; lets searches skip deleted keys
+    latest_ms: int  # the leader's time plus `offset_ms` when the summary last changed
     offset_ms: int
 
 
@@ -139,7 +140,7 @@ class Index:
         """Adds an index key. `expires_ms` is a future time on the leader's clock."""
         due_ms = expires_ms + self._offset_ms
         key = b"%s%016d%s" % (self._key, due_ms, name)
-        if self._keys.metered.get(key) is None:  # a deleted counter can have left it
+        if self._keys.metered.get(key) is None:  # the key may remain from a deleted counter
             self._keys.put_at(Put(key, b"", 0, 0), self._revision)
             self._entries += 1
             self._first_ms = min(self._first_ms, due_ms)
@@ -172,7 +173,7 @@ class Index:
         if stored is None or (counter := stored.at(keys.now_ms)) is None:
             yield from keys.delete_at([record], self._revision)
             return
-        if counter.start_ms < stored.start_ms:  # it was written before the clock went back
+        if counter.start_ms < stored.start_ms:  # the clock went back after the counter was written
             _put_counter(keys, record[KEY], counter, self._revision)
         self.add(name, counter.expires_ms)
 

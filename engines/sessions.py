@@ -62,7 +62,7 @@ class SessionTable:
         self._sessions: OrderedDict[int, StoredSession] = OrderedDict()
         self.bytes_kept = 0
         self._moment = 0
-        self.changed_rows: dict[bytes, bytes | None] | None = None  # None if not collected
+        self.changed_rows: dict[bytes, bytes | None] | None = None  # None if changes are untracked
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -128,7 +128,7 @@ class SessionTable:
         session = self._to_change_or_none(session_id)
         if session is None:  # the command closed its own session
             return
-        if DetailedFailure in map(type, results):  # its wording can differ between replicas
+        if DetailedFailure in map(type, results):  # error details can differ between replicas
             reply = encode_results(
                 [
                     Failure(result.code, result.name) if isinstance(result, Failure) else result

@@ -16,10 +16,10 @@ class Timeline(NamedTuple):
     """The timeline that a state belongs to. The defaults describe a store that was never
     restored."""
 
-    lineage: Unsigned = 0  # the origin of the first bootstrap, which all later timelines keep
-    began_us: Unsigned = 0  # since 1970
-    is_pending: bool = False  # restored, but no leader has proposed NewTimeline yet
-    keeps_revision: bool = False  # as after `etcdutl snapshot restore`
+    lineage: Unsigned = 0  # identifies the original cluster; restores and recoveries keep it
+    began_us: Unsigned = 0  # when the timeline began, as Unix time
+    is_pending: bool = False  # True after a restore, until a leader proposes NewTimeline
+    keeps_revision: bool = False  # True if the revision must not jump, as with an `etcdutl` restore
 
     def begin(self, wall_ms: int, revision: int) -> tuple["Timeline", int]:
         """Returns the timeline that starts at this time, and its first revision."""

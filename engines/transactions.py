@@ -88,7 +88,7 @@ _HOLDS: dict[int, Callable[[Any, Any], bool]] = {
     CompareResult.LESS: lt,
     CompareResult.NOT_EQUAL: ne,
 }
-_NO_REVISION = 0  # in the result of a nested transaction, because etcd leaves its header empty
+_NO_REVISION = 0  # the revision in a nested transaction's result; etcd leaves that header empty
 
 
 class Resolved(NamedTuple):
@@ -144,7 +144,7 @@ class Resolver:
         while True:
             key = b"%s%0*d" % (prefix, rules.SEQUENCE_DIGITS, self._number)
             self._number += 1
-            if self._records.get(key) is None:  # a plain put can have taken the name
+            if self._records.get(key) is None:  # a plain put may already have created this key
                 return key
             self._records.meter.spend(rules.TAKEN_NAME_WORK)
             self._records.meter.check()

@@ -29,9 +29,9 @@ Range: TypeAlias = tuple[bytes, bytes]
 
 
 FRAME_BYTES: Final = 1 << 20  # a frame is filled with whole revisions up to this size
-TOGETHER_MAX: Final = 1_024  # maximum number of watches that share a slice of the history
-COMPARISONS_MAX: Final = 100_000  # of a new event with a range or a prefix, in one call
-CUT_EVENTS_MAX: Final = 20_000  # cut into pieces in one call, for all watches together
+TOGETHER_MAX: Final = 1_024  # maximum number of watches that share one read of the history
+COMPARISONS_MAX: Final = 100_000  # limits comparisons of events with watched ranges per call
+CUT_EVENTS_MAX: Final = 20_000  # maximum events packed into frames per call, over all watches
 PREFIX_BYTES_MAX: Final = 256  # limits the number of prefixes that are looked up for one key
 EVENT_BYTES: Final = 8 << 10  # reading this many bytes of the history costs as much as one event
 
@@ -68,8 +68,9 @@ class WatchedRanges(Generic[T]):
 
     def __init__(self) -> None:
         self._keys: dict[bytes, T] = {}
-        self._groups: dict[bytes, dict[Range, T]] = {}  # by common prefix; no group is empty
-        self._lengths: Counter[int] = Counter()  # the number of groups by the length of the prefix
+        # Ranges, grouped by the common prefix of their bounds. No group is empty.
+        self._groups: dict[bytes, dict[Range, T]] = {}
+        self._lengths: Counter[int] = Counter()  # prefix length -> number of groups
         self.comparisons = 0
 
     def __iter__(self) -> Iterator[T]:
@@ -153,8 +154,9 @@ class EventPiece:
     def __init__(self, events: Sequence[Event], end: Position) -> None:
         self.events = events
         self.end = end  # the position of the watch after this piece
-        self.revision = end.revision - 1  # complete up to this revision once the piece is sent
-        self.is_fragment = bool(end.skipped or end.sent)  # whether a revision is incomplete
+        # With this piece, the watch has all events up to this revision.
+        self.revision = end.revision - 1
+        self.is_fragment = bool(end.skipped or end.sent)  # True if the piece ends within a revision
         self._encoded: bytes | None = None
 
     def encoded(self, encode: Callable[[Sequence[Event]], bytes]) -> bytes:
@@ -198,7 +200,7 @@ class WatchCursor:
         self.watched_range = watched_range
         self.view = view
         self.position = position
-        self.credit = credit  # the number of pieces that may be sent
+        self.credit = credit  # flow control: how many more frames may be sent
         self.is_synced = False
 
 
@@ -210,8 +212,8 @@ class WatchTable:
 
     def __init__(self) -> None:
         self.count = 0
-        self.published = 0  # the newest published revision; synced watches are complete up to it
-        self.ready: dict[WatchCursor, None] = {}  # the first one gets the next turn
+        self.published = 0  # the newest revision whose events were passed to the synced watches
+        self.ready: dict[WatchCursor, None] = {}  # the queue of watches that need to catch up
         self._watched_ranges: WatchedRanges[WatchedRange] = WatchedRanges()
 
     def add(self, owner: Any, watched: Range, view: View, start: int, credit: int) -> WatchCursor:
@@ -288,7 +290,7 @@ class WatchTable:
 
     def _leave_to_history(self, events: Sequence[Event], first: int, revision: int) -> None:
         """Lets the synced watches of these events, which begin at `first`, fall behind."""
-        self.published = first - 1  # the events of a large delete may have advanced it
+        self.published = first - 1  # a large delete may already have advanced `published`
         index = _EventIndex(events)
         touched = (one for one in self._watched_ranges if one.synced and index.span(one.watched))
         self._fall_behind(touched, revision)
@@ -337,7 +339,8 @@ class WatchTable:
                     events = events_of(watched_range)
                     events_left -= len(events)
                     made = shared[watch.view, start] = cut(events, watch.view, start, end)
-                pieces, position = made or ((), start)  # without pieces, the watch stays behind
+                # If the budget is used up, the watch keeps its position and catches up later.
+                pieces, position = made or ((), start)
                 pending.append(PendingEvents(watch, start, pieces, position))
         return pending
 
@@ -441,7 +444,9 @@ def cut(
             size += _event_bytes(event)
     close(end)
     if start.skipped and not pieces and end.revision > start.revision:
-        pieces.append(EventPiece((), end))  # the client may have fragments, and waits for their end
+        # The client may hold fragments of a revision; an empty piece tells it that they are
+        # complete.
+        pieces.append(EventPiece((), end))
     return pieces, end
 
 

@@ -42,7 +42,7 @@ NO_NAME: Final = Reason.USER_EMPTY.failure
 NO_TOKEN: Final = Reason.UNKNOWN_TOKEN.failure
 
 CALLERS_MAX = 10_000  # the number of cached callers; the cache is cleared when it is full
-SHOWN_BYTES_MAX = 100  # of a key in an error message
+SHOWN_BYTES_MAX = 100  # an error message shows at most this many bytes of a key
 
 _ONLY_ROOT = "perform this operation, which requires the cluster secret or the root role"
 
@@ -56,7 +56,7 @@ class KeySet:
 
     def __init__(self, ranges: Iterable[tuple[bytes, bytes]] = ()) -> None:
         self._starts: list[bytes] = []
-        self._ends: list[bytes | None] = []  # exclusive; None if there is no upper bound
+        self._ends: list[bytes | None] = []  # exclusive ends; None means no upper bound
         for key, range_end in sorted(ranges):
             self._add(key, _end(key, range_end))
 
@@ -67,7 +67,7 @@ class KeySet:
         """Returns whether the set contains the whole range.
 
         For an empty range, returns whether the set contains `key`."""
-        position = bisect_right(self._starts, key or b"\0") - 1  # no key is empty
+        position = bisect_right(self._starts, key or b"\0") - 1  # b"\0" is the smallest valid key
         if position < 0:
             return False
         has_end = self._ends[position]
@@ -162,7 +162,7 @@ class UserRights:
             return "write any key, which is required to use a lease"
         lease = self.leases.get(lease_id)
         if lease is None:
-            return ""  # the operation will fail, unless its own request grants the lease
+            return ""  # the operation will fail, unless the same request grants the lease
         # Without an owner, the keys decide, because they are deleted with the lease.
         needs_keys = lease.owner is None
         if self.owns(lease.owner) and (not needs_keys or self._covers_lease(self.writes, lease_id)):
@@ -214,7 +214,8 @@ class Authorizer:
         self._tables = tables
         self._leases = leases
         self._sessions = sessions
-        self._callers: dict[tuple[str, bool, bool], UserRights] = {}  # valid for `_revision`
+        # A cache of permissions, valid only for the auth revision in `_revision`.
+        self._callers: dict[tuple[str, bool, bool], UserRights] = {}
         self._revision = tables.revision
 
     def refusal_or_none(
@@ -222,7 +223,7 @@ class Authorizer:
     ) -> Failure | None:
         """Returns an error unless the user of the header may carry out all `operations`."""
         tables = self._tables
-        if isinstance(header, TokenHeader):  # always checked, also while auth is off
+        if isinstance(header, TokenHeader):  # tokens are checked even while auth is off
             token = tables.tokens.get(header.key)
             if token is None:
                 return NO_TOKEN
@@ -242,7 +243,8 @@ class Authorizer:
         if ROOT in caller.roles:
             return None
         for operation in operations:
-            if operation.missing_permission(caller):  # the clients of etcd compare the error texts
+            if operation.missing_permission(caller):
+                # Return etcd's errors without details, because etcd clients compare the texts.
                 return _shape_refusal(operation) or (DENIED if name else NO_NAME)
         return None
 

@@ -13,7 +13,7 @@ from metastore.engines.contract import FromLaterRelease, StorageDamaged
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.auth_ops import Permission
 
-ADMINISTRATOR = ""  # as the owner of a lease or a session; no user has this name
+ADMINISTRATOR = ""  # the owner name on the administrator's leases and sessions; no user has it
 
 AUTH_ROW = b"auth/"
 ROLE_ROW = AUTH_ROW + b"role/"
@@ -33,7 +33,7 @@ class User(NamedTuple):
 
     password_hash: bytes
     password_revision: int
-    roles: tuple[str, ...] = ()  # ascending
+    roles: tuple[str, ...] = ()  # sorted by name
 
 
 class StoredToken(NamedTuple):
@@ -41,7 +41,7 @@ class StoredToken(NamedTuple):
 
     user: str
     id: int
-    fingerprints: tuple[str, ...] = ()  # as in TokenAdd
+    fingerprints: tuple[str, ...] = ()  # identify the cluster secrets that the token works with
 
 
 class AuthTables:
@@ -51,11 +51,11 @@ class AuthTables:
     def __init__(self) -> None:
         self.revision = rules.FIRST_AUTH_REVISION
         self.is_enabled = False
-        self.token_secret = b""  # signs the tokens of etcd's Authenticate, which are not stored
+        self.token_secret = b""  # signs etcd login tokens, which are not stored themselves
         self.users: dict[str, User] = {}
         self.roles: dict[str, Role] = {}
         self.tokens: dict[str, StoredToken] = {}
-        self.changed_rows: dict[bytes, bytes | None] | None = None  # None if not collected
+        self.changed_rows: dict[bytes, bytes | None] | None = None  # None if changes are untracked
         self._size_bytes = 0
 
     # Changes. For a new auth revision after changes of the tables, the caller calls `advance`.

@@ -38,9 +38,9 @@ from metastore.engines.snapshots.snapshot_format import Order
 # this.
 UNSORTED_KEYS_MAX = 4096
 
-DISSOLVED_AT_ONCE = 1000  # records per step; freeing them takes well below a millisecond
+DISSOLVED_AT_ONCE = 1000  # records freed per step, which takes well below a millisecond
 
-_FORGOTTEN = tombstone(b"", 0)  # replaces a change that compaction has removed
+_FORGOTTEN = tombstone(b"", 0)  # the placeholder for a change that compaction has removed
 
 
 class KeyOrder:
@@ -64,7 +64,7 @@ class KeyOrder:
         self._sort()
         if len(keys) > 1:
             low, high = self._sorted.bisect_left(keys[0]), self._sorted.bisect_right(keys[-1])
-            if high - low == len(keys):  # no other keys in between
+            if high - low == len(keys):  # the keys are adjacent, so delete them as one slice
                 del self._sorted[low:high]
                 return
         for key in keys:
@@ -129,16 +129,17 @@ class MemoryRecords:
     ) -> None:
         self._live: dict[bytes, KeyValue] = {}
         self._past: dict[bytes, list[KeyValue]] = {}  # old versions and tombstones, ascending
-        self._changes: list[KeyValue] = []  # ascending by revision; unused before _first
+        self._changes: list[KeyValue] = []  # sorted by revision; valid from index `_first` on
         self._first = 0
-        self._looked_at = 0  # changes from _first on that are compacted but stay in the list
+        # The number of changes, from `_first` on, that compaction has processed but must keep.
+        self._looked_at = 0
         self._load(versions, compacted)
         self._keys = KeyOrder(self._live)
         # The deleted keys that still have past versions.
         self._gone = KeyOrder(filterfalse(self._live.__contains__, self._past))
         self._changes.sort(key=_mod)
         self._put_in_order(order)
-        self.get = self._live.get  # the hot path: saves one call
+        self.get = self._live.get  # binding the dict's method saves a call on the hot path
 
     def _load(self, versions: Iterable[KeyValue], compacted: int) -> None:
         """Fills `_live`, `_past` and the unsorted `_changes`. This loop determines the startup time
@@ -365,10 +366,10 @@ class MemoryRecords:
 class FrozenRecords(NamedTuple):
     """The versions up to `revision`. One thread can read them while the owner makes changes."""
 
-    keys: tuple[list[bytes], list[bytes]]  # the live ones and the deleted ones
+    keys: tuple[list[bytes], list[bytes]]  # (live keys, deleted keys)
     live: dict[bytes, KeyValue]
     past: dict[bytes, list[KeyValue]]
-    changes: tuple[list[KeyValue], int, int]  # the list, and the bounds of its frozen part
+    changes: tuple[list[KeyValue], int, int]  # (all changes, start, end of the frozen part)
     revision: int
 
     def versions(self) -> Iterator[KeyValue]:

@@ -59,7 +59,7 @@ class _Prepared(NamedTuple):
 
     meta: SnapshotMeta
     received: Path
-    loaded: Loaded | None  # None if the memory has no room for a second state
+    loaded: Loaded | None  # None if there is not enough memory to load a second state
 
 
 def empty_state() -> Loaded:
@@ -113,7 +113,7 @@ class MemoryStore(Store):
         self._snapshots = SnapshotDirectory(Path(directory), self._files)
         self._prepared: _Prepared | None = None
         self._work: Work = work if work is not None else BackgroundWork()
-        self._pauses_lock = Lock()  # because `compaction_pauses += 1` is not atomic
+        self._pauses_lock = Lock()  # `compaction_pauses += 1` is not atomic
         # Records of replaced states that a background thread still reads, by id(KeySpace).
         self._abandoned: dict[int, MemoryRecords] = {}
         try:

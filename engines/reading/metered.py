@@ -36,9 +36,10 @@ from metastore.transport.protocol import rules
 # The key count of an old revision is the newest count without the keys that were added since. If
 # there are more than a few changes, visiting a few keys is faster.
 FEW_CHANGES = 1_000
-FEW_KEYS = 2_000  # a page of the client has no more
-FREE_COUNTS = 8  # so many counts of a read-only request may have any size
-VISITED_AT_ONCE = 1_000  # keys at an old revision, most of which may have been deleted before
+FEW_KEYS = 2_000  # equals the largest page size that a client's scan requests
+FREE_COUNTS = 8  # this many key counts in a read-only request are exempt from its budget
+# Keys visited per step of a read at an old revision; most of them may be deleted keys.
+VISITED_AT_ONCE = 1_000
 DELETED_BYTE_PACE = 8
 
 Pages: TypeAlias = Iterator[list[KeyValue]]
@@ -82,7 +83,9 @@ class MeteredRecords(ABC):
         """Returns the live record of a key. Never raises."""
         record, revision = self._records.get(key), revision or self._pinned
         if revision and revision != self._keys.revision:
-            self.meter.pace(SEARCH_PACE)  # RocksDB may load a large version of another key
+            # Count the seek towards the next pause, because RocksDB may load a large value of
+            # another key.
+            self.meter.pace(SEARCH_PACE)
             record = self._version_at(key, record, revision)
         self.meter.spend_lookup(0 if record is None else len(key) + len(record[VALUE]))
         return record
@@ -260,7 +263,8 @@ class LocalRecords(MeteredRecords):
                 return None
             page = [data for _, data in rows]
             self.meter.spend(sum(map(len, page)) + len(page) * rules.KEY_WORK)
-            held = page[: wanted - 1 - len(found)]  # the last record only shows that there are more
+            # The extra record is not returned; it only shows that more records exist.
+            held = page[: wanted - 1 - len(found)]
             self.meter.hold_bytes(sum(map(len, held)) + rules.FRAMING_BYTES, len(held))
             found += page
             if len(page) < limit or len(found) == wanted:
@@ -317,7 +321,7 @@ class LocalRecords(MeteredRecords):
         """Returns the number of keys before the change at `first`."""
         total = yield from self._records.count(start, end, self._on_counted)
         rest: ChangePosition | None = first
-        last = self._keys.revision  # the revision of `total`
+        last = self._keys.revision  # the revision at which `total` was counted
         while rest is not None and rest[0] <= last:
             added, rest = self._records.added_keys(start, end, rest, last, FEW_CHANGES)
             total -= added

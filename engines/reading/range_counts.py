@@ -21,7 +21,7 @@ Read: TypeAlias = Callable[[bytes, bytes | None, int], list[tuple[bytes, bytes]]
 
 RANGES_MAX = 16
 REVISIONS_MAX = 256
-BOUNDS_BYTES_MAX = 1024  # of a range at an old revision, so that the cache stays small
+BOUNDS_BYTES_MAX = 1024  # counts at old revisions are not cached for ranges with longer bounds
 
 
 class _Count(Struct, eq=False):
@@ -38,7 +38,8 @@ class RangeCounts:
 
     def __init__(self) -> None:
         self._counts: dict[tuple[bytes, bytes | None], _Count] = {}  # oldest count first
-        self._running: list[_Count] = []  # the parts of paused counts, which must stay correct too
+        # Partial results of paused counts, which key changes must also update.
+        self._running: list[_Count] = []
 
     def add(self, start: bytes, end: bytes | None, count: int) -> None:
         self._counts.pop((start, end), None)
@@ -77,7 +78,7 @@ class RangeCounts:
         was_cached = self._counts.pop((start, end), None) is not None
         if (count if was_cached else scanned.keys) >= cached_min:
             self.add(start, end, count)
-        elif count < cached_min:  # the parts of a small range are not worth caching either
+        elif count < cached_min:  # the range is small, so drop its cached subranges too
             for part in [one for one in self._counts if one[1] == end and one[0] > start]:
                 del self._counts[part]
         return count
@@ -113,7 +114,7 @@ class OldCounts:
     __slots__ = ("_revisions",)
 
     def __init__(self) -> None:
-        self._revisions: dict[int, RangeCounts] = {}  # by last use, oldest first
+        self._revisions: dict[int, RangeCounts] = {}  # least recently used first
 
     def add(self, revision: int, start: bytes, end: bytes | None, count: int) -> None:
         if len(start) + len(end or b"") > BOUNDS_BYTES_MAX:

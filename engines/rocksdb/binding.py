@@ -28,17 +28,19 @@ each deleted row again in every scan until RocksDB has merged its files. A bindi
 report no gaps."""
 
 BINDINGS = ("rocksdict", "rocksdb")
-CACHE_BYTES = 64 << 20  # blocks, their indexes and their filters, shared by all families
-WRITE_BUFFER_BYTES = 16 << 20  # per family, before RocksDB writes the buffer to a file
+CACHE_BYTES = 64 << 20  # the cache for blocks, indexes and filters of all column families
+WRITE_BUFFER_BYTES = 16 << 20  # RocksDB flushes a column family's buffer at this size
 CHECKPOINT_BUFFERS_BYTES = 8 << 20  # cache and write buffer sizes for reading a checkpoint once
 # Limits for RocksDB's use of memory, processor and disk. The values suit small keys and values that
 # are read by key or in short ranges. Most of the processor time and memory remains for the node.
-WRITE_BUFFERS_MAX = 4  # total for all families, as a multiple of one family's write buffer
+WRITE_BUFFERS_MAX = 4  # all column families together may use this many write buffers of memory
 # Deleted data stays until its file is compacted, so a small disk needs small files and levels. With
 # the default write buffer, these multiples give RocksDB's default sizes.
 BUFFERS_PER_FILE, BUFFERS_PER_BASE_LEVEL = 4, 16
-EAGER_COMPACTION_FILES = 2  # with a smaller write buffer, so many new files start a compaction
-MANIFEST_BYTES_MAX = 1 << 20  # each flush extends the manifest, and each checkpoint copies it
+# If the write buffer is smaller than the default, this many level-0 files start a compaction.
+EAGER_COMPACTION_FILES = 2
+# Limits the manifest file, which each flush extends and each checkpoint copies.
+MANIFEST_BYTES_MAX = 1 << 20
 BLOOM_BITS_PER_KEY = 10  # about 1 in 100 look-ups of a missing key reads a block
 BLOCK_BYTES = 8 << 10
 OPEN_FILES_MAX = 256
@@ -46,7 +48,7 @@ BACKGROUND_JOBS_MAX = 2
 INFO_LOG_BYTES_MAX = 1 << 20
 INFO_LOGS_KEPT = 2
 BYTES_PER_SYNC = 1 << 20  # a file is synced in steps of this size, so its final sync is short
-FAMILY_FILES_MAX, BYTES_PER_EXTRA_FILE = 16, 1 << 20  # see `is_fragmented`
+FAMILY_FILES_MAX, BYTES_PER_EXTRA_FILE = 16, 1 << 20  # thresholds for `is_fragmented`
 LEVELS = 7  # RocksDB's default
 # RocksDB's log does not record how much of it was synced.
 WAL_LIMITS = (
@@ -55,7 +57,7 @@ WAL_LIMITS = (
     "the loss of an entire RocksDB WAL file is not detected",
 )
 ITERATOR_WAIT_S = 0.001
-DEFAULT_FAMILY = "default"  # exists in every RocksDB database; the engine keeps no data in it
+DEFAULT_FAMILY = "default"  # every RocksDB database has this column family; it holds no user data
 
 T = TypeVar("T")
 
@@ -276,7 +278,7 @@ def end_iterators(iterators: Sequence[Generator[Row, None, None]]) -> None:
             try:
                 iterator.close()
                 break
-            except ValueError:  # "generator already executing"
+            except ValueError:  # another thread is inside the generator ("already executing")
                 sleep(ITERATOR_WAIT_S)
 
 
@@ -320,7 +322,7 @@ class OpenIterators:
 
     def start(self, source: Iterator[T]) -> OpenIterator[T]:
         iterator = OpenIterator(source)
-        self._open.add(iterator)  # type: ignore[arg-type]  # a set of any iterators
+        self._open.add(iterator)  # type: ignore[arg-type]  # the set mixes item types
         return iterator
 
     def close(self) -> None:

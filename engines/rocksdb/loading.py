@@ -36,12 +36,12 @@ from metastore.engines.snapshots.snapshot_format import SnapshotReader, WritingS
 from metastore.engines.state import State
 
 LOAD_BYTES = 1 << 20  # approximate size of one write
-UNDONE_AT_ONCE = 100  # changes in one write
+UNDONE_AT_ONCE = 100  # the number of changes that are rolled back per database write
 # This meta row exists while the database contains slices of entries that are not completely
 # applied. Its value is the revision before these entries, as decimal digits.
 UNFINISHED_ROW = b"unfinished"
 
-META = "meta"  # the family for metadata of the store; the Raft log keeps its metadata there, too
+META = "meta"  # the column family for the metadata of the store and the Raft log
 
 _GENERATION, _APPLIED = b"store.generation", b"store.applied"
 _FIRST = 1

@@ -16,8 +16,10 @@ from sortedcontainers import SortedDict, SortedList
 
 from metastore.engines.rocksdb.binding import Binding, Row, Write
 
-MANY = 100  # number of rows from which `set_all` discards the key order instead of updating it
-GAPS_MAX = 64  # per family; a scan needs one iterator for each piece between two gaps
+MANY = 100  # from this many rows on, `set_all` discards the sorted key list instead of updating it
+# Maximum number of known empty ranges per column family. A scan needs a new iterator after each
+# range that it skips.
+GAPS_MAX = 64
 
 Piece: TypeAlias = tuple[bytes, bytes | None]
 """[start, end). If the end is None, the piece has no upper limit."""
@@ -34,7 +36,7 @@ class OverlaidFamily:
         self.name = name
         self._binding = binding
         self._gaps = Gaps()
-        self._looked_to = b""  # see `look_for_gap`
+        self._looked_to = b""  # the key at which the last `look_for_gap` scan ended
         self._written: dict[bytes, bytes | None] = {}
         self._order: SortedList | None = None  # the written keys in order; built when first needed
 

@@ -44,14 +44,16 @@ from metastore.engines.rocksdb.encoding import (
 from metastore.engines.rocksdb.overlay import MANY, OverlaidFamily
 from metastore.transport.protocol import rules
 
-CHANGES_PER_ROW = 128  # a reader of one change decodes its whole row
-OLD_PAGE_BYTES = 8 << 20  # several large values, because each page also loads the next ones
+CHANGES_PER_ROW = 128  # kept small, because reading one change decodes its whole row
+# The page size for reads at old revisions. It fits several large values, because reading a page
+# also loads the values that follow it.
+OLD_PAGE_BYTES = 8 << 20
 _NEWEST = 1 << 64
-_LAST_REVISION = (0xFF << 56) - 1  # the largest that past_key allows; never reached
+_LAST_REVISION = (0xFF << 56) - 1  # the largest revision that `past_key` can encode
 # A put needs the previous record of its key. Keys that are written once are often written again
 # soon, so their records stay in memory. The limits allow about 15 MB.
 RECENT_KEYS_MAX = 16_384
-RECENT_BYTES_MAX = 256  # of one encoded record
+RECENT_BYTES_MAX = 256  # larger encoded records are not kept in the cache of recent records
 
 
 class ChangeList:
@@ -150,7 +152,7 @@ class RocksRecords:
         self._live_keys = live_keys
         self._counts = RangeCounts()
         self._revision = 0  # revision of the last change
-        self._next_position = 0  # position of the next change within that revision
+        self._next_position = 0  # the next change's position within `_revision`
         # The next slice of the compaction at revision `_compacting` starts at `_compact_from`. Both
         # values are lost at a restart. The first slice then checks changes again that have nothing
         # left to remove.
@@ -202,7 +204,7 @@ class RocksRecords:
         for key, record, newest in zip(keys, deleted, tombstones, strict=True):
             past[past_key(key, record[MOD])] = encode_record(record)
             past[past_key(key, revision)] = encode_record(newest)
-            self._recent.pop(key, None)  # the key is no longer live
+            self._recent.pop(key, None)
         self._current.set_all(dict.fromkeys(keys))
         self._past.set_all(past)
         first = self._next_position if revision == self._revision else 0
@@ -314,7 +316,7 @@ class RocksRecords:
         oldest = list(islice(self._changes.between(self._compact_from, revision), changes_max + 1))
         if len(oldest) > MANY:
             (first, _, key, *_), (last, *_) = oldest[0], oldest[-1]
-            if first == last:  # the changes of a large delete
+            if first == last:  # many changes in one revision indicate a large delete
                 self._past.look_for_gap(past_start(key))
         freed = 0
         if processed := list(map(self._detailed, oldest[:changes_max])):

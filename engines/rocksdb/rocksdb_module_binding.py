@@ -41,7 +41,7 @@ LIMITS = (
 )
 NO_CHECKPOINT = "this module does not support checkpoints, so snapshots cannot be created"
 DELETED_AT_ONCE = 10_000
-SYNC_KEY = b"synced"  # in the default family
+SYNC_KEY = b"synced"  # a dummy key in the default column family, written to force a WAL sync
 
 
 class RocksdbModuleBinding(FailStop):
@@ -58,7 +58,7 @@ class RocksdbModuleBinding(FailStop):
             self.limits = (*LIMITS, NO_CHECKPOINT)
         self._tables = rocksdb.BlockBasedTableFactory(
             block_cache=rocksdb.LRUCache(cache_bytes),
-            cache_index_and_filter_blocks=True,  # otherwise their memory has no limit
+            cache_index_and_filter_blocks=True,  # limits the memory of indexes and filters
             filter_policy=rocksdb.BloomFilterPolicy(binding.BLOOM_BITS_PER_KEY),
             block_size=binding.BLOCK_BYTES,
         )
@@ -117,7 +117,7 @@ class RocksdbModuleBinding(FailStop):
         with self._call():
             try:
                 rows = self._database.iteritems(self._handles[family])
-                rows.seek_for_prev(end)  # stops at `end` if that key exists
+                rows.seek_for_prev(end)  # positions on the last key <= `end`
                 for (_, key), value in reversed(rows):
                     if key < end:
                         return (key, value) if key >= start else None
@@ -226,7 +226,7 @@ class RocksdbModuleBinding(FailStop):
         except Exception as error:
             raise translated(f"reading {self.path}", error) from error
         finally:
-            del rows  # a traceback can keep this frame until after the database is closed
+            del rows  # a traceback could otherwise keep the iterator alive after `close`
 
     def _database_options(self) -> Any:
         options = rocksdb.Options()

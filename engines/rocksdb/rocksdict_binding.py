@@ -44,10 +44,10 @@ from metastore.engines.rocksdb.binding import (
 )
 
 WEAK_FSYNC = "a power loss during a RocksDB compaction can damage the database on macOS"
-FEW_ROWS = 8  # read one by one; for more rows, a second and faster iterator is worth its creation
-SKIPPED_MAX = 250  # deleted rows that a scan visits at one position before it reports a gap
+FEW_ROWS = 8  # up to this many rows are read one by one; for more, a faster iterator pays off
+SKIPPED_MAX = 250  # after this many consecutive deleted rows, a scan reports an empty range
 LAST_SKIPPED_MAX = 100  # deleted rows that `last` visits before it scans from `start` instead
-FAR_END = b"\xff" * 16  # the end of a gap if no row follows the gap
+FAR_END = b"\xff" * 16  # the end reported for an empty range that no row follows
 GAVE_UP = "Result incomplete"
 
 
@@ -73,7 +73,7 @@ class RocksdictBinding(FailStop):
         self._handles = {name: self._database.get_column_family_handle(name) for name in families}
         self._with_wal = WriteOptions()
         without_wal: Any = WriteOptions()
-        without_wal.disable_wal = True  # an attribute, although the stubs declare a method
+        without_wal.disable_wal = True  # the type stubs wrongly declare this as a method
         self._without_wal = without_wal
         if not read_only:
             self._merge_small_files()
@@ -198,7 +198,9 @@ class RocksdictBinding(FailStop):
             # rocksdict does not release Python's lock while it creates a checkpoint, so the node
             # would stand still during a flush. `flush` releases the lock.
             for table in list(self._tables.values()):
-                with suppress(Exception):  # dropped meanwhile, or the checkpoint fails as well
+                # If the flush fails, the column family was dropped meanwhile, or the checkpoint
+                # below fails too.
+                with suppress(Exception):
                     table.flush(True)
             Checkpoint(self._database).create_checkpoint(str(path))
             self._complete_syncs()
@@ -315,7 +317,7 @@ def _rows(iterator: Any, scan: _Scan, start: bytes, path: Path) -> Iterator[Row]
     except Exception as error:
         raise translated(f"reading {path}", error) from error
     finally:
-        del iterator, scan  # a traceback can keep this frame until after the database is closed
+        del iterator, scan  # a traceback could otherwise keep the iterator alive after `close`
 
 
 def _read_options(end: bytes | None, skipped_max: int = 0) -> ReadOptions:
@@ -339,7 +341,7 @@ def _has_given_up(iterator: Any) -> bool:
             raise
         return True
     finally:
-        del iterator  # for the same reason as in _rows
+        del iterator  # a traceback could otherwise keep the iterator alive after `close`
     return False
 
 
@@ -386,7 +388,7 @@ def _options(cache: Any, write_buffer_bytes: int) -> Any:
 def _table_options(cache: Any) -> Any:
     table = BlockBasedOptions()
     table.set_block_cache(cache)
-    table.set_cache_index_and_filter_blocks(True)  # otherwise their memory has no limit
+    table.set_cache_index_and_filter_blocks(True)  # limits the memory of indexes and filters
     table.set_pin_l0_filter_and_index_blocks_in_cache(True)
     table.set_bloom_filter(binding.BLOOM_BITS_PER_KEY, False)
     # The whole filter of a file with a million keys does not fit one shard of the cache, and every

@@ -28,7 +28,7 @@ from metastore.engines.snapshots.snapshot_format import (
     write_snapshot,
 )
 
-_DATABASE, _FROZEN = "database", "frozen"  # names in the folder of a snapshot
+_DATABASE, _FROZEN = "database", "frozen"  # entries in a snapshot's directory
 
 
 class Checkpoints(SnapshotDirectory):

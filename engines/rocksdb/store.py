@@ -58,7 +58,7 @@ from metastore.engines.snapshots.snapshot_format import (
 )
 from metastore.engines.store import WRITER, Store
 
-_DATABASE, _SNAPSHOTS = "database", "snapshots"  # names in the store's directory
+_DATABASE, _SNAPSHOTS = "database", "snapshots"  # subdirectories of the store's directory
 
 
 class RocksStore(Store):
@@ -89,9 +89,9 @@ class RocksStore(Store):
         self._iterators = OpenIterators()
         self._loading = Lock()  # held while a received snapshot is prepared
         self._prepared: Prepared | None = None
-        self._installs = 0  # number of installs that have begun
+        self._installs = 0  # the number of snapshot installations that have begun
         self._failure: str | None = None
-        self._has_slices = False  # whether the database has UNFINISHED_ROW
+        self._has_slices = False  # True while the database has UNFINISHED_ROW (a partial batch)
         try:
             if binding is None:
                 # RocksDB would create a directory that only its owner can write.
@@ -262,7 +262,7 @@ class RocksStore(Store):
         Raises OSError or StorageDamaged."""
 
         def rows() -> Iterator[MetaRow]:
-            deque(reader.order(), maxlen=0)  # these blocks come first
+            deque(reader.order(), maxlen=0)  # skip the blocks that precede the metadata rows
             yield from reader.meta_rows()
 
         digest = partial(digest_of, stopped=self._work.is_closing, pause=lambda _: None)

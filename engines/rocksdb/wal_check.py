@@ -13,8 +13,8 @@ from pathlib import Path
 
 BLOCK_BYTES = 32 << 10  # long records are split into fragments at the end of a block
 
-_HEADER = struct.Struct("<IHB")  # masked CRC32C of kind and payload, length, kind
-_FRAGMENT_KINDS = range(1, 5)  # whole, first, middle, last
+_HEADER = struct.Struct("<IHB")  # (masked CRC32C of kind and payload, length, kind)
+_FRAGMENT_KINDS = range(1, 5)  # RocksDB's record types: full, first, middle, last
 _POLYNOMIAL = 0x82F63B78
 _CRC_MASK = 0xA282EAD8
 

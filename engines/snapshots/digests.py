@@ -31,7 +31,7 @@ from metastore.transport.protocol.schema import encode_results
 DIGEST_BYTES = 16
 DIGEST_FORMAT = 1  # must increase whenever the same state gives another digest; see `digest_of`
 UNREADABLE = bytes(DIGEST_BYTES)  # the digest of a state that can no longer be read from the disk
-PARTS_AT_ONCE = 256  # versions or meta rows between two pauses; takes well under a millisecond
+PARTS_AT_ONCE = 256  # records or rows hashed between two pauses; takes well under 1 ms
 BYTES_AT_ONCE = 1 << 20
 
 
@@ -51,8 +51,8 @@ class FrozenState(Struct, frozen=True):
     """The input of a digest or a hash. Only the thread that computes it may read the iterables."""
 
     applied: SnapshotMeta
-    versions: Iterable[KeyValue]  # as returned by Records.versions
-    meta_rows: Iterable[MetaRow]  # by ascending name
+    versions: Iterable[KeyValue]  # in the order that Records.versions yields
+    meta_rows: Iterable[MetaRow]  # sorted by name
     compacted: int
     revision: int
 
@@ -91,7 +91,7 @@ def _parts(state: FrozenState) -> Iterator[bytes]:
     yield pack((DIGEST_FORMAT, state.applied.index, state.applied.term))
     for record in visible(state.versions, state.compacted, state.revision):
         yield pack(record)
-    scalars = Scalars()  # the default: an engine does not have to store those of an empty store
+    scalars = Scalars()  # the defaults apply if the store is empty and has no SCALARS_ROW
     for name, value in state.meta_rows:
         if name == SCALARS_ROW:
             scalars = decode_scalars(value)

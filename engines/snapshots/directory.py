@@ -64,7 +64,8 @@ class SnapshotDirectory:
             with self._lock:
                 self._exports.remove(meta.index)
                 for path in self._obsolete():
-                    if not path.suffix:  # a checkpoint; the caller has yet to open the file
+                    # Remove only checkpoints, because the caller has yet to open the exported file.
+                    if not path.suffix:
                         self._remove(path)
         return self.file_of(meta)
 

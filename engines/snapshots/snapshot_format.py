@@ -51,7 +51,7 @@ _BLOCK = struct.Struct("<IIB")
 # No other thread can run while a block is packed. Packing must take well under a millisecond.
 # Readers refuse a block with more items, so a higher limit needs a new FORMAT_VERSION.
 BLOCK_ITEMS_MAX = 256
-BLOCK_BYTES = 128 * 1024  # a block of at least this size gets no further item
+BLOCK_BYTES = 128 * 1024  # a block is closed once it reaches this size
 
 _HEADER, _VERSIONS, _ORDER, _META, _FOOTER = 1, 2, 3, 4, 5
 _HEADER_TYPES = (int, int, bytes, int, int)
