@@ -16,7 +16,7 @@ from metastore.node.settings.schema import Settings
 from metastore.transport.addresses import Address, parse_bind_address, socket_path_or_none
 
 CHECK_S = 5.0
-STEADY_CHECKS = 4  # in a row that must find the same change
+STEADY_CHECKS = 4  # an address change counts only after this many consecutive checks have seen it
 
 
 class AddressChanged(Exception):
@@ -46,7 +46,7 @@ class AddressCheck:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._stopping.set()  # the node does not wait for a lookup
+        self._stopping.set()  # no join, so that a slow DNS lookup cannot delay the shutdown
 
     def check(self) -> None:
         """Raises AddressChanged if the thread has found a change."""

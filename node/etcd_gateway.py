@@ -29,13 +29,15 @@ from metastore.node.settings.schema import PackageMissing, Settings
 from metastore.transport.addresses import NodeAddress, parse_bind_address
 
 NEEDED_PACKAGES = ("google.protobuf", "hpack", "hyperframe")
-TEMPORARY_FOLDER = "temporary"  # below the data directory
+TEMPORARY_FOLDER = "temporary"  # a subdirectory of the data directory
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.5, 10.0
 HEALTHY_S = 30.0  # a gateway that ran this long is restarted with the shortest backoff
 SILENT_STEP_S = 1.0
-SILENT_STEPS_REPORTED, SILENT_STEPS_MAX = 10, 30  # counted, so that a pause of the node is left out
-READY = b"1"  # all other bytes on the pipe only show that the gateway runs
-STOP_S = 3.0  # for pending requests; then the gateway is killed, because the node must stop soon
+# A silent gateway is reported, and later restarted, after this many steps. Counting steps instead
+# of elapsed time excludes periods in which the node itself was paused.
+SILENT_STEPS_REPORTED, SILENT_STEPS_MAX = 10, 30
+READY = b"1"  # the gateway writes this byte when it is ready; other bytes are heartbeats
+STOP_S = 3.0  # how long a stopping gateway has to finish its requests before it is killed
 
 
 def check_installed(settings: Settings) -> None:
@@ -85,7 +87,7 @@ def environment_of(settings: Settings, private_id: bytes = b"") -> Mapping[str, 
     shutil.rmtree(own_folder, ignore_errors=True)
     folder = temporary_folder(own_folder)
     if folder == own_folder:
-        own_folder.mkdir(exist_ok=True)  # it can still contain private files of another user
+        own_folder.mkdir(exist_ok=True)  # rmtree may have failed on another user's files
     return os.environ | {
         "TMPDIR": str(folder),
         "METASTORE_GATEWAY_PRIVATE_ID": private_id.decode(),

@@ -38,11 +38,11 @@ class NodeExitCode(IntEnum):
     STORAGE = 3  # a write or sync failed, damage was found, or a later release wrote the data
     INVARIANT = 4  # an impossible state, caused by a bug; keep the data directory for the report
     NETWORK = 5  # an address cannot be bound, is missing or has changed, or a route is missing
-    IDENTITY = 6  # the data directory is locked, of another node, or not the registered one
+    IDENTITY = 6  # the data directory is locked, another node's, or not the registered one
     REMOVED = 7  # this node is no longer a member; its node id must not be used again
     DISK_FULL = 8  # the data are intact; the node runs again when there is free space
     DESCRIPTORS = 9  # the process could open no more files; the data are intact
-    INTERNAL = 70  # an unexpected error; its traceback precedes the last line
+    INTERNAL = 70  # an unexpected error; a traceback is printed before the final message
 
 
 _DISK_IS_FULL = (os.strerror(errno.ENOSPC), os.strerror(errno.EDQUOT))
@@ -54,7 +54,7 @@ _EXITS: tuple[tuple[NodeExitCode, tuple[type[BaseException], ...]], ...] = (
     (
         NodeExitCode.NETWORK,
         (ListenFailed, NetworkMissing, AddressChanged),
-    ),  # before its base class NodeSettingsInvalid
+    ),  # must precede the entry for the base class NodeSettingsInvalid
     (
         NodeExitCode.CONFIGURATION,
         (

@@ -235,7 +235,7 @@ def _sealed(bootstrap: BootstrapId, put: Iterable[MemberRecord]) -> BootstrapId:
 class Edits(NamedTuple):
     put: tuple[MemberRecord, ...] = ()  # members to add or replace
     removed: tuple[int, ...] = ()
-    seal: Unsigned = 0  # the new seal of the bootstrap; 0 keeps it
+    seal: Unsigned = 0  # a new value for BootstrapId.seal; 0 leaves it unchanged
 
 
 def encode_edits(

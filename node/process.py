@@ -32,7 +32,7 @@ from metastore.node.storage.removal import remembering_removal
 from metastore.transport.errors import ListenFailed
 from metastore.transport.local_socket import LocalClients
 
-WAITING_S = 10.0  # between two requests for more time while the node is not ready
+WAITING_S = 10.0  # how often a node that is not ready asks systemd to extend its start timeout
 
 
 class ServiceState:
@@ -174,7 +174,8 @@ def run_node(
                 if settings.etcd and not loop.node.is_enrolling:
                     gateway = opening.make_gateway(own_settings, loop, logger, service.on_gateway)
                     signals.forward_to(stack.enter_context(gateway).request_stop)
-                loop.sleep_s_max = min(loop.sleep_s_max, service.pause_s)  # for the watchdog
+                # Wake up often enough to notify the service manager's watchdog.
+                loop.sleep_s_max = min(loop.sleep_s_max, service.pause_s)
                 if not number:
                     opening.note_start(own_settings, loop.node.capacity, directory, logger)
                 on_open(loop)
@@ -248,6 +249,6 @@ class StopSignals:
 
 
 def _write(text: str) -> None:
-    with suppress(OSError, ValueError):  # standard error may be closed; the exit code remains
+    with suppress(OSError, ValueError):  # a closed stderr must not change the exit code
         sys.stderr.write(text)
         sys.stderr.flush()

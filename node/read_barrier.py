@@ -12,7 +12,7 @@ from metastore.engines.store import Store
 from metastore.node.raft.node import RaftCore
 from metastore.node.ticks import Ticks
 
-RETRY_TICKS = 5  # then the request is repeated, because a message may have been lost
+RETRY_TICKS = 5  # an unanswered read index request may be lost, and is resent after this time
 # Without a quorum, each repetition can leave one ticket open. A ticket that is dropped never
 # passes, but its holders have reached their own time limits long before.
 OPEN_TICKETS_MAX = 256
@@ -21,7 +21,7 @@ OPEN_TICKETS_MAX = 256
 class Ticket(Struct):
     """A ticket shared by all callers that entered the barrier between two read index requests."""
 
-    first_request: int  # the number of the first request that was made after they entered
+    first_request: int  # the first read index request whose reply is valid for this ticket
     read_index: int | None = None
 
 
@@ -42,7 +42,8 @@ class ReadBarrier:
         self._store = store
         self._ticks = ticks
         self._context_prefix = context_prefix
-        self._open: deque[Ticket] = deque(maxlen=OPEN_TICKETS_MAX)  # without a read index
+        # Tickets that have no read index yet.
+        self._open: deque[Ticket] = deque(maxlen=OPEN_TICKETS_MAX)
         self._request_count = 0
         self._retry_tick = 0
 

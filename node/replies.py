@@ -20,12 +20,13 @@ from metastore.transport.protocol.operations import Operation
 
 Waiter: TypeAlias = tuple[bytes, int]
 """A request that waits for its reply: (id of the client's connection, request id)."""
-ANSWERED: Waiter = (b"", 0)  # takes the place of a request that got its reply early
+ANSWERED: Waiter = (b"", 0)  # the placeholder for a request that was already answered
 # The start of the identity of another node's client. Only libzmq creates ids that begin with a zero
 # byte, and all of those have 5 bytes.
 FORWARDED = b"\0forwarded"
 STOPPING = "this node is stopping"
-_LABELS = ("batch", "put", "delete", "range", "txn", "lease", "other")  # see `metric_label`
+# The possible values of Operation.metric_label.
+_LABELS = ("batch", "put", "delete", "range", "txn", "lease", "other")
 
 
 class DecodedRequest(Struct, frozen=True):
@@ -116,7 +117,8 @@ class Replies:
                 else envelope.Results(request_id, term, index, result)
             )
             self.add(identity, frame.encode())
-        self._by_client.pop(ANSWERED[0], None)  # cheaper than a check of each waiter
+        # Discard replies to the placeholder, which is cheaper than checking each waiter above.
+        self._by_client.pop(ANSWERED[0], None)
         if self._observers:
             for waiter, result in zip(waiters, results, strict=True):
                 if observer := self._observers.pop(id(waiter), None):

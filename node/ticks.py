@@ -6,7 +6,7 @@ were due.
 
 from collections.abc import Callable
 
-AT_ONCE_MAX = 2  # after a pause, the node must not assume that all other nodes were silent
+AT_ONCE_MAX = 2  # maximum ticks per turn, so that a paused node does not time out its peers
 
 
 class Ticks:

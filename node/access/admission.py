@@ -45,11 +45,11 @@ from metastore.transport.protocol.operations import Operation
 from metastore.transport.protocol.schema import MalformedRequest
 
 HELD_BYTES_MAX: Final = 16 << 20
-FRAME_BYTES: Final = 1 << 10  # the memory of a frame without its request or keys, generously
+FRAME_BYTES: Final = 1 << 10  # estimated memory overhead of a frame, without request or keys
 _AS_ROOT = (PermissionCheck(Need.ADMIN, b"", b""),)
-IDLE_MS_MAX: Final = 60_000  # a connection without frames for this long is no longer counted
+IDLE_MS_MAX: Final = 60_000  # a connection that is idle this long no longer counts as open
 IDLE_CHECKS_MIN: Final = 256  # minimum number of connections that one tick checks for idleness
-REFUSED_MAX: Final = 256  # users with their own counters; the rest count as OTHERS
+REFUSED_MAX: Final = 256  # refusals are counted separately for this many users, then as OTHERS
 OTHERS: Final = "(others)"
 FOREIGN_KEY: Final = "this connection id is already in use with another key"
 UNCONFIRMED: Final = "this node cannot confirm that its users and tokens are up to date; try again"
@@ -87,7 +87,7 @@ class HeldFrames:
         self._messages: list[ClientMessage] = []
         self._size_bytes = 0
         self._ticket: Ticket | None = None
-        self._covered = 0  # the number of messages that arrived before the ticket was taken
+        self._covered = 0  # how many held messages arrived before the read barrier was entered
         self._ticks_left = 0
 
     def hold(self, message: ClientMessage) -> bool:
@@ -193,8 +193,8 @@ class RequestAdmission:
         self._has_watches = has_watches
         self._log = logger
         self._tick = 0
-        self._connections: dict[bytes, _Connection] = {}  # in the order of the checks
-        self._refused: dict[str, dict[str, int]] = {}  # by user and by reason
+        self._connections: dict[bytes, _Connection] = {}  # a round-robin queue for idle checks
+        self._refused: dict[str, dict[str, int]] = {}  # user -> reason -> number of refusals
 
     def admit(
         self, message: ClientMessage, is_confirmed: bool | None = None
@@ -216,7 +216,9 @@ class RequestAdmission:
         if self._membership is not None and key not in _OWN:
             admitted = self._admit_unauthenticated(message, self._membership())
         if admitted is None:
-            return None  # before the count, so that unknown tokens cannot use up the connections
+            # Return before counting the connection, so that unknown tokens cannot exhaust the
+            # limit.
+            return None
         connection = self._connections.get(identity)
         if connection is None:
             is_limited = is_token or (self._is_node is None and key not in _OWN)
@@ -290,7 +292,7 @@ class RequestAdmission:
             connection = connections.pop(identity)
             is_idle = self._tick - connection.last_tick > self._idle_ticks_max
             if not is_idle or identity in self._replies.expected or self._has_watches(identity):
-                connections[identity] = connection  # to the end of the queue
+                connections[identity] = connection  # move it to the end of the queue
 
     def counters(self) -> dict[str, Any]:
         """Returns a copy of the counters, as {"connections": number in use, "refused": {user:
@@ -332,7 +334,8 @@ def _with_header(
     if not isinstance(frame, Request) or isinstance(operations[0], NodeOperation):
         return frame
     operations = (TokenHeader(key), *operations)
-    schema.check_request(operations)  # every replica must be able to decode them with the header
+    # With the header added, the request must still be valid, so that every replica can decode it.
+    schema.check_request(operations)
     request = schema.encode_request(operations)
     return TokenRequest(
         frame.request_id, frame.read_level, request, frame.may_be_forwarded, operations

@@ -28,8 +28,10 @@ from metastore.transport.protocol.results import Failure
 ANYBODY = "(anybody)"  # without a secret, clients have no names
 ADMINISTRATOR = "(administrator)"
 UNKNOWN = "(unknown token)"
-IDS_SHOWN_MAX = 16  # of revoked tokens; a longer line would be cut
-NOTE_FILE = "administration.log"  # in the data directory, until the next start
+IDS_SHOWN_MAX = 16  # maximum number of token IDs per log line; a longer line would be truncated
+# Offline commands record their actions in this file in the data directory. The node logs and
+# removes them at its next start.
+NOTE_FILE = "administration.log"
 
 
 class AuditLog:
@@ -65,7 +67,8 @@ class AuditLog:
         if self._is_node is not None and not self._is_node(key):
             return {"who": shortened(self._user_of_token(key) or UNKNOWN), "via": "token"}
         named = self._named_user(operations)
-        if self._is_node is None and key != OWN_GATEWAY:  # every client can send a header
+        # Without encryption, any client can claim any user name.
+        if self._is_node is None and key != OWN_GATEWAY:
             return {"who": ANYBODY, "via": "plaintext"} | ({"claimed": named} if named else {})
         if self._is_node is not None and not named:
             return {"who": ADMINISTRATOR, "via": "secret"}
@@ -86,7 +89,7 @@ class AuditLog:
         """`data` are the encoded results, or None if the outcome is unknown."""
         answered = [one for one in operations if not isinstance(one, Header)]
         if not any(any(actions_of(one)) for one in answered):
-            return  # a node has registered
+            return  # nothing to audit, for example when a node registers
         results: Sequence[object] = [None] * len(answered)
         if data is not None:
             with suppress(schema.MalformedResults):
@@ -96,7 +99,8 @@ class AuditLog:
             more: dict[str, Any] = {"outcome": "unknown" if result is None else "done"}
             if isinstance(result, TokensOk):
                 more["token_ids"] = [token.id for token in result.tokens[:IDS_SHOWN_MAX]]
-                if isinstance(operation, TokenAdd):  # it can rely on earlier permissions
+                # Log all grants, because a new token also has its user's existing permissions.
+                if isinstance(operation, TokenAdd):
                     more["grants"] = shown_grants_of(result.tokens[0])
             for fields in () if isinstance(result, Failure) else actions_of(operation):
                 self._log.administration(**(fields | sender | more))

@@ -48,7 +48,7 @@ class NodeSecurity:
     def __init__(self, file: SecretFile) -> None:
         self.file = file
         self.secrets = file.secrets
-        self.sockets: KeyedSockets | None = None  # set when they are bound
+        self.sockets: KeyedSockets | None = None  # None until the sockets are bound
         self._log = logs.get_logger()
 
     def is_node(self, key: str) -> bool:
@@ -94,7 +94,7 @@ class NodeSecurity:
         if self.sockets is not None:
             self.sockets.set_secrets(secrets, replaced)
         who = "(another node)"
-        if via == "file":  # the system records no writer, so the owner is the best that is known
+        if via == "file":  # the OS does not record who changed a file, so log its owner
             who = "(unknown)"
             with suppress(OSError):
                 who = user_name(self.file.path.stat().st_uid)

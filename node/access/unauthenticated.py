@@ -46,7 +46,7 @@ def with_own_directory(membership: Membership, node_id: int, directory_id: int) 
 
 def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFrame | str:
     """Returns the frame that the node should execute, or why it is refused."""
-    if isinstance(frame, Hello):  # etcd's peer port also shows the members
+    if isinstance(frame, Hello):  # reveals the members, but so does etcd's peer port
         return frame
     if not isinstance(frame, Request):
         return ONLY_THE_GATEWAY
@@ -55,7 +55,8 @@ def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFra
     except schema.MalformedRequest:
         return ONLY_THE_GATEWAY
     changes = operation.changes if isinstance(operation, ChangeMembers) else ()
-    if len(changes) == 1 and isinstance(changes[0], Probe):  # the reply names no directory
+    # A probe is safe to allow, because its reply reveals no directory ID.
+    if len(changes) == 1 and isinstance(changes[0], Probe):
         return frame
     if len(changes) != 1 or not isinstance(changes[0], Enrollment | JoinRequest):
         return ONLY_THE_GATEWAY
@@ -71,13 +72,13 @@ def _registration_or_none(
 ) -> MemberChange | None:
     node_id, addresses, directory_id = change.node_id, addresses_in(change), change.directory_id
     if not membership.index:
-        return change  # a bootstrap uses the addresses in the settings
+        return change  # safe, because a new cluster takes its addresses from the settings
     if isinstance(change, Enrollment):
         if any(member.directory_id == directory_id != 0 for member in membership.members):
-            return change  # only asks for the id
+            return change  # an existing member is only asking for its node ID
         node_id = id_for(change, membership)
     if node_id in membership.removed:
-        return change  # the leader refuses it, and the node learns that it must stop
+        return change  # the leader will refuse, which tells the removed node to stop
     member = membership.get(node_id)
     if member is None:
         return None

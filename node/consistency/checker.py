@@ -37,12 +37,11 @@ from metastore.transport.protocol.operations import (
     QuarantineChange,
 )
 
-TIMEOUT_MS = 60_000  # for the replies of the replicas; longer if this node's own digest takes long
-OWN_DURATIONS = 3  # multiple of the own digest's duration that is added to TIMEOUT_MS
-REQUESTED_INTERVAL_MS = (
-    10_000  # between a check and the next one that only starting nodes requested
-)
-WAITING_MAX = 100  # clients that can wait for a check
+TIMEOUT_MS = 60_000  # how long to wait for the replicas' digests; OWN_DURATIONS extends it
+OWN_DURATIONS = 3  # the timeout grows by this multiple of the time this node's digest took
+# Minimum interval before a check that only starting nodes have requested.
+REQUESTED_INTERVAL_MS = 10_000
+WAITING_MAX = 100  # maximum number of clients that wait for a check
 
 
 class ConsistencyChecker:
@@ -82,14 +81,14 @@ class ConsistencyChecker:
         self._tick = 0
         self._last_digest_tick = 0
         self._proposed_tick = 0  # tick of the last ComputeDigest that this node proposed
-        self._comparison: ReplicaComparison | None = None  # the newest one; only on the leader
-        self._is_settled = True  # whether this comparison needs no more answers
-        self._was_skipped = False  # whether a replica that has started may never answer it
-        self._own_digest_ticks: int | None = None  # duration of this node's own digest
+        self._comparison: ReplicaComparison | None = None  # the latest comparison; leader only
+        self._is_settled = True  # True if `_comparison` needs no more replies
+        self._was_skipped = False  # True if a restarted replica may have skipped `_comparison`
+        self._own_digest_ticks: int | None = None  # how long this node's own digest took
         self._is_requested = False
-        self._waiters: list[Waiter] = []  # clients that wait for this comparison
-        self._next_waiters: list[Waiter] = []  # for the next one, which begins after their request
-        self._to_quarantine: dict[int, int] = {}  # directory id by node id
+        self._waiters: list[Waiter] = []  # clients that wait for the current comparison
+        self._next_waiters: list[Waiter] = []  # clients that wait for the next comparison
+        self._to_quarantine: dict[int, int] = {}  # node ID -> directory ID
         # Nodes that this comparison has quarantined. The comparison does not quarantine a node
         # again after an operator has lifted the quarantine.
         self._quarantined_once: set[int] = set()
@@ -254,7 +253,7 @@ class ConsistencyChecker:
             return  # already handled, removed in the meantime, or not registered yet
         self._quarantined_once.add(node_id)
         if comparison.replicas[node_id] not in (0, member.directory_id):
-            return  # replaced in the meantime
+            return  # the member's data directory was replaced in the meantime
         self._counts["divergent"] += 1
         self._to_quarantine[node_id] = member.directory_id
         self._log.error("replica differs", node=node_id, index=comparison.index)

@@ -21,8 +21,8 @@ from metastore.node.member_record import Membership, RecordDamaged
 class Agreement(StrEnum):
     AGREES = "agrees"
     DIFFERS = "differs"
-    SILENT = "silent"  # has not answered
-    UNDECIDED = "undecided"  # has answered, but no digest has a majority (yet)
+    SILENT = "silent"  # the replica has not replied
+    UNDECIDED = "undecided"  # the replica has replied, but no digest has a majority yet
     OTHER_FORMAT = "other format"  # another release computed the digest
 
 

@@ -24,7 +24,7 @@ from metastore.transport.protocol.envelope import (
 )
 
 _IDENTITY = struct.Struct(f">10sQ{codec.INSTANCE_ID_BYTES}s")
-FRAME_OVERHEAD_BYTES = 256  # maximum size of a payload without the reply in it
+FRAME_OVERHEAD_BYTES = 256  # the most that a peer message adds to the size of a reply
 
 
 class _Sender(Struct):
@@ -47,7 +47,7 @@ class ForwardedClients:
         self._core = core
         self._send = send
         self._senders: dict[int, _Sender] = {}
-        self._answers: dict[tuple[int, bytes], list[bytes]] = {}  # by node and instance id
+        self._answers: dict[tuple[int, bytes], list[bytes]] = {}  # keyed by (node ID, instance ID)
 
     def accept(self, node_id: int, requests: codec.ForwardedRequests) -> list[ClientMessage]:
         """Returns the requests that must be carried out now.
@@ -70,7 +70,7 @@ class ForwardedClients:
                 )
                 for position, (client, user, request) in enumerate(requests.requests)
             ]
-        if last > sender.last:  # otherwise, all numbers are already settled
+        if last > sender.last:  # otherwise, each request was already accepted or reported lost
             lost = codec.RequestsLost(requests.instance_id, sender.last + 1, last)
             sender.last, sender.is_open = last, False
             self._send(node_id, codec.encode_notice(lost))

@@ -24,9 +24,9 @@ from metastore.transport.protocol.envelope import ErrorCode, Request
 # Heartbeats use the same connection, so the amount of forwarded data in transit is limited.
 UNANSWERED_BYTES_MAX = 2 << 20
 HEARTBEATS_MISSED_MAX = 3  # after more missed heartbeats, the leader may be down
-ASK_TICKS = 5  # between two queries whether all requests have arrived
-REPLY_TICKS_MAX = 50  # same as READ_TIMEOUT_TICKS in read_requests.py
-FORMER_LEADER_TICKS = 5  # time for the replies of a former leader
+ASK_TICKS = 5  # how often to ask the leader whether all forwarded requests have arrived
+REPLY_TICKS_MAX = 50  # the reply timeout; equals READ_TIMEOUT_TICKS in read_requests.py
+FORMER_LEADER_TICKS = 5  # how long to keep waiting for replies from a former leader
 
 
 class ForwardedRequest(NamedTuple):
@@ -66,11 +66,11 @@ class Forwarder:
         self._leader_silence_ticks_max = HEARTBEATS_MISSED_MAX * heartbeat_ticks
         self._queue: deque[tuple[Waiter, ForwardedRequest]] = deque()
         self._queued_bytes = 0
-        self._pending: dict[int, _SentRequest] = {}  # by number, in ascending order
+        self._pending: dict[int, _SentRequest] = {}  # keyed by request number, oldest first
         self._unanswered_bytes = 0
         self._next_number = 1
         self._leader = (NO_NODE, 0)  # id and term of the leader
-        self._lost_term = 0  # of a leader that this node has given up, until it follows one again
+        self._lost_term = 0  # the term in which this node lost its leader; 0 once it has one again
         self._start = 1  # number of the first request for this leader
         self._tick = self._last_sent_tick = 0
 
@@ -106,7 +106,7 @@ class Forwarder:
         if leader == (NO_NODE, self._leader[1]):
             self._lost_term = leader[1]
         elif leader[0] and leader[1] > self._lost_term > 0:
-            self._lost_term = 0  # the others have lost it, too, so its replies will hardly come
+            self._lost_term = 0  # a new leader was elected, so the lost one is unlikely to reply
             self._refuse_unanswered(list(self._pending))
         elif leader[0]:
             self._lost_term = 0
@@ -164,7 +164,7 @@ class Forwarder:
     def on_replies(self, answers: codec.ForwardedReplies) -> None:
         """Sends the leader's replies to the clients. Raises MalformedMessage."""
         if answers.instance_id != self._instance_id:
-            return  # for an earlier process of this node
+            return  # the replies are for requests from before this node restarted
         for data in answers.frames:
             try:
                 frame = envelope.decode_node_frame(data)

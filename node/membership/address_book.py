@@ -66,13 +66,13 @@ class AddressBook:
         self._dial = dial
         self._identity = identity
         self._hints = {hint.node_id: hint for hint in hints}
-        self.membership = membership  # see the setter
+        self.membership = membership
         self._committed = committed or membership
         self._moves: dict[int, _Move] = {}
         # Sent by the leader when this node registered.
         self.leader_members: Sequence[MemberInfo] = ()
         self.leader_members_index = 0
-        self.asked_first: Sequence[str] = ()  # client addresses for the next registration
+        self.asked_first: Sequence[str] = ()  # addresses that the next registration tries first
 
     @property
     def membership(self) -> Membership:
@@ -123,7 +123,8 @@ class AddressBook:
         """Returns the bootstrap of the store to which this node belongs, also without a log, or
         None if the node is not enrolled yet."""
         if self._identity is not None and self.is_before_own_entry:
-            return self._identity.joined  # the beginning of the log can have an earlier seal
+            # The entries received so far may contain an outdated bootstrap ID.
+            return self._identity.joined
         return self.newest.bootstrap if self.newest.index else None
 
     @property

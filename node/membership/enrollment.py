@@ -116,7 +116,8 @@ class InitialMembers:
         self._digest = list_digest(listed)
         self._clock = clock
         self._on_complete = on_complete
-        self._requests: dict[int, tuple[int, float]] = {}  # directory and time, by position
+        # Maps a position in the member list to (directory ID, time of the request).
+        self._requests: dict[int, tuple[int, float]] = {}
 
     def on_applicant(self, applicant: Enrollment) -> str:
         """Returns why the applicant must wait."""

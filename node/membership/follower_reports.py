@@ -19,7 +19,7 @@ from metastore.node.raft.node import RaftCore
 
 BACKLOG = encode_notice(HasBacklog())
 WATCHES = encode_notice(HasWatches())
-BACKLOG_ENTRIES = 1_000  # takes up to a tenth of a second to apply
+BACKLOG_ENTRIES = 1_000  # applying this many entries takes up to 0.1 s
 
 
 class FollowerReports:

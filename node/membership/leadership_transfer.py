@@ -16,7 +16,7 @@ from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import MoveOk
 
-TRANSFER_TIMEOUTS = 2  # in election timeouts; the core cancels a transfer after one
+TRANSFER_TIMEOUTS = 2  # election timeouts to wait for a transfer; Raft itself aborts after one
 
 
 class LeadershipTransfer:
@@ -100,7 +100,7 @@ class LeadershipTransfer:
     def _on_no_leader(self) -> None:
         accepts_any = self._requested_target == NO_NODE
         initiators, requesters = self._end()
-        if accepts_any:  # a repeated request would transfer the leadership again
+        if accepts_any:  # report success, because a retry would transfer the leadership again
             self._replies.answer(initiators, [moved_reply(NO_NODE)] * len(initiators))
             initiators = ()
         self._replies.refuse(

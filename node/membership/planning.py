@@ -311,7 +311,7 @@ def _check_bootstrap(membership: Membership, node_id: int, bootstrap: BootstrapI
         old_origin, *last_entry = membership.recovered_from
         if bootstrap.origin == old_origin:
             raise ChangeDenied(Reason.REMOVED.message, Reason.REMOVED, *last_entry)
-        if is_removed:  # before an earlier recovery, so the logs cannot be compared
+        if is_removed:  # the removal predates an earlier recovery, so the logs cannot be compared
             raise ChangeDenied(Reason.REMOVED.message, Reason.REMOVED, 0, 0)
     if not is_removed and not fits:
         raise denied(

@@ -12,8 +12,8 @@ from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.node import RaftCore
 from metastore.transport.protocol.member_ops import MemberState
 
-CAUGHT_UP_ENTRIES = 1000  # distance to the commit index; a learner gets these entries quickly
-HANDOVER_ENTRIES = 100  # distance to the last entry; writes wait until the successor has all
+CAUGHT_UP_ENTRIES = 1000  # a learner this close to the commit index counts as caught up
+HANDOVER_ENTRIES = 100  # maximum lag of the next leader, because writes wait while it catches up
 HANDOVER_INTERVAL_TIMEOUTS = 10  # election timeouts between two transfers of the leadership
 
 

@@ -62,7 +62,7 @@ from metastore.transport.request_client import HandshakeEvent, RequestClient, co
 from metastore.transport.sockets import Context
 
 _PREFIX = "metastore: "
-TEXT_CHARACTERS_MAX = 1000  # limit for texts from other nodes, in the log and in errors
+TEXT_CHARACTERS_MAX = 1000  # text from other nodes is truncated to this length in logs and errors
 
 
 class Registered(Struct, frozen=True):
@@ -120,7 +120,8 @@ class RegistrationRequest:
         found = _result_or_none(EnrollmentOk, data)
         if not isinstance(found, EnrollmentOk):
             return None
-        if any(node_id > NODE_ID_MAX for node_id, _ in found.directories):  # too high for msgspec
+        # Checked by hand, because msgspec constraints cannot express such a high limit.
+        if any(node_id > NODE_ID_MAX for node_id, _ in found.directories):
             return None
         bootstrap = BootstrapId(*found.bootstrap)
         return enrolled_or_none(listed, self.own.directory_id, bootstrap, dict(found.directories))
@@ -177,16 +178,16 @@ def shortened(text: str) -> str:
     return text if len(text) <= TEXT_CHARACTERS_MAX else text[:TEXT_CHARACTERS_MAX] + "..."
 
 
-BACKOFF_S = 0.025  # after the first round; doubled after each further round
+BACKOFF_S = 0.025  # the delay after the first round of attempts; doubles with each round
 BACKOFF_S_MAX = 1.0
-ENROLLMENT_BACKOFF_S_MAX = 0.1  # the start of a new cluster waits for this backoff
-TIMEOUT_S = 0.25  # for a reply from one address in the first round; doubled likewise
+ENROLLMENT_BACKOFF_S_MAX = 0.1  # short, because this backoff delays the start of a new cluster
+TIMEOUT_S = 0.25  # the reply timeout per address in the first round; doubles with each round
 TIMEOUT_S_MAX = 2.0
-DECISION_S_MAX = 3.0  # for the leader to commit the registration
-PROBE_S = 1.0  # for the reply of one address to a probe
-QUIET_S = 5.0  # without a warning, because members start one after the other, and then elect
-ADDRESSES_MAX = 64  # addresses per round, and members used from one reply
-REASONS_MAX = 16  # stored reasons, so that each is logged only once
+DECISION_S_MAX = 3.0  # how long to wait for the leader to commit the registration
+PROBE_S = 1.0  # how long to wait for one address to reply to a probe
+QUIET_S = 5.0  # failures are not logged for this long, while members start and elect a leader
+ADDRESSES_MAX = 64  # limits the addresses tried per round, and the members taken from one reply
+REASONS_MAX = 16  # how many failure reasons are remembered, so that each is logged only once
 CLOSE_S = 2.0
 
 NO_NODE_REPLIES = "no node is reachable"
@@ -246,7 +247,7 @@ class _NotAccepted(Struct, frozen=True):
 
     reason: str
     is_foreign: bool = False  # whether the reply came from another cluster
-    apart: OtherBootstrap | None = None  # set if that node leads a cluster of another bootstrap
+    apart: OtherBootstrap | None = None  # set if the replying leader was bootstrapped separately
 
 
 class _OwnAddress:
@@ -301,11 +302,12 @@ class Registrar:
         self._must_register = False
         self._probes: deque[tuple[Probe, Sequence[str]]] = deque()
         self._was_member = False
-        self._clients: dict[int, str] = {}  # client addresses by node id, from the last greeting
+        self._clients: dict[int, str] = {}  # node ID -> client address, from Welcome replies
         self._leader_id = 0
-        self._accepted_curve: CurveClient | None = None  # the last one that a node accepted
+        self._accepted_curve: CurveClient | None = None  # the keys that a node last accepted
         self._logged_reasons: set[str] = set()
-        self._other_bootstrap: OtherBootstrap | None = None  # refusal in this round
+        # Set if a separately bootstrapped cluster has refused this node in the current round.
+        self._other_bootstrap: OtherBootstrap | None = None
         self._log = logs.get_logger(node_id=registration.own.node_id or registration.position)
         self._inbox: WakeQueue[_Task] = WakeQueue()
         self._thread = threading.Thread(target=self._run, name="registration", daemon=True)
@@ -317,7 +319,7 @@ class Registrar:
         self._request = self._registration.encode(bootstrap)
         # The seal comes with the first registration.
         self._was_member = bootstrap is not None and bool(bootstrap.seal)
-        self._leader_id = 0  # the leader of the last registration is not asked first
+        self._leader_id = 0  # forget the previous leader, so that it is not tried first
         self._must_register = True
         self._wake()
 
@@ -440,7 +442,7 @@ class Registrar:
                     if greeting is None:
                         if time.monotonic() - started_s < HANDSHAKE_SLOW_S:
                             reason = _failure_or_none(client.handshake_event()) or reason
-                        continue  # try the next key that the node may have
+                        continue  # the node may use another secret, so try the next key
                     self._accepted_curve = curve
                     if isinstance(greeting, Error):
                         return self._on_error(greeting)
@@ -463,7 +465,8 @@ class Registrar:
                 f"the node belongs to cluster {welcome.cluster_id}", is_foreign=True
             )
         known = {m.node_id: m.client for m in welcome.members[:ADDRESSES_MAX] if m.client}
-        if not welcome.leader_id:  # the node may have no data, and know less than an earlier one
+        # A node without a leader may know few members, so keep the addresses from earlier replies.
+        if not welcome.leader_id:
             known = dict(islice((self._clients | known).items(), ADDRESSES_MAX))
         self._clients = known
         self._leader_id = welcome.leader_id

@@ -34,18 +34,19 @@ from metastore.transport.protocol.detailed_status import ActivitySummary
 from metastore.transport.protocol.operations import Flag, Range
 from metastore.transport.protocol.results import RangeOk
 
-SURVEY_S = 15  # the shortest time from the end of a survey to the next one
-REST_S_PER_TURN, REST_S_MAX = 0.2, 240  # a long survey runs less often, to use about 1 % of a core
-SEARCH_S = 300  # between two searches for namespaces, which can read 40,000 keys
-VALID_S = 600  # an older result is not shown
-SLICE_KEYS = 500  # the work of one turn, which takes some milliseconds
-STEP_KEYS = 10  # a read, or the work between two pauses, counts as this many keys
-SLICE_S = 0.01  # ends a slice earlier if its values are large
-COUNT_SLICE_KEYS = 100  # for engines/meter.py; a slice then counts about 3,000 keys
-READ_KEYS = 16  # in one read of the store; RocksDB loads the values even if only keys are requested
-READ_BYTES_MAX = 4 << 20  # a read that exceeds it is repeated key by key
-VALUE_BYTES_MAX = 256 << 10  # longer values are truncated, and then look like foreign data
-SURVEY_BYTES_MAX = 128 << 20  # the memory of all items of one survey
+SURVEY_S = 15  # minimum pause between two surveys (scans of all jobs, queues and locks)
+# The pause grows with the loop turns that a survey took, to keep CPU use near 1 % of a core.
+REST_S_PER_TURN, REST_S_MAX = 0.2, 240
+SEARCH_S = 300  # the interval between searches for namespaces; each can read 40,000 keys
+VALID_S = 600  # survey results older than this are not reported
+SLICE_KEYS = 500  # keys processed per turn of the loop, which takes a few milliseconds
+STEP_KEYS = 10  # the fixed cost of each read or processing step, expressed in keys
+SLICE_S = 0.01  # the time limit per turn of the loop, which matters if values are large
+COUNT_SLICE_KEYS = 100  # makes the Meter pause a count after about 3,000 keys
+READ_KEYS = 16  # keys per read; few, because RocksDB loads values even for a keys-only read
+READ_BYTES_MAX = 4 << 20  # a larger read is retried one key at a time
+VALUE_BYTES_MAX = 256 << 10  # longer values are truncated, and then treated as unrecognized data
+SURVEY_BYTES_MAX = 128 << 20  # the memory limit for all items that one survey reads
 ITEM_BYTES = 200  # the memory of an item without its key and value
 
 
@@ -70,9 +71,9 @@ class ActivityMonitor:
         self._namespaces = Namespaces(frozenset())
         self._summary = ActivitySummary()
         self._gauges: QueueGauges | None = None
-        self._read_count = 0  # of the status, at the end of the last survey
+        self._read_count = 0  # the number of status requests when the last survey ended
         self._surveyed_s = self._searched_s = -math.inf
-        self._turns_count = 0  # of the last survey
+        self._turns_count = 0  # how many turns of the loop the last survey took
 
     def summary(self) -> ActivitySummary:
         """Returns the number of findings for each rule, and whether something was left out. Returns
@@ -92,7 +93,7 @@ class ActivityMonitor:
             if self._board.read_count == self._read_count or not self._is_due():
                 return False
             self._work, self._turns_count = self._survey(), 0
-        if self._store.is_busy:  # in the middle of a delete
+        if self._store.is_busy:  # a large delete is in progress
             return False
         self._turns_count += 1
         try:
@@ -136,7 +137,7 @@ class _SlicedReader:
 
     def __init__(self, store: Store, clock: Callable[[], float]) -> None:
         self._store, self._clock = store, clock
-        self._keys_count = 0  # in this slice
+        self._keys_count = 0  # keys processed since the last pause
         self._slice_end_s = clock() + SLICE_S
         self._bytes_left = SURVEY_BYTES_MAX
         self._count_meter = Meter(slice_keys=COUNT_SLICE_KEYS)

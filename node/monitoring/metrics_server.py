@@ -24,9 +24,9 @@ from metastore.node.logs import Logger
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.transport.addresses import Address, listen, parse_listen_url
 
-CONNECTIONS_MAX = 16  # Prometheus and a probe need one each; a further one closes the oldest
-CONNECTION_S = 10.0  # the default timeout of Prometheus
-HEAD_BYTES_MAX = 16 << 10  # of a request
+CONNECTIONS_MAX = 16  # beyond this limit, a new connection closes the oldest one
+CONNECTION_S = 10.0  # matches the default scrape timeout of Prometheus
+HEAD_BYTES_MAX = 16 << 10  # maximum size of an HTTP request's headers
 _PLAIN = "text/plain; charset=utf-8"
 _END = b"\r\n\r\n"
 
@@ -57,7 +57,7 @@ class MetricsServer:
         """`tls` is needed for https. Raises ListenFailed."""
         self._board = board
         self._logger = logger
-        self._limits: list[asyncio.Timeout] = []  # one for each connection, the oldest first
+        self._limits: list[asyncio.Timeout] = []  # the timeout of each connection, oldest first
         self._loop = asyncio.new_event_loop()
         self._stopping = asyncio.Event()
         self._thread = threading.Thread(target=self._run, name="metrics", daemon=True)
@@ -111,7 +111,7 @@ class MetricsServer:
                     await writer.start_tls(tls.context())
                 writer.write(self._response(await reader.readuntil(_END)))
                 writer.close()
-                await writer.wait_closed()  # the client has the response
+                await writer.wait_closed()  # wait until the response has been sent
         except (TimeoutError, OSError, EOFError, ssl.SSLError, asyncio.LimitOverrunError):
             pass  # the client is slow, has disconnected, or does not use HTTP
         finally:

@@ -39,7 +39,7 @@ class Readiness:
         self.refused_for = ""  # why the last attempt to register has failed
         self._has_caught_up = False
         self._ticket: Ticket | None = None
-        self._ticks_left = 0  # for the current ticket
+        self._ticks_left = 0  # ticks until the current wait at the read barrier times out
 
     def waits_for(self) -> str:
         """Returns what the node waits for. Returns "" if the node is ready."""

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Mapping
 from metastore.metrics.histogram import Histogram
 from metastore.node.raft.messages import Heartbeat, HeartbeatReply, Message
 
-LOST_S = 10.0  # a heartbeat without a reply for this time is not measured any more
+LOST_S = 10.0  # a heartbeat that has no reply after this time counts as lost
 
 
 class RoundTrips:
@@ -15,7 +15,7 @@ class RoundTrips:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self.is_due = False  # whether the next messages contain a heartbeat to measure
+        self.is_due = False  # True if the next outgoing heartbeat should be timed
         self.awaited: dict[int, tuple[int, int, float]] = {}
         self.by_peer: dict[int, Histogram] = {}
 

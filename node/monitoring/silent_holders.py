@@ -53,7 +53,7 @@ def _held(key: bytes, lease: int, shows_name: bool) -> str:
     if label is None or path is None or label.role not in ("lock", "semaphore", "election", "job"):
         return ""
     namespace, _, rest = path.partition(PREFIX_OF_KIND.get(label.role, JOBS))
-    rest = rest.partition(b"/")[2] if label.role == "job" else rest  # after every/ or once/
+    rest = rest.partition(b"/")[2] if label.role == "job" else rest  # strip "every/" or "once/"
     if shows_name:
         return f"the {label.role} {_quoted(namespace + rest)}"
     return "an election" if label.role == "election" else f"a {label.role}"

@@ -43,7 +43,8 @@ class RaftConfig(Struct, frozen=True, kw_only=True):
     async_storage_writes: bool = True
     pre_vote: bool = True
     check_quorum: bool = True
-    ignores_forget_leader: bool = False  # as etcd does with lease-based reads, which we lack
+    # Imitates etcd with lease-based reads, a mode that MetaStore does not have.
+    ignores_forget_leader: bool = False
     disable_proposal_forwarding: bool = True
     disable_change_validation: bool = False
     step_down_on_removal: bool = True

@@ -66,7 +66,7 @@ def joint_commit(
     voters: Iterable[int], outgoing: Collection[int], match: Callable[[int], int | None]
 ) -> int:
     """Returns the highest index that a majority of each half has stored."""
-    if not outgoing:  # the usual case
+    if not outgoing:
         return majority_commit(voters, match)
     return min(majority_commit(voters, match), majority_commit(outgoing, match))
 

@@ -13,7 +13,8 @@ def on_send_heartbeats(raft: ServerState, _message: SendHeartbeats) -> None:
     if not raft.config.check_quorum:
         return broadcast_heartbeats(raft)
     raft.reads.sequence += 1
-    _broadcast(raft, raft.reads.sequence)  # with a number, the driver can measure the round trip
+    # The sequence number lets the node match replies and measure the round-trip time.
+    _broadcast(raft, raft.reads.sequence)
 
 
 def broadcast_heartbeats(raft: ServerState) -> None:

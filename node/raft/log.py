@@ -156,7 +156,7 @@ class RaftLog:
     def find_conflict(self, entries: Sequence[Entry]) -> int:
         """Returns the index of the first entry that the log does not contain, or 0 if the log
         contains all entries."""
-        if entries and entries[0].index > self.last_index:  # the usual case
+        if entries and entries[0].index > self.last_index:
             return entries[0].index
         for entry in entries:
             if self.match_term(entry.index, entry.term):
@@ -377,7 +377,7 @@ class Unstable:
             self._emit(EventKind.STABLE_ENTRY_MISSING, {"index": index})
             return
         if index < self.offset:
-            return  # the index of the pending snapshot, which only stable_snapshot_to confirms
+            return  # this is the pending snapshot's index; `stable_snapshot_to` handles it
         if own_term != term:
             fields = {"index": index, "term": term, "own_term": own_term}
             self._emit(EventKind.STABLE_ENTRY_MISMATCHED, fields)

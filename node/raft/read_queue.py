@@ -27,8 +27,8 @@ class ReadQueue:
     def __init__(self) -> None:
         self.sequence = 0
         self.pending: deque[PendingRead] = deque()
-        self.acknowledged: dict[int, int] = {}  # node id -> highest returned sequence
-        self.parked: list[ReadIndex] = []  # received before the first commit of the term
+        self.acknowledged: dict[int, int] = {}  # node ID -> highest acknowledged sequence number
+        self.parked: list[ReadIndex] = []  # reads that wait for the term's first commit
 
     @property
     def sequence_to_confirm(self) -> int:

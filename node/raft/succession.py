@@ -29,7 +29,7 @@ def lose_leader(raft: ServerState) -> bool:
         return False
     raft.emit(EventKind.LEADER_FORGOTTEN, leader=raft.leader_id, term=raft.term)
     raft.leader_id = NO_NODE
-    raft.election_elapsed = 0  # the random timeout must not end during the campaign slots
+    raft.election_elapsed = 0  # the election timeout must not fire while successors take turns
     order = raft.successors
     position = order.index(raft.id) if raft.id in order else len(order)
     raft.campaign_tick = raft.ticks + position * raft.config.campaign_slot_ticks
@@ -56,9 +56,8 @@ def on_pre_vote_request(raft: ServerState, request: RequestPreVote) -> None:
         # pre-votes, the votes would split.
         raft.become_follower(raft.term, NO_NODE)
     elif other < own and raft.campaign_tick != NO_LIMIT:
-        raft.campaign_tick -= (
-            raft.config.campaign_slot_ticks
-        )  # the sender cannot win, so its slot is over
+        # The sender cannot win, so do not wait for its turn to end.
+        raft.campaign_tick -= raft.config.campaign_slot_ticks
         _maybe_campaign(raft)
 
 

@@ -28,9 +28,9 @@ from metastore.transport.protocol.envelope import (
     Fetched,
 )
 
-BACKUPS_MAX = 2  # at the same time; each one keeps a file open and uses the disk
-PIECES_MAX = 8  # of one backup, read at the same time
-IDLE_MS_MAX = 60_000  # without a FETCH; the node then drops the backup
+BACKUPS_MAX = 2  # maximum concurrent backups; each keeps a file open and uses the disk
+PIECES_MAX = 8  # maximum number of concurrent chunk reads per backup
+IDLE_MS_MAX = 60_000  # the node abandons a backup after this long without a FETCH request
 _HASH_BYTES = 1 << 20
 
 Name: TypeAlias = tuple[bytes, int]
@@ -56,7 +56,7 @@ class BackupStepDone(Struct, frozen=True):
 
     name: Name
     outcome: BackupFile | bytes | Exception
-    request_id: int  # of the request that started the work
+    request_id: int  # identifies the request that started the work
 
 
 class _Backup(Struct):
@@ -69,7 +69,7 @@ class _Backup(Struct):
     is_waiting: bool = True
     exported: BackupFile | None = None
     idle_ticks: int = 0
-    reading: set[int] = field(default_factory=set)  # request ids of the pieces
+    reading: set[int] = field(default_factory=set)  # request IDs of the chunks being read
     is_dropped: bool = False
 
 
@@ -96,7 +96,7 @@ class Backups:
         self._idle_ticks_max = max(1, IDLE_MS_MAX // tick_ms)
         self._work = BackgroundWork()
         self._backups: dict[Name, _Backup] = {}
-        self.sent_count = 0  # backups that a client has fetched to their end
+        self.sent_count = 0  # the number of backups that clients have downloaded completely
 
     @property
     def count(self) -> int:
@@ -146,7 +146,7 @@ class Backups:
     def tick(self) -> None:
         for name, backup in list(self._backups.items()):
             if backup.exported is None:
-                continue  # the client is waiting for the node
+                continue  # the export is still running, so the client is not idle
             backup.idle_ticks += 1
             if backup.idle_ticks > self._idle_ticks_max:
                 self._drop(name, backup)

@@ -27,7 +27,8 @@ from metastore.transport.protocol.operations import (
 )
 from metastore.transport.protocol.results import KeepAliveOk, Result
 
-READ_BYTES_MAX = 64 << 10  # of entries between two slices, or one larger entry
+# How much of the log is read ahead in each pause of a delete. At least one entry is read.
+READ_BYTES_MAX = 64 << 10
 
 
 class EarlyRenewals:
@@ -40,10 +41,11 @@ class EarlyRenewals:
         self._core = core
         self._store = store
         self._reply = reply
-        self._read_to = 0  # an index
-        self._ending: set[int] = set()  # the leases that the entries up to this index can end
-        self._may_end_all = self._may_change_users = False  # in the same entries
-        self._attached: dict[int, set[str | None]] = {}  # by lease, the users who attach keys
+        self._read_to = 0  # the index of the last entry that was read ahead
+        self._ending: set[int] = set()  # leases that the read-ahead entries may revoke or expire
+        # Whether the read-ahead entries may end any lease, or change users and permissions.
+        self._may_end_all = self._may_change_users = False
+        self._attached: dict[int, set[str | None]] = {}  # lease -> users who attach keys to it
 
     def read_ahead(self) -> None:
         """Must be called between the slices of a delete."""
@@ -58,7 +60,7 @@ class EarlyRenewals:
                 if entry.type is EntryType.NORMAL:
                     self._read(entry)
             except schema.MalformedRequest:
-                return  # the store will stop the node at this entry
+                return  # stop reading ahead; applying this malformed entry will stop the node
             self._read_to = entry.index
 
     def _read(self, entry: Entry) -> None:
@@ -82,7 +84,7 @@ class EarlyRenewals:
             return ()
         if header is not None:
             refusal = self._store.refusal_or_none(header, renewals)
-            if refusal == OLD_REVISION:  # the gateway looks up its user again, and repeats them
+            if refusal == OLD_REVISION:  # the gateway will look up the user again and retry
                 return [OLD_REVISION] * len(renewals)
             if self._may_change_users or refusal:
                 return ()

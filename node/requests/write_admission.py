@@ -37,8 +37,8 @@ class Decision(Enum):
     # The quota and the cluster version cannot be checked yet: this leader has not applied all
     # entries of earlier leaders, or its next batch or its unapplied entries are too large.
     CHECK_LATER = auto()
-    HOLD = auto()  # until a compaction: a large write, and the later writes of its connection
-    REDIRECT = auto()  # to the leader
+    HOLD = auto()  # a large write and its connection's later writes wait for a compaction
+    REDIRECT = auto()  # the client is redirected to the leader
 
 
 class Refusal(NamedTuple):
@@ -100,8 +100,8 @@ class WriteAdmission:
         self._unchecked = WriteQueue()
         self._held = WriteQueue()
         self._held_connections: set[bytes] = set()
-        self._copied_bytes = 0  # an upper bound for this turn
-        self.largest_bytes = 0  # no accepted write that is still to be applied is larger
+        self._copied_bytes = 0  # an upper bound on the value bytes that this turn's puts will copy
+        self.largest_bytes = 0  # an upper bound on the size of any accepted, unapplied write
 
     def add(self, request: DecodedRequest) -> None:
         """Queues a write, or refuses it."""

@@ -72,7 +72,7 @@ def make_registrar(resources: Resources, book: AddressBook, sockets: AllSockets)
 
     def addresses() -> Sequence[str]:
         if book.is_sole_member:
-            return last  # any other node that answers belongs to another store
+            return last  # a sole member registers only with itself
         return [*book.asked_first, *settings.join, *book.client_addresses(), *last]
 
     return resources.environment.make_registrar(
@@ -100,7 +100,7 @@ class LeaderSearch:
         self._store = store
         self._timeout_ticks = election_timeout_ticks
         self._ticks = self._leaderless_ticks = 0
-        self._first_election_ticks = 0  # left for the first election of a new cluster
+        self._first_election_ticks = 0  # the time left for a new cluster's first election
 
     def on_bootstrapped(self, initial_members: Sequence[MemberRecord]) -> None:
         """Lets the first voter of a new cluster start the election without a timeout.

@@ -11,7 +11,7 @@ from metastore.node.membership.address_book import AddressBook
 from metastore.node.runtime.environment import AllSockets
 from metastore.transport.protocol.member_ops import MemberInfo
 
-PAUSE_S = 2.0  # between two looks while all links work, so that an idle node stays cheap
+PAUSE_S = 2.0  # the check interval while all peers are reachable; keeps an idle node's CPU use low
 
 
 class MemberConnections:

@@ -11,14 +11,14 @@ from metastore.node.services.capacity import Capacity
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
 
-CHECK_MS = 500  # time between two checks of components whose limits are seconds or minutes
+CHECK_MS = 500  # the interval of periodic checks that are not urgent enough for every tick
 
 
 class Resources(Struct, frozen=True, kw_only=True):
     """The parts of a node that exist before its Raft core."""
 
     settings: Settings
-    capacity: Capacity  # at the start
+    capacity: Capacity  # the limits as computed at startup
     identity: Identity
     environment: Environment
     log: Logger

@@ -19,10 +19,12 @@ from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.node import RaftCore
 
 ELECTIONS = (RequestVote, RequestPreVote, TimeoutNow)
-TERM_LEAP_MAX = 1 << 32  # a cluster never has so many elections while a node is absent
+TERM_LEAP_MAX = 1 << 32  # a larger jump in the term cannot result from real elections
 # The last messages of the leader use another connection, and can arrive after the end of this one.
 LAST_MESSAGES_S = 0.05
-FLAPPING_TIMEOUTS = 10  # election timeouts after an end, in which another end proves nothing
+# If the connection to a leader closes twice within this many election timeouts, the connection is
+# flapping, and the leader is not assumed to be down.
+FLAPPING_TIMEOUTS = 10
 
 
 class LostTail:
@@ -107,8 +109,9 @@ class Failover:
     def __init__(self, core: RaftCore, clock: Callable[[], float]) -> None:
         self._core = core
         self._clock = clock
-        self._flapping_until: dict[int, int] = {}  # a tick, by the id of a leader
-        self.lost_id = NO_NODE  # the leader that this node gave up last
+        # Maps a leader's ID to the tick until which another disconnect counts as flapping.
+        self._flapping_until: dict[int, int] = {}
+        self.lost_id = NO_NODE  # the last leader that this node considered to be down
         self._lost_s = 0.0
 
     def on_closed(self, peers: Collection[int]) -> None:

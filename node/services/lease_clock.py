@@ -37,9 +37,10 @@ from metastore.transport.protocol.operations import (
 )
 
 CHECKPOINT_INTERVAL_S = 10.0
-CHECKPOINT_TTL_MIN_S = 10  # a lease with less remaining time is not worth a log entry
-CHECKPOINT_SHARE = 0.9  # only if less than this share of the replicated time remains
-LEASES_EXAMINED_MAX = 5_000  # in one call of `checkpoints`
+CHECKPOINT_TTL_MIN_S = 10  # a lease with less time left is not worth a checkpoint entry
+# Checkpoint a lease only when less than this fraction of its replicated time remains.
+CHECKPOINT_SHARE = 0.9
+LEASES_EXAMINED_MAX = 5_000  # maximum number of leases that one `checkpoints` call examines
 _QUEUE_SLACK = 1_024
 
 
@@ -67,10 +68,10 @@ class LeaseClock:
         self._store = store
         self._real_clock = clock
         self._stopped_at: float | None = None
-        self._stopped_s = 0.0  # the sum of all earlier stops
+        self._stopped_s = 0.0  # the total time for which this clock was stopped before
         self._leases: dict[int, _LeaseTimes] = {}
-        self._queue: list[tuple[float, int]] = []  # a heap of (time, lease); some are outdated
-        self._expired: dict[int, None] = {}  # in the order of their expiry
+        self._queue: list[tuple[float, int]] = []  # a heap of (deadline, lease), with stale items
+        self._expired: dict[int, None] = {}  # expired leases, in the order of their expiry
         self._to_examine: list[int] = []
         self._examined_s = clock()
 
@@ -115,7 +116,8 @@ class LeaseClock:
                 deadline = min(deadline, previous.deadline_s)
             self._leases[lease] = _LeaseTimes(deadline, deadline, ttl_s, renewed_at)
             if previous is not None and previous.queued_s <= deadline:
-                self._leases[lease].queued_s = previous.queued_s  # `expired` corrects the time
+                # Reuse the earlier heap item; `expired` requeues it with the new deadline.
+                self._leases[lease].queued_s = previous.queued_s
             else:
                 heappush(self._queue, (deadline, lease))
         self._shrink_queue()
@@ -134,7 +136,7 @@ class LeaseClock:
         """Returns a number of seconds in which no further lease expires. It can be infinity."""
         if self._expired:
             return 0.0
-        if not self._leases or not self._queue:  # without leases, outdated times stay in the queue
+        if not self._leases or not self._queue:  # the heap keeps items of deleted leases
             return math.inf
         return max(0.0, self._queue[0][0] - self._clock())
 

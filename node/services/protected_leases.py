@@ -17,8 +17,8 @@ from metastore.transport import lease_marks
 from metastore.transport.lease_marks import Marks
 from metastore.transport.protocol.operations import LeaseEvict, Stamp
 
-DELAY_S = 1.0  # until the next look at a protected lease
-DELAYS_MAX = 3600  # an hour in which the node runs
+DELAY_S = 1.0  # a protected lease's expiry is postponed by this time, and then checked again
+DELAYS_MAX = 3600  # limits the postponement to one hour of the node's running time
 
 
 def is_sole_voter(core: RaftCore) -> bool:
@@ -111,7 +111,7 @@ class ProtectedLeases:
         renewed_at = self._store.lease_renewed_at(lease)
         silence = self._silences.get(lease)
         if silence is None or silence.renewed_at != renewed_at:
-            self._silences = self.silences(len(self._silences))  # forgets those that are over
+            self._silences = self.silences(len(self._silences))  # prune outdated records
             silence = self._silences[lease] = Silence(renewed_at, mark.process_id)
         return silence
 

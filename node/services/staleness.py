@@ -33,19 +33,19 @@ class Staleness:
         self._timeout_ticks = core.config.election_timeout_ticks
         self._valid_ticks = VALID_TIMEOUTS * self._timeout_ticks
         self._tick = self._entered_at = 0
-        self._stale_at = self._valid_ticks  # a tick
-        self._tickets: dict[int, Ticket] = {}  # by the tick at which they were taken
+        self._stale_at = self._valid_ticks  # the tick from which this node counts as stale
+        self._tickets: dict[int, Ticket] = {}  # read barrier tickets, keyed by their start tick
 
     def on_tick(self) -> None:
         hears_leader = self._core.hears_leader
         if hears_leader and self._store.is_busy:
-            return  # all other nodes carry out the same delete
+            return  # a large delete delays all nodes alike, so this one is not falling behind
         self._tick += 1
         self._check_tickets()
         if not hears_leader:
             self._stale_at = min(self._stale_at, self._tick + self._timeout_ticks)
         elif not (self._watches.table.count or self._is_stale):
-            self._stale_at = self._tick + self._valid_ticks  # an idle node needs no proof
+            self._stale_at = self._tick + self._valid_ticks  # without watches, no check is needed
         elif self._stale_at - self._tick <= self._valid_ticks - self._timeout_ticks:
             self._enter_barrier()
         was_stale, self._is_stale = self._is_stale, self._tick >= self._stale_at

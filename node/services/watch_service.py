@@ -37,18 +37,18 @@ from metastore.transport.protocol.envelope import (
     encode_event_list,
 )
 
-REPLIES_WAITING_MAX: Final = 40_000  # stored replies for one client without capacity
-SEND_FRAMES_MAX: Final = 1_024  # frames with events, in one publish or one flush
+REPLIES_WAITING_MAX: Final = 40_000  # maximum number of replies queued for one slow client
+SEND_FRAMES_MAX: Final = 1_024  # maximum number of event frames per publish or flush
 SEND_BYTES_MAX: Final = 16 << 20
 
 Reply: TypeAlias = Callable[[bytes, Sequence[bytes]], Delivery]
 WATCHES_MAX: Final = 40_000
-WATCHES_PER_CLIENT_MAX: Final = 20_000  # a gateway is one client for all its etcd clients
+WATCHES_PER_CLIENT_MAX: Final = 20_000  # high, because a whole etcd gateway counts as one client
 RANGE_BYTES_MAX: Final = 64 << 20  # total size of the keys and range ends of all watches
-CREDIT_MAX: Final = 1_024  # maximum credit of one watch
+CREDIT_MAX: Final = 1_024  # maximum flow-control credit of one watch, in frames
 FLUSH_EVENTS_MAX: Final = 1_024  # events read from the history in one flush
 SLICE_EVENTS_MAX: Final = 512
-WATCHES_PER_EVENT: Final = 32  # each slice checks all ready watches; this many cost one event
+WATCHES_PER_EVENT: Final = 32  # checking this many watches costs as much as reading one event
 EMPTY_RANGE = "mvcc: watcher range is empty"
 TOO_MANY = "metastore: too many watches"
 DUPLICATE_ID = "another watch on this connection already has this id"
@@ -62,7 +62,7 @@ class WatchClient:
 
     def __init__(self, identity: bytes) -> None:
         self.identity = identity
-        self.watches: dict[int, OwnedWatch] = {}  # by request id
+        self.watches: dict[int, OwnedWatch] = {}  # keyed by request ID
         self.replies: list[bytes] = []  # stored replies; must be sent before any other frame
         self.has_capacity = True  # False after the socket refused frames
 
@@ -86,7 +86,7 @@ class OwnedWatch:
         self.needs_current = needs_current
         self.request_id = request_id
         self.wants_progress = False
-        self.had_traffic = False  # since the last progress notification
+        self.had_traffic = False  # True if the watch got a frame since the last progress interval
 
     @property
     def has_ended(self) -> bool:
@@ -215,7 +215,7 @@ class WatchService:
         self._on_first_watch = on_first_watch
         self._progress_ticks = progress_ticks
         self._ticks = 0
-        self._reported_revision = 0  # clients know the position of their watches up to here
+        self._reported_revision = 0  # clients know that their watches have reached this revision
         self._range_bytes = 0
         self._refusal_reason = ""
         self._stale_reason = ""
@@ -464,7 +464,8 @@ class WatchService:
 
     def _remove(self, owned: OwnedWatch) -> None:
         self.table.remove(owned.watch)
-        owned.watch.owner = None  # a reference cycle might never be freed; see gc_tuning.py
+        # Break the reference cycle, which might never be collected; see gc_tuning.py.
+        owned.watch.owner = None
         self._range_bytes -= sum(map(len, owned.watch.watched_range.watched))
         if not self.count:
             self._store.collect_events(False)

@@ -95,7 +95,8 @@ def parse_auth_token(value: object) -> str:
 
 
 def parse_cipher_suites(value: object) -> str:
-    from metastore.base.tls import openssl_ciphers  # most nodes never load `ssl`
+    # Imported here, because most nodes never need the `ssl` module.
+    from metastore.base.tls import openssl_ciphers
 
     try:
         openssl_ciphers(text := "" if value == "" else parse_text(value))
@@ -142,19 +143,19 @@ class EtcdSettings:
         (),
         item="URL",
     )
-    etcd_cert_file: Path | None = setting(  # noqa: RUF009 - returns a field
+    etcd_cert_file: Path | None = setting(  # noqa: RUF009 - returns a dataclass field
         parse_path_or_nothing,
         "The gateway's TLS certificate for https. It is reloaded when the file changes.",
         "Clients that do not trust the certificate cannot connect.",
         None,
     )
-    etcd_key_file: Path | None = setting(  # noqa: RUF009 - returns a field
+    etcd_key_file: Path | None = setting(  # noqa: RUF009 - returns a dataclass field
         parse_path_or_nothing,
         "The private key for `etcd_cert_file`.",
         "See `etcd_cert_file`.",
         None,
     )
-    etcd_trusted_ca_file: Path | None = setting(  # noqa: RUF009 - returns a field
+    etcd_trusted_ca_file: Path | None = setting(  # noqa: RUF009 - returns a dataclass field
         parse_path_or_nothing,
         "The CA certificates used to verify client certificates.",
         "With the wrong file, all clients are rejected, or unintended ones accepted.",

@@ -33,7 +33,7 @@ _LOCK_WORDS = ("LOCK_KEY", "FENCING_TOKEN")  # set for programs that `metastore 
 _CLIENT_VARIABLES = tuple(PREFIX + word for word in (*_WORDS, "URL", *_LOCK_WORDS))
 
 FILE_TYPES = {"int": "number", "str": "text", "bool": "true/false", "Path": "path"}
-_FILE_NAME = click.Path(readable=False)  # only for the completion in a shell
+_FILE_NAME = click.Path(readable=False)  # used only to enable shell completion of paths
 
 
 def load(argv: Sequence[str], environment: Mapping[str, str]) -> Settings:
@@ -135,7 +135,7 @@ def read_file(path: Path) -> dict[str, Any]:
         raise NodeSettingsInvalid(
             "settings", "config", str(path), f"a readable file ({reason})"
         ) from None
-    except (ValueError, RecursionError) as error:  # also for too deep nesting and too large numbers
+    except (ValueError, RecursionError) as error:  # includes excessive nesting and huge numbers
         raise NodeSettingsInvalid(
             "settings", "config", str(path), f"valid TOML ({error})"
         ) from None
@@ -172,7 +172,7 @@ def _parse(source: str, key: str, raw: object) -> Any:
 
 
 def _type_name(entry: Field[Any]) -> str:
-    if isinstance(entry.type, UnionType):  # the type is optional
+    if isinstance(entry.type, UnionType):  # an optional setting, `X | None`
         return str(get_args(entry.type)[0].__name__)
     return entry.type if isinstance(entry.type, str) else entry.type.__name__
 

@@ -68,7 +68,7 @@ def host_towards(others: Iterable[Address]) -> str:
 def _source(ip: str, port: int) -> str:
     try:
         with _socket(ip, socket.SOCK_DGRAM) as probe:
-            probe.connect((ip, port))  # only looks up the route
+            probe.connect((ip, port))  # a UDP connect sends nothing; it only selects the route
             return str(probe.getsockname()[0])
     except OSError:
         return ""

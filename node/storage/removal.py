@@ -13,7 +13,7 @@ from metastore.engines.files import UNFINISHED, Files
 from metastore.node import logs
 from metastore.node.storage.identity import DataDirectory, RemovedFromCluster
 
-REMOVAL_FILE = "removed"  # contains the text of the error
+REMOVAL_FILE = "removed"  # this file contains the error message about the removal
 
 
 class RemovedEarlier(RemovedFromCluster):
