@@ -26,7 +26,7 @@ DEFAULT_PORT = 7001
 DEFAULT_ADDRESS = f"127.0.0.1:{DEFAULT_PORT}"
 _PORT_MAX = 65_535
 _SCHEME = "tcp://"
-INPROC = "inproc://"  # a socket that only its own process can reach
+INPROC = "inproc://"  # the scheme of sockets that only their own process can reach
 # The sockets in a folder of `metastore.open`: for requests (local_socket.py), and for the status.
 FOLDER_SOCKET, FOLDER_STATUS, FOLDER_ALIVE = "socket", "status", "alive"
 _LOCAL, IPC = "unix://", "ipc://"
@@ -67,7 +67,7 @@ class Address:
         try:
             return self.host == "*" or ipaddress.ip_address(self.host).is_unspecified
         except ValueError:
-            return False  # a name
+            return False  # the host is a name, not an IP address
 
     @property
     def is_loopback(self) -> bool:
@@ -225,7 +225,7 @@ def _parse(text: str) -> Address:
 
 def _parse_host_and_port(text: str, part: str) -> Address:
     """`part` is the piece to parse. Errors show the whole `text`."""
-    if part.partition(":")[2].startswith("//"):  # another scheme
+    if part.partition(":")[2].startswith("//"):  # a URL with an unsupported scheme
         raise BadAddress(f"address {text!r}: must look like HOST or HOST:PORT")
     host, _, port = part.rpartition(":")
     # Without brackets, the last group of an IPv6 address looks like a port.

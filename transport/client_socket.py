@@ -40,8 +40,8 @@ MALFORMED = "malformed"
 OWN_ID = "own id"
 CHOSE_ITS_ID = "metastore: a connection may not choose this id; set no ZeroMQ routing id"
 
-OWN_GATEWAY = "own gateway"  # in the place of a public key, for a connection with the private id
-FOLDER_USER = "folder user"  # likewise, for a connection to the Unix socket of a folder
+OWN_GATEWAY = "own gateway"  # stands in for a public key on the connection of the node's gateway
+FOLDER_USER = "folder user"  # stands in for a public key on a folder's Unix socket
 
 _ASSIGNED_IDS = b"\0"  # the first byte of all connection ids that libzmq assigns
 _ASSIGNED_ID_BYTES = 5
@@ -49,8 +49,8 @@ _ASSIGNED_ID_BYTES = 5
 # pyzmq can report when libzmq has sent a message, but this takes 100 µs. Therefore a report is
 # requested only once per this number of bytes of a connection.
 TRACKED_BYTES = 1 << 20
-REVIEW_EVERY_S = 0.01  # while there are too many unsent bytes
-CONNECTIONS_MAX = 10_000  # with less than TRACKED_BYTES each
+REVIEW_EVERY_S = 0.01  # how often unsent bytes are recounted while they exceed the limit
+CONNECTIONS_MAX = 10_000  # limits the size of the per-connection byte counts in UnsentReplies
 
 
 class Delivery(Enum):
@@ -194,7 +194,8 @@ class ClientSocket:
     def change_key(self, keys: Keys) -> None:
         """Listens with other keys, and closes all connections. Raises ListenFailed."""
         change_server_key(self._router, keys)
-        self.pollable.has_message()  # binding can consume the signal of a waiting message
+        # Poll again, because binding can consume the wake-up signal of a waiting message.
+        self.pollable.has_message()
 
     def unsent_bytes(self) -> int:
         """Returns the size in bytes of the replies that their clients have not read yet, see
@@ -226,8 +227,8 @@ class UnsentReplies:
         self._now = now
         # (tracker of pyzmq, connection id, bytes up to this message)
         self._under_way: list[tuple[Any, bytes, int]] = []
-        self._size_bytes = 0  # of `_under_way`; contains sent messages until the next review
-        self._untracked: dict[bytes, int] = {}  # {connection id: bytes since its last tracker}
+        self._size_bytes = 0  # the total size of `_under_way`; may include messages already sent
+        self._untracked: dict[bytes, int] = {}  # connection ID -> bytes since last tracked send
         self._review_at = 0.0
 
     def send(self, socket: Socket, frames: Sequence[bytes]) -> None:

@@ -52,8 +52,11 @@ class ConnectionGuard:
         Returns the IP address of the client, or UNKNOWN_ADDRESS."""
         address, self._endpoint = UNKNOWN_ADDRESS, endpoint
         with suppress(OSError), self._connection(descriptor) as connection:
-            address = str(connection.getpeername()[0]).removeprefix("::ffff:")  # as in ZAP
-        self.on_disconnected(descriptor)  # libzmq does not report the end of every connection
+            # Strip the IPv4-mapped prefix, to match the addresses in ZeroMQ's authentication
+            # requests.
+            address = str(connection.getpeername()[0]).removeprefix("::ffff:")
+        # The descriptor may be reused, and libzmq does not report every disconnect.
+        self.on_disconnected(descriptor)
         self._open.add(descriptor)
         self._unfinished[descriptor] = (address, self._clock())
         if len(self._open) > limits.CONNECTIONS_GUARANTEED and is_reserved(descriptor):
@@ -79,11 +82,12 @@ class ConnectionGuard:
         would keep out all later ones."""
         if len(self._unfinished) <= self._handshakes_max:
             return
-        oldest = self._clock() - limits.HANDSHAKE_TIMEOUT_MS / 1000  # older ones have succeeded
+        # Connections that outlived the handshake timeout must have completed their handshake.
+        oldest = self._clock() - limits.HANDSHAKE_TIMEOUT_MS / 1000
         self._unfinished = {key: at for key, at in self._unfinished.items() if at[1] >= oldest}
         order = list(self._unfinished)[:: -1 if random.random() < _OLDEST_SHARE else 1]
         counts: Counter[str] = Counter()
-        ranks: dict[int, int] = {}  # of each connection among those of its address
+        ranks: dict[int, int] = {}  # descriptor -> position among its address's connections
         for descriptor in order:
             address, _ = self._unfinished[descriptor]
             ranks[descriptor] = counts[address] = counts[address] + 1

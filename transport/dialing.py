@@ -18,12 +18,12 @@ from metastore.transport.addresses import Address, parse_connect_address
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import BadAddress
 
-FRESH_S = 0.5  # seconds for which the result of a lookup is used again
+FRESH_S = 0.5  # how long the result of a DNS lookup is reused
 # Seconds of a lookup after which the addresses of the previous lookup are used.
 SLOW_LOOKUP_S = 0.5
 
 LOOKUP_S_MAX = 1.0  # seconds that `connect_socket` waits for the lookup of a host name
-REACH_S_MAX = 0.3  # seconds for a test of each address of this name, except the last
+REACH_S_MAX = 0.3  # the timeout for trying each address of a host name, except the last address
 
 
 class Lookup:
@@ -143,7 +143,7 @@ class Dialing:
         try:
             self._address = parse_connect_address(endpoint)
         except BadAddress:
-            self._connect(endpoint)  # raises zmq.ZMQError
+            self._connect(endpoint)  # makes ZeroMQ raise ZMQError for the malformed endpoint
             return
         if self._address.is_name:
             self._lookup = names.look_up(self._address.host)

@@ -72,7 +72,7 @@ NOT_CURVE = "it does not use a key"
 MALFORMED = "malformed"
 
 _ALLOWED, _REFUSED, _FAILED = b"200", b"400", b"500"
-_QUESTION_FRAMES = 8  # number of frames before the credentials
+_QUESTION_FRAMES = 8  # the number of frames before the credentials in a ZAP request
 _TEXT_BYTES_MAX = 255
 
 
@@ -203,7 +203,8 @@ class WatchedSocket:
         if not failure or not self._has_keys:
             return
         if address == UNKNOWN_ADDRESS and failure in self._logged:
-            self._refusals.count(self._domain, failure)  # the client was most likely logged before
+            # Only count the failure, because this client has most likely been logged already.
+            self._refusals.count(self._domain, failure)
             return
         self._logged.add(failure)
         level = logging.DEBUG if failure in _ORDINARY else logging.WARNING
@@ -348,7 +349,7 @@ class ZapHandler:
             if answer is None:
                 self._refusals.count("", MALFORMED)
                 continue
-            self._router.send_multipart(answer, zmq.NOBLOCK)  # the queue has no limit
+            self._router.send_multipart(answer, zmq.NOBLOCK)  # cannot block: the queue is unbounded
 
     def _answer_or_none(self, question: Sequence[bytes]) -> list[bytes] | None:
         """Returns the frames of the reply, or None if the request is too malformed to answer."""

@@ -17,8 +17,8 @@ APPEND_BYTES_MAX = 1 << 20
 PEER_PAYLOAD_BYTES_MAX = (10 << 20) + (512 << 10)
 PEER_SEND_QUEUE_MAX = 128
 PEER_RECEIVE_QUEUE_MAX = 256
-PEER_DRAIN_BYTES_MAX = 16 << 20  # of all messages that one drain() returns
-VERDICT_QUEUE_MAX = 16  # refusals that a node sends back to a peer
+PEER_DRAIN_BYTES_MAX = 16 << 20  # maximum total size of the messages that one drain() returns
+VERDICT_QUEUE_MAX = 16  # the queue length for refusals that a node sends back to a peer
 
 # Clients. The limits of a request are settings of each node, see RequestLimits.
 SETTING_BYTES_MIN, SETTING_BYTES_MAX = 1 << 10, 10 << 20  # etcd recommends at most 10 MiB
@@ -26,16 +26,20 @@ SETTING_OPERATIONS_MAX = 16_384
 # The comparisons and operations in all transactions of one request, five per top-level operation.
 # The size of a request alone would allow 300,000, which would block every node for seconds.
 TXN_ITEMS_MAX = 20_480
-REQUEST_HEADROOM_BYTES = 16 << 10  # for headers and the encoding
-REQUEST_BYTES_MAX = SETTING_BYTES_MAX + REQUEST_HEADROOM_BYTES  # with the highest setting
+REQUEST_HEADROOM_BYTES = 16 << 10  # extra space for a request's headers and encoding
+# The largest request that any setting allows.
+REQUEST_BYTES_MAX = SETTING_BYTES_MAX + REQUEST_HEADROOM_BYTES
 CLIENT_FRAME_OVERHEAD_BYTES = 64
 CLIENT_FRAME_BYTES_MAX = REQUEST_BYTES_MAX + CLIENT_FRAME_OVERHEAD_BYTES
 REPLY_FRAME_BYTES_MAX = 64 << 20  # the largest reply to a client; larger ranges are read in pages
-REPLY_KEYS_MAX = 100_000  # can be read before a waiting client or follower times out
-COUNTED_REPLY_BYTES = 16 << 10  # the queue of a connection holds at most 2 MiB of smaller replies
-LARGE_REPLY_BYTES = 2 << 20  # from this size on, a reply is large; pages of a scan are smaller
-UNSENT_BYTES_MAX = 128 << 20  # of a node's replies; above it, large replies and slow clients wait
-CLIENT_FRAMES_MAX = 1024  # in one ZeroMQ message
+REPLY_KEYS_MAX = 100_000  # this many keys can be read before a client or follower times out
+# Smaller replies are not counted as unsent bytes, because a connection's queue holds at most 2 MiB
+# of them.
+COUNTED_REPLY_BYTES = 16 << 10
+LARGE_REPLY_BYTES = 2 << 20  # the threshold for a large reply; the pages of a scan stay below it
+# When a node's unsent replies exceed this size, large replies and slow clients must wait.
+UNSENT_BYTES_MAX = 128 << 20
+CLIENT_FRAMES_MAX = 1024  # maximum number of frames in one ZeroMQ message
 CLIENT_SEND_QUEUE_MAX = 128
 CLIENT_RECEIVE_QUEUE_MAX = 128
 CLIENT_DRAIN_BYTES_MAX = 16 << 20
@@ -57,9 +61,9 @@ BACKUP_PIECE_BYTES_MAX = 256 << 10
 
 # Connections.
 RECONNECT_MS = 20
-RECONNECT_MS_MAX = 40  # a node that has started waits this long for the connections of its peers
+RECONNECT_MS_MAX = 40  # short, because a restarted node waits this long for its peers to reconnect
 CONNECT_TIMEOUT_MS = 1_000  # limits the wait if the network drops the first packet (SYN)
-HANDSHAKE_TIMEOUT_MS = 2_000  # a connection without a ZMTP handshake is closed
+HANDSHAKE_TIMEOUT_MS = 2_000  # a connection is closed if its ZMTP handshake takes longer
 # libzmq reports this timeout like a wrong key, so only the duration shows that a node hangs. The
 # two sides do not start their timers together.
 HANDSHAKE_SLOW_S = 0.9 * HANDSHAKE_TIMEOUT_MS / 1000
@@ -68,13 +72,15 @@ KEEPALIVE_IDLE_SECONDS = 5
 KEEPALIVE_INTERVAL_SECONDS = 2
 KEEPALIVE_COUNT = 3
 LISTEN_BACKLOG = 256
-CURVE_OVERHEAD_BYTES = 33  # added to an encrypted frame: name, number, authentication tag, flags
+CURVE_OVERHEAD_BYTES = 33  # CURVE adds a command name, nonce, MAC and flags to each frame
 
 # Limits at the accept (connection_guard.py). A connection gets none of the last descriptors of the
 # process, unless its socket has only a few connections. So clients cannot lock out peers and status
 # requests. The other 256 reserved descriptors are for storage and for outgoing connections.
 DESCRIPTORS_RESERVED = 384
-CONNECTIONS_GUARANTEED = 32  # for each of the four listening sockets
+# Each of the four listening sockets accepts this many connections even when file descriptors are
+# scarce.
+CONNECTIONS_GUARANTEED = 32
 # Unfinished handshakes of one socket. libzmq has one frame limit before and after the handshake, so
 # each of them can hold a frame of the largest size. A socket with larger frames allows fewer.
 HANDSHAKES_MAX = 128
@@ -83,19 +89,19 @@ PEER_HANDSHAKES_BYTES_MAX = 64 << 20
 
 # Limits of the listening socket for clients. The node refuses a client that exceeds them, so that
 # the other clients are not affected.
-CONNECTIONS_MAX = 10_000  # connected clients; a default, which the settings can change
-REQUESTS_IN_FLIGHT_MAX = 4096  # requests of one connection that have no reply yet
+CONNECTIONS_MAX = 10_000  # the default limit on connected clients
+REQUESTS_IN_FLIGHT_MAX = 4096  # maximum number of unanswered requests per connection
 
 # Limits for the data about unknown senders, so that hostile headers and keys cannot fill memory.
 REFUSED_SENDERS_MAX = 64
-REFUSED_SENDERS_FORGOTTEN_SECONDS = (
-    3_600  # after REFUSED_SENDERS_MAX log entries, no new ones for this time
-)
-REFUSAL_REASONS_MAX = 64  # refusal reasons with a counter of their own
+# After REFUSED_SENDERS_MAX refused senders were logged, no more are logged for this long.
+REFUSED_SENDERS_FORGOTTEN_SECONDS = 3_600
+REFUSAL_REASONS_MAX = 64  # maximum number of refusal reasons that are counted separately
 
 # Keys. The number of events that a thread handles before it checks whether it must stop.
 ZAP_QUESTIONS_PER_TURN = 64
-HANDSHAKE_EVENTS_PER_TURN = 250_000  # all events of a flood within HANDSHAKE_TIMEOUT_MS
+# Enough to drain all events that a connection flood causes within HANDSHAKE_TIMEOUT_MS.
+HANDSHAKE_EVENTS_PER_TURN = 250_000
 
 
 class RequestLimits(NamedTuple):

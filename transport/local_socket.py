@@ -47,7 +47,7 @@ class FrameStream:
         link.setblocking(False)
         self.link = link
         self.has_ended = False
-        self.unsent: deque[memoryview] = deque()  # messages, of which the first can be partly sent
+        self.unsent: deque[memoryview] = deque()  # queued messages; the first may be partly sent
         self.unsent_bytes = 0
         self._frame_bytes_max = frame_bytes_max
         self._received = bytearray()
@@ -130,7 +130,8 @@ class LocalClients:
         self._streams: dict[bytes, FrameStream] = {}
         # Above the limit, oldest first. They are closed after the error for their first request.
         self._refused: dict[bytes, None] = {}
-        self._ready: deque[bytes] = deque()  # served before the next poll, so that none starves
+        # Connections with input. All are served before the next poll, so that none starves.
+        self._ready: deque[bytes] = deque()
         self._unsent_bytes = 0
         self._dropped: Counter[str] = Counter()
         self._received_count = self._replied_count = 0
@@ -138,7 +139,7 @@ class LocalClients:
     def adopt(self, link: socket.socket) -> None:
         """Takes over a connection whose first byte, REQUESTS, has been read."""
         self._adopted.append(link)
-        with suppress(BlockingIOError):  # a full channel wakes the loop, too
+        with suppress(BlockingIOError):  # if the channel is full, a wake-up is already pending
             os.write(self._wake_writer, system.WAKE_UP)
 
     def drain(self, budget: int) -> list[ClientMessage]:

@@ -21,7 +21,7 @@ from metastore.transport.sockets import Socket, has_message, send_frames
 
 T = TypeVar("T")
 
-WAIT_S_MAX = 3600.0  # the system call takes no infinite or very long time
+WAIT_S_MAX = 3600.0  # caps the timeout, because the system call rejects very large values
 
 _EVENTS, _POLLIN, _POLLOUT = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.POLLOUT)
 
@@ -37,7 +37,7 @@ class PolledSocket:
     def __init__(self, socket: Socket) -> None:
         self.socket = socket
         self.descriptor = cast("int", socket.getsockopt(zmq.FD))
-        self.was_used = True  # since libzmq last reported that no message is waiting
+        self.was_used = True  # True if used since libzmq last reported that no message is waiting
         self.awaits_capacity = False
 
     def send(self, frames: Sequence[bytes]) -> None:
@@ -65,7 +65,7 @@ class PolledSocket:
         socket = self.socket
         try:
             yield receive_one(socket)
-            if has_message(socket):  # usually not, and zmq.Again would take longer
+            if has_message(socket):  # checking is cheaper than catching zmq.Again
                 while True:
                     yield receive_one(socket)
         except zmq.Again:

@@ -36,7 +36,7 @@ from metastore.transport.sockets import (
     open_monitor,
 )
 
-FRAME_BYTES_MAX = 1 << 20  # between nodes; the complete member list is much smaller
+FRAME_BYTES_MAX = 1 << 20  # ample for the largest reply between nodes, the member list
 QUEUE_MAX = 16
 
 Reply: TypeAlias = envelope.NodeFrame | NodeBackupFrame
@@ -69,7 +69,7 @@ class RequestClient:
         self._wait = wait
         self._request_ids = itertools.count(1)
         self._frames: deque[bytes] = deque()
-        self._replies: dict[int, Reply | None] = {}  # by request id; None until the reply arrives
+        self._replies: dict[int, Reply | None] = {}  # request ID -> reply, or None while pending
         try:
             self._monitor = open_monitor(socket.context, socket, handshake_events)
         except zmq.ZMQError:

@@ -106,7 +106,7 @@ def _set_common(
     socket.setsockopt(zmq.SNDHWM, send_max)
     socket.setsockopt(zmq.RCVHWM, receive_max)
     # If a frame is too large, libzmq closes the connection before reading the frame into memory.
-    overhead = limits.CURVE_OVERHEAD_BYTES if is_encrypted else 0  # the limit includes encryption
+    overhead = limits.CURVE_OVERHEAD_BYTES if is_encrypted else 0  # libzmq counts encrypted bytes
     socket.setsockopt(zmq.MAXMSGSIZE, frame_bytes_max + overhead)
     socket.setsockopt(zmq.HANDSHAKE_IVL, limits.HANDSHAKE_TIMEOUT_MS)
     set_tcp_limits(socket)

@@ -105,7 +105,7 @@ class SecretFile:
     """The last valid content of a secret file. The constructor raises SecretFileInvalid."""
 
     def __init__(self, path: FilePath) -> None:
-        self.path = Path(path).absolute()  # the process may change its directory
+        self.path = Path(path).absolute()  # the working directory may change later
         self.secrets = read_secret_file(path)
         self.problem = ""  # why the present file cannot be used
 
@@ -118,7 +118,7 @@ class SecretFile:
             self.problem = str(error)
             return
         self.problem = ""
-        if found != self.secrets:  # the present objects have derived their keys already
+        if found != self.secrets:  # keep unchanged secrets, which have cached their derived keys
             self.secrets = found
 
 
@@ -194,12 +194,13 @@ def _read(path: Path) -> bytes:
         # Without O_NONBLOCK, opening a named pipe would block the process.
         descriptor = open_path(path, os.O_RDONLY | os.O_NONBLOCK)
         try:
-            _check_access(path, os.fstat(descriptor))  # `path` may name another file by now
+            # Check the open file, because `path` may have been replaced by now.
+            _check_access(path, os.fstat(descriptor))
             return os.read(descriptor, FILE_BYTES_MAX)
         finally:
             os.close(descriptor)
     except OSError as error:
-        shown = without_tokens(str(path))  # a URL can be given here by mistake
+        shown = without_tokens(str(path))  # the path could be a URL with a token, given by mistake
         raise SecretFileInvalid(shown, error.strerror or str(error)) from None
 
 
@@ -213,7 +214,8 @@ def _check_access(path: Path, status: os.stat_result) -> None:
         forbidden &= ~stat.S_IRGRP
     if mode & forbidden and _can_group_replace(path, status):
         forbidden &= ~(stat.S_IRGRP | stat.S_IWGRP)
-    if mode & stat.S_IWOTH and _can_replace(path, stat.S_IWOTH):  # as in a shared emptyDir
+    # Anyone could replace the file anyway, as in a shared Kubernetes emptyDir volume.
+    if mode & stat.S_IWOTH and _can_replace(path, stat.S_IWOTH):
         forbidden &= ~0o066
     if mode & forbidden and _is_in_kubernetes_volume(path):
         forbidden &= ~(stat.S_IRGRP | stat.S_IROTH)

@@ -21,7 +21,8 @@ from metastore.transport.errors import UrlInvalid
 SCHEME = "metastore://"
 _CHECKSUM_BYTES = 4
 _URL_CHARACTERS_MAX = 4096
-_TOKEN = re.compile(r"[A-Za-z0-9_-]{91}|[A-Za-z0-9_-]{134}")  # with one or two public keys
+# The two lengths belong to tokens with one and with two public keys.
+_TOKEN = re.compile(r"[A-Za-z0-9_-]{91}|[A-Za-z0-9_-]{134}")
 # No part of a host name is longer, and every token is. So a token is never taken for an address.
 _TOO_LONG_FOR_A_HOST = re.compile(r"[A-Za-z0-9_-]{64}")
 _FORM = f"the URL must have the form {SCHEME}TOKEN@HOST,HOST; `metastore token create` prints one"

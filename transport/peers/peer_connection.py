@@ -38,12 +38,12 @@ HANDSHAKE_TIMEOUT_S = DIAL_TIMEOUT_S + limits.HANDSHAKE_TIMEOUT_MS / 1000
 # An open connection can be useless. If another connection has taken over its id, libzmq keeps the
 # first one open but does not read it any more. Only a reply proves that the peer gets the messages.
 ASK_EVERY_S = 1.0
-ANSWER_TIMEOUT_S = 5.0  # one large request can keep a node busy for as long
-CHECK_EVERY_S = 0.5  # while the peer answers; most ticks of an idle node then cost nothing
+ANSWER_TIMEOUT_S = 5.0  # generous, because one large request can keep a node busy this long
+CHECK_EVERY_S = 0.5  # a healthy connection is checked only this often, to keep idle ticks cheap
 # The first seconds of a connection, in which every tick checks for a refusal. A node that has lost
 # its data must learn this before it can win an election.
 SETTLED_S = 10.0
-QUESTION = b""  # the payload that asks the peer for a verdict
+QUESTION = b""  # this payload asks the peer whether it accepts this node
 
 # Above this size, libzmq gets the memory of the payload, because copying it would cost more.
 _COPY_BYTES_MAX = 64 << 10
@@ -118,18 +118,18 @@ class PeerConnection:
         self._dialing = Dialing(socket, endpoint.address, endpoint.curve)
         self._endpoint = endpoint
         self._dialed_at = now
-        self._connected_at = now  # last time with an open connection, or time of dialing
+        self._connected_at = now  # when the connection was last seen open, or else dialed
         self._is_in_handshake = False  # stays False if the previous handshake failed
         self._is_reached = False  # whether any process has accepted a TCP connection
         self._has_failed = False
-        self._question_sent_at = now - ASK_EVERY_S  # the first question is sent at once
+        self._question_sent_at = now - ASK_EVERY_S  # makes the first QUESTION due at once
         self._has_answered = True
         self.is_connected = False
         self.refusal: PeerRefusal | None = None
-        self.refused_since = math.inf  # the first of the consecutive ticks that saw a refusal
+        self.refused_since = math.inf  # when the peer began refusing this node; inf if it does not
         self._sends_until_check = _SENDS_PER_VERDICT_CHECK
         self.monitor_descriptor = cast("int", monitor.getsockopt(zmq.FD))
-        self._read_monitor()  # libzmq signals the descriptor only after it was found empty
+        self._read_monitor()  # drain the monitor, because its descriptor is edge-triggered
 
     def is_connected_with(self, curve: CurveClient) -> bool:
         """Returns whether the peer has proved that it listens with this server key."""

@@ -29,12 +29,11 @@ class PeerRefusal(StrEnum):
     DUPLICATE_NODE = "duplicate node"  # another process uses this node's id
     OLD_INCARNATION = "old incarnation"
     OVERSIZED = "oversized"
-    REMOVED = "removed"  # from the cluster, permanently
+    REMOVED = "removed"  # the sender was permanently removed from the cluster
     LOST_DATA = "lost data"  # the sender's data directory is not the one in the member list
     WRONG_NODE = "wrong node"  # the message is for another member, which had this address before
-    OTHER_BOOTSTRAP = (
-        "other bootstrap"  # the sender's log begins in another bootstrap of the cluster
-    )
+    # The sender's log comes from a separately bootstrapped cluster.
+    OTHER_BOOTSTRAP = "other bootstrap"
 
 
 # These refusals show that the node at the address is not the one that was dialled.
@@ -47,7 +46,7 @@ MISPLACED = frozenset(
     )
 )
 
-ACCEPTED = b""  # the text of a verdict that accepts the sender, also after a refusal
+ACCEPTED = b""  # the reply that accepts a sender, and cancels any earlier refusal
 _REFUSALS = {refusal.value.encode(): refusal for refusal in PeerRefusal}
 
 
@@ -68,7 +67,7 @@ class BootstrapId(NamedTuple):
         return self.origin == other.origin and (self.seal == other.seal or 0 in seals)
 
 
-NO_BOOTSTRAP = BootstrapId()  # of a node without a log; no cluster has the origin 0
+NO_BOOTSTRAP = BootstrapId()  # used by a node without a log; matches no real cluster
 
 
 class Header(NamedTuple):
@@ -144,10 +143,10 @@ class PeerVerifier:
         self._newest: dict[int, tuple[Header, bytes]] = {}
         self._refused: dict[bytes, None] = {}
         self._bootstrap: BootstrapId | None = NO_BOOTSTRAP
-        self.speaks_for = NO_BOOTSTRAP  # the bootstrap that this node's own headers must name
-        self.knows_bootstrap = True  # False without a log, until a member has sent its bootstrap
+        self.speaks_for = NO_BOOTSTRAP  # the bootstrap ID that this node sends in its headers
+        self.knows_bootstrap = True  # False on an empty node until a member sends its bootstrap ID
         self.accepted: dict[bytes, int] = {}
-        self.restarted: set[int] = set()  # peers with a newer process; the user removes them
+        self.restarted: set[int] = set()  # peers that have restarted; the caller empties this set
         self.set_members(directories, ())
 
     def set_members(self, directories: Mapping[int, int], removed: Collection[int]) -> None:

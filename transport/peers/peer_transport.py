@@ -114,9 +114,10 @@ class PeerTransport:
         # {peer: first and last time at which an older process with this node id was refused}
         self._outdated: dict[int, tuple[float, float]] = {}
         self.foreign_message: tuple[int, bytes] | None = None
-        self._must_update_links = False  # a link does not have the addresses of its peer yet
+        self._must_update_links = False  # True if a connection still needs its peer's new addresses
         self._has_lacked_sockets = False
-        self._unknown_since = math.inf  # first message of an unknown node since set_members
+        # When an unknown node first sent a message after the last `set_members`.
+        self._unknown_since = math.inf
         self._router, self.address = open_router(
             context,
             bind,
@@ -239,7 +240,7 @@ class PeerTransport:
         return self._verifier.link_identity(self._header, node_id)
 
     def take_restarted(self) -> set[int]:
-        if not self._verifier.restarted:  # the usual case
+        if not self._verifier.restarted:
             return set()
         restarted, self._verifier.restarted = self._verifier.restarted, set()
         return restarted

@@ -11,8 +11,8 @@ from metastore.transport.protocol import auth_ops, member_ops
 from metastore.transport.protocol.auth_ops import Permission
 from metastore.transport.protocol.operations import Alarm, AlarmChange, Operation, Unquarantine
 
-EVENT = "administration"  # of all such log lines
-SHOWN_MAX = 64  # characters of a name or a key, so that a line stays complete
+EVENT = "administration"  # the event name of all audit log lines
+SHOWN_MAX = 64  # names and keys are truncated to this length, so that the log line fits
 GRANTS_SHOWN_MAX = 4
 
 # The action in the log, and the fields that are shown, by the class of an operation or a change.
@@ -48,7 +48,7 @@ def actions_of(operation: Operation) -> Iterator[dict[str, Any]]:
         if type(part) in _ACTIONS:
             action, names = _ACTIONS[type(part)]
             fields = {name: _shown(name, getattr(part, name)) for name in names}
-            if "node_id" in fields:  # each line of a node has its own id under this name
+            if "node_id" in fields:  # log lines already use `node_id` for the logging node
                 fields["member"] = fields.pop("node_id")
             yield {"action": action, **fields}
 

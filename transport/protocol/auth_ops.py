@@ -23,8 +23,8 @@ from metastore.transport.protocol.rules import (
 class Need(IntEnum):
     """The permission that a PermissionCheck asks about."""
 
-    READ = 1  # for the range
-    WRITE = 2  # for the range
+    READ = 1  # permission to read the range
+    WRITE = 2  # permission to write the range
     ADMIN = 3  # the role root; key and range_end are ignored
 
 
@@ -65,7 +65,7 @@ class UserFlag:
     # The gateway has seen auth on. AuthEnable creates no auth revision, so only this flag shows
     # that a node has not applied it yet.
     AUTH_ON: Final = 1
-    STRICT: Final = 2  # the cluster has a secret, so a login alone does not allow leases
+    STRICT: Final = 2  # the cluster has a secret, so using leases takes more than a login
 
 
 class UserHeader(_NamesCaller, frozen=True, tag=17):
@@ -106,7 +106,7 @@ class CredentialsOk(StoreOk, frozen=True):
 
 
 class NamesOk(StoreOk, frozen=True):
-    names: tuple[str, ...]  # of users or of roles, sorted
+    names: tuple[str, ...]  # user names or role names, sorted
 
 
 class GrantsOk(StoreOk, frozen=True):

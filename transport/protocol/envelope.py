@@ -25,23 +25,23 @@ PROTOCOL_VERSION = 1
 REQUEST_ID_MAX = (1 << 64) - 1
 INT_64_MAX = (1 << 63) - 1
 SHA256_BYTES = 32
-_HEADER_BYTES_MAX = 32  # the head of an array and three numbers, each in its longest form
+_HEADER_BYTES_MAX = 32  # fits a msgpack array header and three integers of maximum size
 
 _Number: TypeAlias = Annotated[int, Meta(ge=0, le=INT_64_MAX)]
 
 
 class Kind(IntEnum):
-    HELLO = 1  # from a node: WELCOME, the reply
-    REQUEST = 2  # from a node: RESULTS, the reply
-    WATCH = 3  # from a node: WATCHED, the reply
-    CREDIT = 4  # from a node: EVENTS, which use up the credit
-    CANCEL = 5  # from a node: CANCELED
+    HELLO = 1  # also the code of the node's Welcome reply
+    REQUEST = 2  # also the code of the node's Results reply
+    WATCH = 3  # also the code of the node's Watched reply
+    CREDIT = 4  # also the code of the node's Events frames, which use up the credit
+    CANCEL = 5  # also the code of the node's Canceled frame
     PROGRESS = 6
     BACKUP = 7
     FETCH = 8
     ERROR = 9
-    CONFIRM = 10  # from a node: CONFIRMATION, the reply
-    PROVISIONAL = 11  # only from a node: the reply to a REQUEST at the level PROVISIONAL
+    CONFIRM = 10  # also the code of the node's Confirmation reply
+    PROVISIONAL = 11  # only nodes send this, in reply to a read with ReadLevel.PROVISIONAL
 
 
 class ErrorCode(StrEnum):
@@ -59,7 +59,7 @@ class ErrorCode(StrEnum):
 
 class ReadLevel(IntEnum):
     LINEARIZABLE = 0
-    PROVISIONAL = 1  # linearizable, but the leader may leave the confirmation to the client
+    PROVISIONAL = 1  # linearizable, but the client may have to confirm the leader with a quorum
     LOCAL = 2
 
 
@@ -81,7 +81,7 @@ class Hello(Frame, frozen=True):
 
     kind = Kind.HELLO
     cluster_id: int = 0  # 0 if any cluster will do
-    other_than: int | None = None  # a node id, or 0 if any leader will do
+    other_than: int | None = None  # wait for a leader other than this node ID; 0 for any leader
 
 
 class Request(Frame, frozen=True):
@@ -105,7 +105,7 @@ class TimelineId(NamedTuple):
     """Identifies the timeline of a store. A restore or a recovery keeps the `lineage`."""
 
     lineage: Unsigned
-    began_us: Unsigned  # since 1970; 0 for a store that was never restored
+    began_us: Unsigned  # Unix time at which the timeline began; 0 if the store was never restored
 
 
 NO_TIMELINE = TimelineId(0, 0)
@@ -117,10 +117,10 @@ class Welcome(Frame, frozen=True):
     node_id: int
     leader_id: int  # 0 if no leader is known
     members: tuple[MemberAddresses, ...]
-    timeline: TimelineId = NO_TIMELINE  # valid only without `refusal`
-    refusal: str = ""  # why the node serves only requests about members and alarms for now
+    timeline: TimelineId = NO_TIMELINE  # valid only if `refusal` is empty
+    refusal: str = ""  # if set, why the node currently serves only member and alarm requests
     request_limits: limits.RequestLimits = limits.DEFAULT_LIMITS
-    voters: tuple[int, ...] = ()  # only a hint which nodes to ask for confirmations
+    voters: tuple[int, ...] = ()  # a hint about which nodes can confirm a provisional read
 
 
 class Results(Frame, frozen=True):
@@ -128,7 +128,7 @@ class Results(Frame, frozen=True):
     term: Unsigned  # the node's term when it replied
     # A node that has applied the log up to this index has all that the results show.
     log_index: Unsigned
-    results: bytes  # from schema.encode_results
+    results: bytes  # encoded by schema.encode_results
 
 
 class Quorum(NamedTuple):
@@ -143,7 +143,7 @@ class ProvisionalResults(Frame, frozen=True):
     reply to Confirm frames that were sent after the call began (decision 0040)."""
 
     kind = Kind.PROVISIONAL
-    term: Unsigned  # these three fields are as in Results
+    term: Unsigned  # `term`, `log_index` and `results` mean the same as in Results
     log_index: Unsigned
     results: bytes
     quorums: Annotated[tuple[Quorum, ...], Meta(min_length=1)]
@@ -179,8 +179,8 @@ class WatchFlag(IntFlag):
     PREV_KV = 1
     NO_PUT = 2
     NO_DELETE = 4
-    PROGRESS = 8  # the client passes progress reports on to its user
-    CURRENT = 16  # a node that no longer gets the changes of its cluster ends or refuses the watch
+    PROGRESS = 8  # the client passes progress notifications on to the application
+    CURRENT = 16  # end or refuse the watch if the node no longer receives the cluster's changes
 
 
 ALL_FLAGS = sum(WatchFlag)
@@ -197,7 +197,7 @@ class WatchRequest(Frame, frozen=True):
 
 class Credit(Frame, frozen=True):
     kind = Kind.CREDIT
-    credit: _Number  # number of additional EVENTS frames
+    credit: _Number  # how many more Events frames the node may send
 
 
 class Cancel(Frame, frozen=True):
@@ -236,7 +236,8 @@ class Canceled(Frame, frozen=True):
 
 class BackupRequest(Frame, frozen=True):
     kind = Kind.BACKUP
-    user: Annotated[str, Meta(max_length=256)] = ""  # for whom a gateway asks; only for the log
+    # The user on whose behalf a gateway requests the backup. It is only logged.
+    user: Annotated[str, Meta(max_length=256)] = ""
 
 
 class Fetch(Frame, frozen=True):

@@ -17,8 +17,8 @@ from metastore.base.decoding import Unsigned
 from metastore.transport.protocol.operations import Operation, Rights
 from metastore.transport.protocol.results import Ok
 
-CHANGES_MAX = 16  # in one request
-TEXT_CHARACTERS_MAX = 300  # of an address, a name, or a list of URLs
+CHANGES_MAX = 16  # maximum number of membership changes in one request
+TEXT_CHARACTERS_MAX = 300  # maximum length of an address, a name, or a list of URLs
 PRIORITY_MAX = 1000
 
 
@@ -32,7 +32,7 @@ class Role(StrEnum):
 class MemberState(StrEnum):
     """The progress of a member towards its role."""
 
-    MEMBER = "member"  # has its role
+    MEMBER = "member"  # the member has reached its intended role
     JOINING = "joining"  # a learner that will vote once it has caught up
     AWAITED = "awaited"  # announced, but not part of the configuration yet
     LEAVING = "leaving"  # votes only in the old half of a joint configuration
@@ -93,7 +93,7 @@ class JoinRequest(_Change, frozen=True, tag=2):
     client_urls: _Text
     peer_urls: _Text
     version_max: Unsigned  # the highest cluster version that the node supports
-    bootstrap: tuple[Unsigned, Unsigned] | None  # of the store to which the node belongs
+    bootstrap: tuple[Unsigned, Unsigned] | None  # the BootstrapId of the node's store
 
 
 class Enrollment(_Change, frozen=True, tag=6):
@@ -105,8 +105,8 @@ class Enrollment(_Change, frozen=True, tag=6):
     status: _Text
     snapshot: _Text
     directory_id: Unsigned
-    position: Unsigned  # its id in the setting `members`, or 0
-    list_digest: Unsigned  # identifies the setting `members`; 0 if the node must only join
+    position: Unsigned  # the node's ID according to the setting `members`, or 0
+    list_digest: Unsigned  # a hash of the setting `members`; 0 if the node may only join a cluster
 
 
 class Probe(_Change, frozen=True, tag=7):
@@ -116,15 +116,15 @@ class Probe(_Change, frozen=True, tag=7):
     directory_id: Unsigned
     incarnation: Unsigned
     bootstrap: tuple[Unsigned, Unsigned]
-    list_digest: Unsigned  # identifies the setting `members`
+    list_digest: Unsigned  # a hash of the setting `members`
 
 
 class Relation(IntEnum):
     """The relation between the node that replies to a probe and the probe's sender."""
 
     SELF = 1
-    EMPTY = 2  # has no log
-    COPY = 3  # another process with the same data directory
+    EMPTY = 2  # the replying node has no log
+    COPY = 3  # the replying node is another process with the same directory ID
     SAME_STORE = 4
     OTHER_STORE = 5
 
@@ -132,10 +132,12 @@ class Relation(IntEnum):
 class ProbeReply(NamedTuple):
     relation: Relation
     node_id: Unsigned
-    peers: tuple[_Text, ...]  # the peer addresses of its members; empty without a leader
-    has_confirmed: bool  # whether its store has had the majority of the sender's `members`
-    began_us: Unsigned  # of its timeline
-    heard_ms: Unsigned | None  # since a peer with the sender's id last sent; None if long ago
+    peers: tuple[_Text, ...]  # peer addresses of the active members; empty without a leader
+    # True if the replying node has the same `members` setting as the sender, and a majority of
+    # those members has belonged to its store.
+    has_confirmed: bool
+    began_us: Unsigned  # when the replying node's timeline began
+    heard_ms: Unsigned | None  # time since a message from the sender's node ID; None if long ago
 
 
 class MemberUpdate(_Change, frozen=True, tag=5):
@@ -171,7 +173,7 @@ def addresses_in(change: AddressChange) -> tuple[str, str, str, str]:
 class MembersOk(Ok, frozen=True):
     leader_id: int
     cluster_id: int
-    index: int  # of the log entry that produced the list
+    index: int  # the index of the log entry that produced this member list
     members: tuple[MemberInfo, ...]
 
 
@@ -190,7 +192,7 @@ class MoveOk(Ok, frozen=True):
 
 class ReplicasOk(Ok, frozen=True):
     leader_id: int
-    index: int  # of the log entry at which the data were compared
+    index: int  # the log index at which the replicas were compared
     replicas: tuple[tuple[int, str, bytes], ...]  # (node id, verdict, digest)
 
 
@@ -225,7 +227,7 @@ class ChangeMembers(NodeOperation, frozen=True, tag=49):
 
 
 class MoveLeader(NodeOperation, frozen=True, tag=50):
-    node_id: Unsigned  # if it is 0, the leader chooses the next leader
+    node_id: Unsigned  # 0 lets the leader choose its successor
 
     result_type = MoveOk
 

@@ -55,7 +55,7 @@ from metastore.transport.protocol.operations import (
 from metastore.transport.protocol.results import Failure, Result, StoreOk, TxnOk
 from metastore.transport.protocol.rules import NESTING_MAX, OPERATIONS_MAX
 
-PROBLEM_CHARACTERS_MAX = 200  # of the reason in an error, which can quote a value
+PROBLEM_CHARACTERS_MAX = 200  # truncates the reason in an error, which can quote a large value
 
 StoreOperation: TypeAlias = DataOperation | AuthOperation | CallerHeader
 
@@ -235,7 +235,7 @@ def decode_client_request(
 ) -> Sequence[Operation]:
     """Does the same as `decode_request`, but also accepts one MemberOperation. Refuses a request
     whose transactions together have more than `txn_items_max` comparisons and operations."""
-    if len(data) > txn_items_max:  # each item has several bytes
+    if len(data) > txn_items_max:  # a shorter request cannot contain too many items
         _TxnItemCounter(data, txn_items_max).check()
     try:
         return decode_request(data)
@@ -276,7 +276,7 @@ class _TxnItemCounter:
         except MalformedRequest:
             raise
         except DECODE_ERRORS:
-            pass  # the decoder gets no further than this place, and names the problem
+            pass  # the real decoder will fail at the same place, with a better error
 
     def _read_list_header(self) -> int:
         length: int = self._reader.read_array_header()
@@ -406,7 +406,7 @@ def _name_problem(
 
 
 def _field_at(kind: type[Operation], position: int) -> str:
-    return kind.__struct_fields__[position - 1]  # the code comes before the fields
+    return kind.__struct_fields__[position - 1]  # position 0 holds the operation code
 
 
 def _read_head(reader: Unpacker, position: int) -> tuple[int | None, int]:

@@ -116,7 +116,8 @@ class SnapshotSender:
                 reason = STOPPED
             except Exception as error:  # the loop must be informed of every end of a transfer
                 reason = f"{type(error).__name__}: {error}"
-            self._busy_peers.discard(peer_id)  # first, because the next transfer may follow at once
+            # Must precede `on_done`, which may trigger the next transfer at once.
+            self._busy_peers.discard(peer_id)
             on_done(not reason, reason)
 
         thread = threading.Thread(target=run, name=f"snapshot-to-{peer_id}", daemon=True)
@@ -140,7 +141,8 @@ class SnapshotSender:
             curve=curve,
         )
         try:
-            with path.open("rb") as file:  # only once, because the next snapshot removes it
+            # Open the file only once, because a newer snapshot may delete it during the transfer.
+            with path.open("rb") as file:
                 size, digest = digest_of(file, self._stopping.is_set)
                 transfer_id = secrets.randbits(63)
                 offer = encode_offer(transfer_id, size, digest, meta)
