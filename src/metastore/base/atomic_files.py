@@ -66,7 +66,7 @@ def atomic_write(
         target.file.truncate()
         yield target.file
         target.file.flush()
-        target.file.seek(0)  # on macOS, the path shares this position
+        target.file.seek(0)  # on macOS, opening /dev/fd/N shares this file offset
         check(Path(f"/dev/fd/{target.file.fileno()}"))
         return
     with entry_of(target, follows_link=follows_link) as (directory, name):
@@ -103,7 +103,8 @@ def _new_file(directory: int, name: str) -> tuple[str, BinaryIO]:
     while True:
         temporary = f"{name}.{secrets.token_hex(4)}{UNFINISHED}"
         file = _open_in(directory, temporary, os.O_CREAT | os.O_EXCL)
-        with suppress(OSError):  # without locks in the file system, no process removes such files
+        # A file system without locks is safe, because no process then removes temporary files.
+        with suppress(OSError):
             file_locks.lock(file.fileno())
         if os.fstat(file.fileno()).st_nlink:
             return temporary, file

@@ -9,7 +9,7 @@ import re
 from datetime import UTC, datetime
 
 _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----(.*?)-----END", re.DOTALL)
-_VERSION, _UTC_TIME = 0xA0, 0x17  # tags of DER
+_VERSION, _UTC_TIME = 0xA0, 0x17  # ASN.1 DER tags
 
 
 def end_of_certificate(data: bytes) -> datetime:
@@ -34,7 +34,7 @@ def _items(data: bytes) -> list[tuple[int, bytes]]:
     items, at = [], 0
     while at < len(data):
         tag, size, at = data[at], data[at + 1], at + 2
-        if size & 0x80:  # the number of bytes that contain the size
+        if size & 0x80:  # long form: the low 7 bits give the number of length bytes
             end = at + (size & 0x7F)
             size, at = int.from_bytes(data[at:end]), end
         items.append((tag, data[at : at + size]))

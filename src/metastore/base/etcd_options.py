@@ -5,15 +5,16 @@ import re
 # Clients choose features by this number, and kubeadm refuses old ones. The gateway serves the API
 # of this release and of all earlier ones.
 ETCD_VERSION = "3.6.13"
-PROGRESS_MS = 600_000  # without events, until a watch that requested it reports its progress
+PROGRESS_MS = 600_000  # the interval of progress notifications for idle watches that request them
 TOKEN_TTL_S = 300
 BCRYPT_COST = 10
 BCRYPT_COST_MIN, BCRYPT_COST_MAX = 4, 31
 LEARNERS_MAX = 1
-CONNECTIONS_MAX = 10_000  # of one gateway
-STREAMS_MAX = 16_384  # open at a time per connection; etcd has no limit that matters in practice
-STREAMS_SETTING_MAX = 65_536  # a gateway serves no more calls on all connections together
-STATUS_HEADER = "Metastore-Status"  # of /version: the status socket of the node behind a gateway
+CONNECTIONS_MAX = 10_000  # the default connection limit of one gateway
+STREAMS_MAX = 16_384  # concurrent HTTP/2 streams per connection; etcd has practically no limit
+STREAMS_SETTING_MAX = 65_536  # the highest allowed setting; also a gateway's total limit on calls
+# The HTTP header in /version responses that gives the address of the node's status socket.
+STATUS_HEADER = "Metastore-Status"
 TLS_VERSIONS = ("TLS1.2", "TLS1.3")
 
 _VERSION = re.compile(r"3\.(0|[1-9][0-9]?)\.(0|[1-9][0-9]{0,3})")

@@ -10,7 +10,7 @@ import msgpack
 
 RUN_BYTES = 32 << 20  # total size of the items that are sorted in memory at a time
 ITEM_OVERHEAD_BYTES = 300  # memory of a small tuple and its elements, without their content
-RUNS_MAX = 768  # each sorted run is an open file; 24 GB in total
+RUNS_MAX = 768  # limits the open files, one per sorted run; enough to sort 24 GB
 _READ_BYTES = 64 << 10
 
 Item: TypeAlias = tuple[Any, ...]

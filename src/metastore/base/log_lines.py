@@ -13,11 +13,11 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, TextIO
 
-LINE_BYTES_MAX = 4096  # PIPE_BUF of Linux, where a line is therefore one write
+LINE_BYTES_MAX = 4096  # PIPE_BUF on Linux, so that each line is written atomically
 LEVELS = ("debug", "info", "warning", "error")
 FORMATS = ("console", "json")
-ADMINISTRATION_LOGGER = "metastore.administration"  # no `log_level` hides its lines
-_COLORS = {"debug": 34, "info": 32, "warning": 33, "error": 31}  # of ANSI terminals
+ADMINISTRATION_LOGGER = "metastore.administration"  # the audit log, which ignores `log_level`
+_COLORS = {"debug": 34, "info": 32, "warning": 33, "error": 31}  # ANSI color codes
 # All other attributes of a record come from `extra`.
 _STANDARD_ATTRIBUTES = {*vars(logging.makeLogRecord({})), "message", "asctime"}
 

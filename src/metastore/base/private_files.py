@@ -22,7 +22,7 @@ _UMASK = 0o077
 _UNCHANGED = -1  # the value with which subprocess.Popen leaves the umask unchanged
 
 _inherited_umask = _UNCHANGED
-_shared_mode = 0  # the permissions of the group and of others
+_shared_mode = 0  # the permission bits that new files grant to the group and to others
 
 
 def make_new_files_private() -> None:
@@ -76,8 +76,9 @@ def keep_mode(descriptor: int, replaced: Path) -> None:
         status = replaced.stat()
     except FileNotFoundError:
         return
-    mode = status.st_mode & 0o777  # never set-user-ID, because the file can get another owner
-    with suppress(OSError):  # before the mode, or another group could open the file meanwhile
+    mode = status.st_mode & 0o777  # drop the setuid bit, because the owner may change
+    # Set the group before the mode, or the wrong group could briefly open the file.
+    with suppress(OSError):
         os.fchown(descriptor, -1, status.st_gid)
     if os.fstat(descriptor).st_gid == status.st_gid:
         system.copy_acl(replaced, descriptor)

@@ -27,7 +27,9 @@ class _File:
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
-        self.duplicates: list[_File] = []  # closing them earlier would end the locks
+        # Other descriptors of the same file. They stay open, because closing any of them would
+        # release this process's locks.
+        self.duplicates: list[_File] = []
         self.identity = _identity(os.fstat(descriptor))
 
     def is_open(self) -> bool:
@@ -93,11 +95,12 @@ class RecordLocks:
         if (file := self._file) is None:
             return False
         before = self._lengths.get(start, 0)
-        self._lengths[start] = max(before, length)  # in case of an interruption
+        # Record the larger length first, so that an interruption leaves no untracked lock.
+        self._lengths[start] = max(before, length)
         try:
             if length:
                 fcntl.lockf(file.descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB, length, start)
-            if self._is_closed:  # by another thread, which may have missed this lock
+            if self._is_closed:  # `close` ran in another thread, and may have missed this lock
                 before, length = max(before, length), 0
             if before > length:
                 fcntl.lockf(file.descriptor, fcntl.LOCK_UN, before - length, start + length)

@@ -8,7 +8,7 @@ import os
 import socket
 from collections.abc import MutableMapping
 
-WATCHDOG_SHARE = 3  # messages per watchdog timeout, after which the service manager intervenes
+WATCHDOG_SHARE = 3  # the number of keep-alive messages sent per watchdog timeout
 SEND_S_MAX = 0.2  # a service manager that does not read must not block the process
 
 

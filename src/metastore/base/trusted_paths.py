@@ -19,7 +19,7 @@ from typing import BinaryIO, NamedTuple, TypeAlias
 
 from metastore.base import system
 
-LINKS_MAX = 40  # in one path, as on Linux
+LINKS_MAX = 40  # maximum number of symbolic links in one path, as on Linux
 _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
 FilePath: TypeAlias = str | os.PathLike[str]
@@ -175,7 +175,9 @@ class _Walk:
         """Opens a name in the current directory, or the file that a trusted link names."""
         follows_link = not flags & (os.O_NOFOLLOW | os.O_EXCL)
         while follows_link and (link := self.trusted_link_or_none(name)):
-            if link.is_from_kernel:  # its target can be a pipe, or be in another container
+            # Let the kernel follow its own link, which can lead to a pipe or into another
+            # container.
+            if link.is_from_kernel:
                 return os.open(name, flags, mode, dir_fd=self.directory)
             name = self.follow(link)
         return os.open(name, flags | os.O_NOFOLLOW, mode, dir_fd=self.directory)
