@@ -113,7 +113,8 @@ def is_damage(error: BaseException) -> bool:
     permissions, a failing disk, a full temporary folder, too little memory, or a later release."""
     if isinstance(error, FromLaterRelease):
         return False
-    if isinstance(error.__context__, MemoryError):  # the engines also report this as damage
+    # Check the context, because the engines report a MemoryError as damaged storage.
+    if isinstance(error.__context__, MemoryError):
         return False
     return isinstance(error, StorageDamaged | DataDirectoryForeign | FileNotFoundError)
 

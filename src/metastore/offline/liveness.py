@@ -20,7 +20,7 @@ from metastore.transport.protocol.envelope import Welcome
 from metastore.transport.request_client import connect_to_node
 from metastore.transport.sockets import Socket
 
-TIMEOUT_S = 1.0  # for all greetings together, and once more for all connection attempts
+TIMEOUT_S = 1.0  # applies once to all HELLO requests, and once more to all connection attempts
 
 
 class Liveness(Enum):

@@ -140,7 +140,7 @@ def _fill(
         largest_bytes = write_new_timeline(reader, restored, Files(), start)
     with opened_engine(directory.path, directory.identity) as (store, log):
         install_state(store, log, start.meta, restored)
-        if store.has_tokens:  # only a cluster with a secret has them
+        if store.has_tokens:  # only a cluster with a secret has tokens
             directory.identity = replace(directory.identity, has_secret=True)
         return Restored(
             start.meta,

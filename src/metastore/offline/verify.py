@@ -49,7 +49,7 @@ class Integrity(Enum):
     """The result of a check, from best to worst."""
 
     SOUND = "sound"
-    WARNING = "warning"  # a start can handle it, but the operator should look at it
+    WARNING = "warning"  # the node can start, but the operator should investigate
     UNREAD = "unread"  # the part could not be read, so its state is unknown
     NEWER = "newer"  # a later release wrote the part, and only such a release can verify it
     DAMAGED = "damaged"
@@ -58,7 +58,7 @@ class Integrity(Enum):
 class CheckedPart(NamedTuple):
     verdict: Integrity
     part: str  # "identity", "log", ...
-    sentence: str  # with the file and the byte or index if something is wrong
+    sentence: str  # describes the result; for a problem, names the file and the offset or index
 
 
 def verify_directory(

@@ -54,7 +54,7 @@ _META.add(buckets.SCHEDULED_COMPACT)
 
 class Adopted(NamedTuple):
     header: SnapshotHeader
-    keys_without_lease: int  # keys whose lease is not in the file, for example because it had ended
+    keys_without_lease: int  # the number of keys whose lease is missing from the etcd snapshot
 
 
 def adopt_snapshot(snapshot: Path, target: Path, progress: Progress) -> Adopted:

@@ -31,14 +31,14 @@ from metastore.base.trusted_paths import open_path, open_to_read
 from metastore.engines.contract import StorageDamaged
 from metastore.offline.contents import Progress
 
-PAGE_BYTES = 4096  # of files that MetaStore writes
-PAGE_SIZES = [1 << bits for bits in range(9, 17)]  # of files that MetaStore can read
+PAGE_BYTES = 4096  # the page size of files that MetaStore writes
+PAGE_SIZES = [1 << bits for bits in range(9, 17)]  # the page sizes that MetaStore can read
 PAGE_BYTES_MAX = PAGE_SIZES[-1]
 MAGIC = 0xED0CDAED
 VERSION = 2
 BRANCH, LEAF, META, FREELIST = 0x01, 0x02, 0x04, 0x10
 BUCKET_FLAG = 0x01
-INLINE_BYTES_MAX = PAGE_BYTES // 4  # the limit of bbolt for a bucket inside a value
+INLINE_BYTES_MAX = PAGE_BYTES // 4  # bbolt's size limit for an inline bucket
 
 PAGE_HEADER = Struct("<QHHI")
 LEAF_ELEMENT = Struct("<IIII")
@@ -101,18 +101,19 @@ def decode_meta_or_none(data: bytes) -> Meta | None:
     return Meta(page_bytes, root, freelist, page_count, transaction)
 
 
-DEPTH_MAX = 32  # the levels of a tree; real trees have 2 to 5
-PAGE_RUN_BYTES_MAX = 256 << 20  # a page with its overflow pages; those of etcd have 1.5 or 2 MiB
+DEPTH_MAX = 32  # maximum depth of a B+ tree; real trees have 2 to 5 levels
+# Maximum size of a page with its overflow pages. In etcd's files, they reach 1.5 or 2 MiB.
+PAGE_RUN_BYTES_MAX = 256 << 20
 BUCKETS_MAX = 256  # etcd has about 12
 _META_PAGES = 2
 _INLINE = -1
 
 
 class _Element(NamedTuple):
-    flags: int  # only for a leaf
-    page: int  # only for a branch
+    flags: int  # used only in leaf pages
+    page: int  # used only in branch pages
     key: bytes
-    value: bytes  # only for a leaf
+    value: bytes  # used only in leaf pages
 
 
 class BoltReader:
@@ -284,7 +285,7 @@ class BoltReader:
 
 
 _FREELIST_PAGE = 2
-_FIRST_PAGE = 3  # after two meta pages and the list of free ones
+_FIRST_PAGE = 3  # data starts after the two meta pages and the freelist page
 _CONTENT_BYTES_MAX = PAGE_BYTES - PAGE_HEADER.size
 
 
@@ -439,7 +440,8 @@ class _Branches:
 # An etcd snapshot is a bbolt database, followed by its SHA-256.
 
 HASH_BYTES = 32
-_BLOCK_BYTES = 512  # the size of a database is a multiple of this; etcdctl detects the hash by it
+# A database's size is a multiple of this, which is how etcdctl detects an appended hash.
+_BLOCK_BYTES = 512
 _READ_BYTES = 1 << 20
 
 
