@@ -11,8 +11,8 @@ from metastore.health.statuses import Statuses, is_on
 from metastore.transport.protocol.detailed_status import DetailedStatus, StatusOrError
 from metastore.transport.protocol.operations import Alarm
 
-SHOWN_MAX = 3  # findings in the summary
-NO_LEADER = "RAFT NO LEADER"  # the text of etcd
+SHOWN_MAX = 3  # maximum number of findings in the summary
+NO_LEADER = "RAFT NO LEADER"  # the same text that etcd reports
 ALL_ALARMS = tuple(alarm.name for alarm in Alarm)
 _OF_ALARMS = (rules.store_full.__name__, rules.replicas_differ.__name__)
 
@@ -25,8 +25,8 @@ class Health(Enum):
 
 class Verdict(NamedTuple):
     health: Health
-    findings: tuple[Finding, ...]  # the worst ones first
-    summary: str  # one line that begins with the health
+    findings: tuple[Finding, ...]  # sorted with the most severe first
+    summary: str  # one line, such as "needs attention: ..."
 
     @classmethod
     def of(cls, findings: Iterable[Finding], praise: str = "") -> "Verdict":
