@@ -184,7 +184,8 @@ OF_NODES = (
     ),
 )
 
-_QUEUE = ("queue_namespace", "queue")  # in Kubernetes, Prometheus sets the label `namespace`
+# Not "namespace", a label that Prometheus itself sets in Kubernetes.
+_QUEUE = ("queue_namespace", "queue")
 OF_QUEUES = (
     Description(
         "metastore_queue_messages",

@@ -14,7 +14,7 @@ from metastore.activity.queue_listing import QueueInfo, read_queues
 from metastore.activity.queues import Counts
 from metastore.activity.reader import Reader
 
-QUEUES_MAX = 100  # each has six series
+QUEUES_MAX = 100  # limits the cardinality, because each queue adds six time series
 LABEL_BYTES_MAX = 200
 
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 SPAN_S = 3600
-STEP_S = 5  # between two samples
+STEP_S = 5  # the time between two samples
 
 
 class Sample(NamedTuple):
