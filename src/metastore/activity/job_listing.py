@@ -34,8 +34,8 @@ JobKind: TypeAlias = Literal["every", "once"]
 JobState: TypeAlias = Literal["running", "idle", "paused", "stopped", "done"]
 
 FOLDER_OF: dict[JobKind, bytes] = {"every": EVERY, "once": ONCE}
-ONCE_KEYS_MAX = 1000  # an application can leave any number of finished records
-PARTICIPANTS_MAX = 1000  # of one job
+ONCE_KEYS_MAX = 1000  # bounds the listing, because finished `once` jobs can pile up without limit
+PARTICIPANTS_MAX = 1000  # maximum number of processes that are listed for one job
 HOST_CHARACTERS_MAX = 255
 RECENT_KEYS_MAX = 100
 
@@ -210,7 +210,7 @@ def _info(
     current, last, since_ms = record.current, record.last, 0
     if participants and participants[0].create_revision == record.writer:
         since_ms = record.leading_since_ms or (current.started_ms if current else 0)
-    elif current is not None:  # the process of this run has gone
+    elif current is not None:  # the process that started this run is gone
         last = structs.replace(current, outcome=INTERRUPTED)
         current = None
     return JobInfo(

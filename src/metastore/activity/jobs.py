@@ -53,16 +53,16 @@ class Stored(msgspec.Struct, frozen=True, kw_only=True):
 class Run(Stored, frozen=True, kw_only=True):
     """One call of the function of a job."""
 
-    number: int  # counts all runs of the job from 1
+    number: int  # the run's number among all runs of the job, starting at 1
     tick_ms: int
-    attempt: int  # counts the runs of its tick from 1
+    attempt: int  # the attempt number for this scheduled time, starting at 1
     host: str
     pid: int
     started_ms: int
     late_after_ms: int | None = None  # a run that takes longer probably hangs
     duration_ms: int | None = None
     outcome: str = RUNNING
-    error: str = ""  # why it has failed or was interrupted
+    error: str = ""  # why the run failed or was interrupted
     traceback: str = ""
 
     def is_same(self, other: "Run | None") -> bool:
@@ -76,19 +76,19 @@ class Record(Stored, frozen=True, kw_only=True):
 
     # The create revision of the participant key of the process that leads, or has led last.
     writer: int
-    function: str = ""  # its module and qualified name
+    function: str = ""  # the function's module and qualified name
     runs_count: int = 0
     failures_count: int = 0
-    consecutive_failures: int = 0  # since the last run that has succeeded
-    current: Run | None = None  # has begun, and has no result yet
+    consecutive_failures: int = 0  # reset by a successful run
+    current: Run | None = None  # the run that has started and has no result yet
     last: Run | None = None  # the last run with a result, without its traceback
     # The other fields are for `every`.
     schedule: str = ""
     leading_since_ms: int = 0
-    last_tick_ms: int = 0  # the last tick of the schedule that has begun
+    last_tick_ms: int = 0  # the latest scheduled time for which a run has started
     next_tick_ms: int = 0
-    resumed_ms: int = 0  # the end of a pause, until the leader has skipped the ticks before it
-    settled_tick_ms: int = 0  # a run of this tick has succeeded or failed
+    resumed_ms: int = 0  # when the job was resumed; reset to 0 once the missed ticks are skipped
+    settled_tick_ms: int = 0  # the latest scheduled time whose run has succeeded or failed
     usual_ms: int = 0  # the duration of the last run that has succeeded
     is_paused: bool = False
     is_requested: bool = False  # a run requested with `run_now` has not started yet
@@ -157,7 +157,7 @@ def _ticks_of(*runs: Run | None) -> list[int]:
 
 def _set_unknown_aside(kind: type[Stored], fields: object) -> object:
     if isinstance(fields, int) and fields.bit_length() > 64:
-        raise ValueError("a number is too large")  # Python refuses to print the largest ones
+        raise ValueError("a number is too large")  # Python refuses to format huge integers
     if not isinstance(fields, dict):
         return fields
     names = set(kind.__struct_fields__) - {"unknown"}

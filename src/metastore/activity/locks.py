@@ -93,7 +93,7 @@ async def read_locks_below(
         locks.append(lock)
         await reader.pause()
     locks.sort(key=_order)
-    if has_more and items:  # the holder of a lock that was read only in part may be missing
+    if has_more and items:  # drop the last lock, whose holder may be among the unread keys
         locks = [lock for lock in locks if not items[-1].key.startswith(lock.prefix)]
     return locks, len(items), has_more
 

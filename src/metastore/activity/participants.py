@@ -17,7 +17,7 @@ from metastore.activity.reader import Item
 # The part of a participant key after the name. A lease ID has at most 16 digits.
 SUFFIX = re.compile(rb"([0-9a-f]{0,16})(?:-[0-9a-f]{0,16}(?:@[^/]*)?)?")
 _LABEL = re.compile(rb"@([a-z]+)([0-9]{0,19}),([^/,]*),([0-9]{1,10}),([0-9]{1,14})\Z")
-_LABEL_BYTES_MAX = 512  # a host name has at most 255
+_LABEL_BYTES_MAX = 512  # enough for the longest host name (255 bytes) and the other fields
 _NOT_IN_HOST = re.compile(r"[^\w.-]", re.ASCII)
 
 
@@ -29,7 +29,7 @@ class Label(NamedTuple):
     capacity: int  # how many participants can be holders at a time
     host: str
     pid: int
-    since_ms: int  # since 1970, by the clock of the host
+    since_ms: int  # Unix time, according to the participant's clock
 
     def encode(self) -> bytes:
         capacity = "" if self.capacity == 1 else self.capacity

@@ -40,10 +40,12 @@ from metastore.transport.protocol.queue_keys import (
 QUEUES = b"_queues/"
 NAME_END = b"/#"
 CONSUMERS = b"consumers/"
-FAILING_KEY = b"failing"  # see reports.py
-RETRYING_KEY = b"retrying"  # see reports.py
-ATTEMPTS_USUAL = 9  # with the default backoff, the next attempt comes 17 minutes after the first
-CONSUMER_ROLE = "consumer"  # in the Label of a consumer
+FAILING_KEY = b"failing"  # reports consecutive failures in the queue; see reports.py
+RETRYING_KEY = b"retrying"  # reports a message with unusually many attempts; see reports.py
+# A message with more attempts is reported. With the default backoff, that happens 17 minutes after
+# its first attempt.
+ATTEMPTS_USUAL = 9
+CONSUMER_ROLE = "consumer"  # the value of Label.role in a consumer's key
 REASONS_KEPT = 50
 TRACEBACKS_KEPT = 3
 SHORT_REASON_CHARACTERS = 70
@@ -78,11 +80,11 @@ class AttemptRecord(Stored, frozen=True, kw_only=True):
 
     attempts: int = 0
     interruptions: int = 0  # the attempts whose worker has ended without a result
-    no_result: bool = False  # whether the last attempt was one of these
-    rejections: int = 0  # the attempts that count towards the delivery limit of prefetcher.py
-    failures: tuple[FailedAttempt, ...] = ()  # the last ones, oldest first
-    postponements: int = 0  # by RetryAfter; they are neither attempts nor failures
-    postponed_reason: str = ""  # until the next failure
+    no_result: bool = False  # True if the last attempt was interrupted
+    rejections: int = 0  # how often a consumer rejected the message; too many make a dead letter
+    failures: tuple[FailedAttempt, ...] = ()  # the most recent failures, oldest first
+    postponements: int = 0  # how often RetryAfter was raised; not counted as attempts or failures
+    postponed_reason: str = ""  # why the message was last postponed; cleared by the next failure
 
     @property
     def reason(self) -> str:
@@ -148,16 +150,16 @@ def _short(reason: str) -> str:
 class ConsumerRecord(Stored, frozen=True, kw_only=True):
     """The value of the key of a consumer."""
 
-    function: str  # its module and qualified name
+    function: str  # the function's module and qualified name
     late_after_s: int  # a message that the consumer keeps for longer probably hangs
-    limit: int | None = None  # of the queue, as this consumer was given it
+    limit: int | None = None  # the queue's concurrency limit, as configured in this consumer
 
 
 class Counts(NamedTuple):
     """The numbers of the messages of a queue. Each message is in one of them."""
 
     ready: int  # due, and waiting for a worker
-    delayed: int  # not due yet, which includes those that wait for a retry
+    delayed: int  # not due yet, including messages that wait for a retry
     taken: int
     dead: int
 

@@ -19,8 +19,9 @@ from metastore.activity.participants import utc_time
 from metastore.activity.reader import Item
 
 FAILING, CLOCK = b"#failing", b"#clock"
-LAST_RUNS = "#last-runs"  # the key of a scheduler's run times, in the namespace of its election
-AHEAD_S = 60  # a last run that lies less far in the future is explained by clocks that differ
+# The key, in its election's namespace, under which a scheduler stores its last run times.
+LAST_RUNS = "#last-runs"
+AHEAD_S = 60  # a last run up to this far in the future is attributed to clock skew
 TEXT_CHARACTERS_MAX = 200
 
 
@@ -30,7 +31,7 @@ class FailureReport(Stored, frozen=True, kw_only=True):
     host: str
     pid: int
     error: str
-    count: int = 0  # 0 if the version of the key counts the failures
+    count: int = 0  # the number of failures, or 0 if the key's version holds that number
 
 
 class ClockReport(Stored, frozen=True, kw_only=True):

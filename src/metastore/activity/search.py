@@ -16,9 +16,9 @@ from metastore.activity.reader import Reader, first_keys
 from metastore.transport.protocol.operations import prefix_end
 
 PAGE_KEYS = 100
-READS_MAX = 400  # so a store with some 10,000 keys is searched completely
+READS_MAX = 400  # enough to search a store with some 10,000 keys completely
 READS_AT_ONCE = 20
-SHARE = 8  # a folder gets this many reads for each read of one of its subfolders
+SHARE = 8  # a key prefix gets this many reads for each read of a prefix nested in it
 NAMESPACES_MAX = 1000
 _NO_END = b"\0"
 _LOCK_FOLDERS = tuple(PREFIX_OF_KIND[kind] for kind in (*BLOCKING_KINDS, "election"))
@@ -41,7 +41,7 @@ class _Part(NamedTuple):
     """The keys of a folder from `start` on. The part with the lowest rank is read next."""
 
     rank: int
-    step: int  # by which each read raises the rank
+    step: int  # each read adds this amount to `rank`
     folder: bytes
     start: bytes
 
@@ -86,7 +86,8 @@ def _folder_span_or_none(key: bytes, start: int) -> tuple[int, int] | None:
 def _rest_of(part: _Part, last: bytes, prefix_bytes: int) -> list[_Part]:
     """Divides the keys of a part that follow the key `last`."""
     rank, step, folder, _ = part
-    if span := _folder_span_or_none(last, prefix_bytes):  # skips the messages and the records
+    # Skip the other jobs or queues of this namespace, because one key is enough to find it.
+    if span := _folder_span_or_none(last, prefix_bytes):
         inner, after = [], prefix_end(last[: span[1]])
     elif separator := _SEPARATOR.search(last, len(folder)):
         subfolder = last[: separator.end()]

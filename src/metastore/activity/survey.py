@@ -12,12 +12,13 @@ from metastore.activity.reader import Reader
 from metastore.activity.search import Namespaces
 
 # The limits of one survey, for all namespaces together
-EVERY_KEYS_MAX = 50_000  # each job has one key, and one more for each of its processes
+EVERY_KEYS_MAX = 50_000  # a periodic job has one key, plus one for each of its processes
 ONCE_JOBS_MAX = 5 * ONCE_KEYS_MAX
 QUEUES_MAX = 1000
 LOCK_KEYS_MAX = 20_000
-LOCK_KEYS_PER_FOLDER_MAX = 5000  # limits the work between two pauses
-ONCE_KEYS_MIN = 20  # of each further namespace
+LOCK_KEYS_PER_FOLDER_MAX = 5000  # limits how many keys are processed without a pause
+# The number of `once` job keys that each namespace may read even if the survey's total is used up.
+ONCE_KEYS_MIN = 20
 
 
 @dataclass(frozen=True, slots=True)
