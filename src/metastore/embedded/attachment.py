@@ -48,13 +48,13 @@ from metastore.embedded.user_machine import (
 )
 from metastore.health.releases import judge_release
 
-START_S_MAX = 60.0  # that a process waits for a node that shows no progress
-START_LOCK_S_MAX = 2.0  # that a process waits while another one starts a node
-POLL_INTERVAL_S = 0.005  # during this wait
-SHARED_ATTEMPTS_MAX = 3  # after these attempts, a process no longer relies on the starts of others
-FORK_S_MAX = 0.1  # that the first connection of a forked process waits for its link
-RESTART_S_MIN = 1.0  # between two starts of a node that fails again and again
-RESTART_S_MAX = 30.0  # the same, while no call waits for the node
+START_S_MAX = 60.0  # how long a process waits for a node that shows no progress
+START_LOCK_S_MAX = 2.0  # how long a process waits while another process starts a node
+POLL_INTERVAL_S = 0.005  # how often a waiting process retries the start lock
+SHARED_ATTEMPTS_MAX = 3  # after this many attempts, a process starts the node itself
+FORK_S_MAX = 0.1  # how long a forked process's first connection waits to attach to the node
+RESTART_S_MIN = 1.0  # the minimum interval between restarts of a node that keeps failing
+RESTART_S_MAX = 30.0  # the interval between restarts while no call is waiting for the node
 LAUNCHER = "metastore.embedded.launcher"
 # PYTHONPATH could not carry a directory with a colon in its name.
 _LAUNCH = (
@@ -77,8 +77,8 @@ class Attachment(ForkAware):
     defaults to START_S_MAX. `notify` gets a line for the user if loading takes long.
     """
 
-    address: str  # "" if the node has none; it can have another one after a restart
-    secret_file: str  # "" if the node has none
+    address: str  # the node's network address, or ""; it can change when the node restarts
+    secret_file: str  # "" if the node has no secret
 
     def __init__(
         self,
@@ -90,7 +90,9 @@ class Attachment(ForkAware):
         notify: Callable[[str], None] = LOG.warning,
     ) -> None:
         super().__init__()
-        self.folder = folder.resolve()  # the path can lead through a release that will be deleted
+        # Resolve symlinks now, because the path may pass through a deployment's release directory
+        # that is deleted later.
+        self.folder = folder.resolve()
         self._is_closed = False
         # Resolved now, because the working directory can change or be deleted before a restart.
         self._launcher = Launcher(self.folder, wait_s or START_S_MAX)
@@ -99,7 +101,7 @@ class Attachment(ForkAware):
         try:
             while self.machine.state not in SETTLED:
                 self._step(self._process_id, is_opening=True)
-                if os.getpid() != self._process_id:  # a fork has copied this greenlet
+                if os.getpid() != self._process_id:  # this greenlet now runs in a forked child
                     abandon(self._link)
                     self._process_id = os.getpid()
                     self._reset(settings, {})
@@ -117,17 +119,18 @@ class Attachment(ForkAware):
         self.machine = UserMachine(
             node, __version__, self._may_replace, judge_release, _has_host, count_starts, start
         )
-        self._lock = threading.RLock()  # reentrant, for `close` in a signal handler
+        self._lock = threading.RLock()  # reentrant, because a signal handler may call `close`
         self._link: socket.socket | None = None
-        self._leases: WeakSet[LeaseState] = WeakSet()  # they would keep the client in memory
+        # Weak references, because the leases would otherwise keep the client alive.
+        self._leases: WeakSet[LeaseState] = WeakSet()
         self._restart_at = 0.0
         self._has_settled = threading.Event()
         self._is_needed = threading.Event()
-        self._driver = threading.Lock()  # held for good by the thread that drives the machine
+        self._driver = threading.Lock()  # held permanently by the thread that runs `machine`
         self._reset_in = os.getpid()
 
     def _restart(self) -> None:
-        if self._reset_in != os.getpid():  # an interrupted call is repeated
+        if self._reset_in != os.getpid():  # reset only once, even if an interrupted call is retried
             abandon(self._link)
             self._reset({}, self.machine.start.known)
         self._keep_attached()
@@ -168,7 +171,7 @@ class Attachment(ForkAware):
         if os.getpid() == self._process_id:
             self._is_needed.set()
             if (link := self._link) is not None:
-                with suppress(OSError):  # also ends the copies that forked processes have
+                with suppress(OSError):  # unlike close, shutdown also disconnects forked children
                     link.shutdown(socket.SHUT_RDWR)
 
     def _keep_attached(self) -> None:
@@ -206,7 +209,8 @@ class Attachment(ForkAware):
             return False
         if isinstance(error, OSError):
             return error.errno is None
-        return self.machine.state not in WAITING  # which can receive a malformed message
+        # In the WAITING states, a malformed message from the node can cause such an error.
+        return self.machine.state not in WAITING
 
     def _handle(self, outcome: Outcome, process_id: int) -> str:
         if not self._continues(process_id):
@@ -245,7 +249,7 @@ class Attachment(ForkAware):
                 self._is_needed.wait(RESTART_S_MAX)
                 self._is_needed.clear()
             case State.REFUSED:
-                with self._lock:  # the store of this folder protects nothing any more
+                with self._lock:  # the cluster has refused this node, so the leases are void
                     for lease in self._leases:
                         lease.lose(self.machine.problem())
                 if os.path.exists(self.folder / files.REFUSAL):
@@ -321,7 +325,8 @@ def _exits_every_time(folder: Path) -> NodeStopped:
 
 
 def _has_host(host: str) -> bool:
-    from metastore.node.settings.this_machine import is_this_machine  # rarely needed
+    # Imported here, because it is rarely needed.
+    from metastore.node.settings.this_machine import is_this_machine
 
     return is_this_machine(host)
 
@@ -340,7 +345,7 @@ def _start_lock(folder: Path) -> Iterator[bool]:
                 time.sleep(POLL_INTERVAL_S)
             stack.callback(file_locks.unlock, descriptor)
         except OSError as error:  # the folder is new, or its file system has no locks
-            if error.errno is None:  # from a signal handler
+            if error.errno is None:  # an error without errno was raised by a signal handler
                 raise
         yield has_waited and time.monotonic() < deadline
 
@@ -350,8 +355,8 @@ class Launcher:
 
     def __init__(self, folder: Path, wait_s: float) -> None:
         self.folder = folder
-        self.wait_s = wait_s  # for an answer of a node
-        self._owner: int | None = None  # of the folder, when it was last checked
+        self.wait_s = wait_s  # how long to wait for a node's reply
+        self._owner: int | None = None  # the user ID of the folder's owner at the last check
         self._python = _python()
         self._import_path = [os.path.abspath(one) for one in sys.path if isinstance(one, str)]
 
@@ -374,7 +379,8 @@ class Launcher:
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.PIPE,
-            start_new_session=True,  # Ctrl-C is for the program, which may still need the node
+            # Keep Ctrl-C from the node, which the application may still need while it exits.
+            start_new_session=True,
             **user,
         )
         try:
@@ -387,7 +393,7 @@ class Launcher:
         try:
             if isinstance(failure := messages.decode_or_none(last_line), Failed):
                 return failure
-        except messages.LaterRelease:  # the installation was upgraded under this process
+        except messages.LaterRelease:  # MetaStore was upgraded while this process was running
             raise
         except ValueError:
             pass

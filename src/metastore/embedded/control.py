@@ -47,8 +47,10 @@ from metastore.transport.status_socket import StatusServer
 
 LOG = logging.getLogger("metastore.folder")
 LOG_BYTES_MAX = 5 << 20
-POLL_INTERVAL_S = 1.0  # between two looks at the files of the folder
-CLOSED_USERS_MAX = 256  # whose processes are still watched; the leases of older ones must expire
+POLL_INTERVAL_S = 1.0  # how often the folder's files are checked
+# Maximum number of disconnected processes that are still watched for their exit. The leases of
+# older ones are left to expire.
+CLOSED_USERS_MAX = 256
 
 
 @dataclass(eq=False, slots=True)
@@ -92,12 +94,14 @@ class Control:
         share_new_files(self._access.mode)
         # The folder can have changed since the launcher or a former node created the socket.
         self._is_outdated = not self._access.fits_socket(files.SOCKET)
-        self._silent: dict[socket.socket, float] = {}  # new links and their deadlines, oldest first
+        # Connections that have sent nothing yet, with their deadlines, oldest first.
+        self._silent: dict[socket.socket, float] = {}
         self._selector = selectors.DefaultSelector()
-        self._lock = threading.Lock()  # between the thread and `close`
+        self._lock = threading.Lock()  # synchronizes the control thread with `close`
         self._is_closed = False
         self._users: set[FolderUser] = set()
-        self._closed: dict[FolderUser, None] = {}  # with leases and a living process, oldest first
+        # Disconnected processes that are still alive and have leases, oldest first.
+        self._closed: dict[FolderUser, None] = {}
         self._status: StatusServer | None = None
 
     def serve(self, started: files.LastStart, missing_host: str, board: StatusBoard) -> None:
@@ -160,7 +164,7 @@ class Control:
         elif is_displaced(self._folder):
             # Otherwise, old users would keep this store, while new ones get the other.
             self._stop(f"{self._folder} was replaced by another store")
-        elif os.path.exists(f"{files.DATA}/{IDENTITY_FILE}"):  # not while it is being deleted
+        elif os.path.exists(f"{files.DATA}/{IDENTITY_FILE}"):  # skip a folder that is being deleted
             with suppress(OSError):
                 self._repair_files()
             with suppress(OSError):
@@ -173,7 +177,9 @@ class Control:
             LOG.info("the folder's permissions have changed")
             self._access, self._is_outdated = access, True
             share_new_files(access.mode)
-        if self._is_outdated or access.is_shared:  # RocksDB lets only the owner write its new files
+        # RocksDB creates files that only their owner can write, so a shared folder needs this at
+        # every check.
+        if self._is_outdated or access.is_shared:
             files.correct_modes(Path())
         if self._is_outdated or not links.has_one_name(Path(files.SOCKET)):
             with links.listen(files.SOCKET, access) as new:
@@ -206,7 +212,7 @@ class Control:
     def _accept(self) -> None:
         try:
             link = self._listener.accept()[0]
-        except OSError:  # the user has gone, or no descriptor is free
+        except OSError:  # the client has disconnected, or no file descriptor is free
             time.sleep(0.01)
             return
         link.setblocking(False)
@@ -239,7 +245,7 @@ class Control:
                 link.close()
                 return
             user = FolderUser(link, links.Reader(link), peer_process_id(link), watch_peer_end(link))
-        except OSError:  # the process is silent, or has ended already
+        except OSError:  # the process has sent nothing, or has already exited
             link.close()
             return
         self._users.add(user)

@@ -19,19 +19,19 @@ from metastore.embedded.messages import LaterRelease, json_or_none
 from metastore.embedded.permissions import Access
 from metastore.transport.addresses import FOLDER_ALIVE, FOLDER_SOCKET, FOLDER_STATUS
 
-FOLDER_FORMAT_VERSION = 1  # of LAST_START and REFUSAL, and of the layout of the folder
+FOLDER_FORMAT_VERSION = 1  # covers the folder's layout and the files LAST_START and REFUSAL
 
 SOCKET, STATUS = FOLDER_SOCKET, FOLDER_STATUS
 # Users lock ranges of this empty file. Their processes must open it only with base/record_locks.py.
 ALIVE = FOLDER_ALIVE
 DATA = "node"  # the data directory
-REFUSAL = "node/refused.json"  # in the data directory, so that it ends with the refused data
-SECRET = "secret"  # only with a network address, and unless the settings name another file
+REFUSAL = "node/refused.json"  # inside the data directory, so deleting the data clears the refusal
+SECRET = "secret"  # the default secret file; exists only if the node has a network address
 LAST_START = "last-start.json"
 LOG, OLD_LOG = "node.log", "node.log.1"
 IGNORE = ".gitignore"
-LOADING = "loading"  # see progress.py
-STORED = (DATA, LAST_START, LOG, OLD_LOG, IGNORE, ALIVE)  # without the secret and transient files
+LOADING = "loading"  # shows that the node is loading its data; see progress.py
+STORED = (DATA, LAST_START, LOG, OLD_LOG, IGNORE, ALIVE)  # excludes the secret and transient files
 READ_BYTES_MAX = 1 << 20
 
 T = TypeVar("T")

@@ -49,7 +49,7 @@ from metastore.transport.local_socket import LocalClients
 _ADDRESSING = ("members", "address", "listen", "join")
 _PLACING = (*_ADDRESSING, "config")
 _OF_CLUSTER = ("members", "join", "config")
-_OF_DATA = {"cluster_id", "node_id"}  # they must match the data, which `restore` creates
+_OF_DATA = {"cluster_id", "node_id"}  # settings that must match the data that `restore` creates
 
 
 class StillRefused(Exception):
@@ -79,7 +79,7 @@ class Host:
     ) -> None:
         self._folder, self._machine, self._lock, self._listener = folder, machine, lock, listener
         self._progress = progress
-        self._control: Control | None = None  # until the node has loaded its data
+        self._control: Control | None = None  # None until the node has loaded its data
 
     def run(self) -> tuple[Failed | None, list[socket.socket]]:
         """Runs the node until it stops. Returns its failure, and the links of its users."""
@@ -103,7 +103,8 @@ class Host:
         if self._machine.state is State.STARTING or not is_refusal:
             return None
         failure, placing, node = None, _only(_PLACING, self._given), self._loop.node
-        with suppress(OSError):  # the cluster then refuses the next start, too
+        # If the refusal cannot be recorded, the cluster simply refuses the next start again.
+        with suppress(OSError):
             if isinstance(error, FINAL_REFUSALS):
                 text = (
                     f"{error}. The data_dir is `{files.DATA}` in this folder. To retry with the "
@@ -213,7 +214,7 @@ def _merged(last: files.LastStart, start: Start) -> dict[str, str]:
     """Returns the settings for this start. Empty values stay, as a record of a deliberate reset."""
     remembered, engine = last.settings, stored_engine(Path(files.DATA))
     if engine == "memory" and remembered.get("engine") == "rocksdb":
-        remembered = remembered | {"engine": ""}  # only a user can ask for a conversion
+        remembered = remembered | {"engine": ""}  # convert only on an explicit request
     # The user of a member must never get a store of its own because the folder has lost its list.
     is_forgotten = _only(_PLACING, start.known) == last.forgotten
     has_lost_list = _only(_OF_CLUSTER, start.known) and remembered.keys().isdisjoint(_OF_CLUSTER)
@@ -221,7 +222,7 @@ def _merged(last: files.LastStart, start: Start) -> dict[str, str]:
         remembered = remembered | start.known
     elif remembered.keys() <= {*_OF_DATA, "engine"}:  # a restored folder has no other settings
         remembered = remembered | {n: v for n, v in start.known.items() if n not in _OF_DATA}
-    if engine == "rocksdb":  # whatever the folder or the user remembers from before a conversion
+    if engine == "rocksdb":  # the engine on disk overrides settings from before a conversion
         remembered = remembered | {"engine": engine}
     names = {"config", *(entry.name for entry in schema())} - {"data_dir"}
     return {name: value for name, value in (remembered | start.settings).items() if name in names}
@@ -281,7 +282,7 @@ def _load(given: dict[str, str], config: dict[str, Any] | None) -> Settings:
     has_address = not named.isdisjoint(_ADDRESSING)
     defaults = {"secret_file": files.SECRET}
     if not has_address:
-        defaults["listen"] = "127.0.0.1:0"  # for the etcd gateway, which needs ZeroMQ
+        defaults["listen"] = "127.0.0.1:0"  # the etcd gateway reaches the node through ZeroMQ
     settings = combine([("default", defaults), *sources, ("folder", {"data_dir": files.DATA})])
     if not has_address and not settings.etcd:
         settings = without_network(settings)
@@ -289,7 +290,8 @@ def _load(given: dict[str, str], config: dict[str, Any] | None) -> Settings:
         settings = replace(settings, secret_file=None if settings.insecure else Path(files.SECRET))
     elif own.get("secret_file") == files.SECRET:
         settings = replace(settings, secret_file=Path(files.SECRET))
-    return replace(settings, data_dir=Path(files.DATA))  # relative; see launcher.py
+    # The path is relative, because the folder is the working directory; see launcher.py.
+    return replace(settings, data_dir=Path(files.DATA))
 
 
 def _preferred_host(settings: Settings) -> str:
@@ -325,12 +327,12 @@ def _check(settings: Settings) -> None:
 def _create_files(settings: Settings) -> None:
     access = Access.of(Path())
     if not os.path.lexists(files.IGNORE):
-        access.write(Path(files.IGNORE), b"*\n")  # the data and the secret must not be committed
+        access.write(Path(files.IGNORE), b"*\n")  # keep the data and the secret out of Git
     files.create_alive(Path())
     if _lacks_secret(settings):
         Access.of_secret(Path()).write(Path(files.SECRET), file_content([new_secret()]))
     if not os.path.lexists(files.DATA):
-        os.mkdir(files.DATA, DIRECTORY_MODE)  # private until it has the group of the folder
+        os.mkdir(files.DATA, DIRECTORY_MODE)  # private until the folder's group is applied
         access.apply_to_all(Path(), [files.DATA])
         sync_path(Path())
 
@@ -344,7 +346,8 @@ def _failure_of(error: Exception) -> Failed:
         return Failed(str(error), is_refused=isinstance(error, StillRefused))
     if isinstance(error, UnsafeFolder):
         return Failed(f"the folder {error}", "SettingsInvalid")
-    if MemoryError in (type(error), type(error.__context__)):  # the engines report it as damage
+    # Check the context, because the engines report a MemoryError as damaged storage.
+    if MemoryError in (type(error), type(error.__context__)):
         return Failed("it ran out of memory; raise its memory limit")
     code, text = describe(error)
     names = {NodeExitCode.CONFIGURATION: "SettingsInvalid", NodeExitCode.NETWORK: "BindFailed"}

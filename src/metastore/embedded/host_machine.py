@@ -14,28 +14,28 @@ from msgspec.structs import replace
 from metastore.embedded.messages import Attach, Failed, Handover, Outdated, Ready, Replace, Start
 from metastore.health.releases import version_key
 
-LINGER_S = 5.0  # a sole node outlives its last user by this time, so a reload does not restart it
+LINGER_S = 5.0  # a sole node outlives its last client by this time, to survive an app's reload
 
 
 class State(Enum):
     LOCKING = auto()  # waits for the folder's lock, and then listens
     REQUESTING = auto()  # checks its settings, and asks the running node for the lock and socket
-    SUCCEEDING = auto()  # has received both, and waits until that node has exited
-    STARTING = auto()  # reads the snapshot and the log, while users wait on the socket
-    REPLAYING = auto()  # has accepted its settings and applies the log, while users still wait
+    SUCCEEDING = auto()  # has the lock and the socket, and waits for the old node to exit
+    STARTING = auto()  # reads the snapshot and the log, while clients wait on the socket
+    REPLAYING = auto()  # has accepted its settings and applies the log, while clients still wait
     SERVING = auto()
-    STOPPING = auto()  # users that connect now wait for the next node
-    HANDED_OVER = auto()  # stops, too, but a successor has the lock and the socket
+    STOPPING = auto()  # clients that connect now wait for the next node
+    HANDED_OVER = auto()  # like STOPPING, but a successor has taken the lock and the socket
     CLEANING_UP = auto()  # removes the socket
     EXITING = auto()
 
 
 class Event(Enum):
-    DONE = auto()  # the step of the state has succeeded, or the node has ended
+    DONE = auto()  # the current state's action has succeeded, or the node has exited
     NOT_NEEDED = auto()  # another node listens, or the node to replace has not handed over
     OPENED = auto()  # the node's loop begins
     LOADED = auto()  # the node can answer requests
-    FALLBACK = auto()  # the new settings of a successor have failed
+    FALLBACK = auto()  # a replacement node could not start with its new settings
     STOP = auto()
     HANDOVER = auto()
 
@@ -69,7 +69,7 @@ class HostMachine:
         # A user that was started before a downgrade must not replace the node again and again.
         self.start = replace(start, version=max(start.version, version, key=version_key))
         self._is_successor = replaces
-        self._successor: object = None  # its link
+        self._successor: object = None  # the control connection of the process that takes over
         self._needed_at: float | None = None
 
     def handle(self, event: Event) -> None:

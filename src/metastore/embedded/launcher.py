@@ -48,7 +48,8 @@ def main() -> NoReturn:
         NodeProcess(Path(sys.argv[-1]), cast(Launch, launch)).run()
     except UnsafeFolder as error:
         _fail(Failed(f"the folder {error}", "SettingsInvalid"))
-    except (OSError, messages.LaterRelease) as error:  # LaterRelease: a downgrade under the user
+    except (OSError, messages.LaterRelease) as error:
+        # LaterRelease means that MetaStore was downgraded while the application was running.
         _fail(Failed(str(error)))
 
 
@@ -77,7 +78,7 @@ class NodeProcess:
                 case State.SUCCEEDING:
                     with self._predecessor as link, suppress(ConnectionError):
                         link.settimeout(None)
-                        while link.recv(4096):  # the link ends with the process of the former node
+                        while link.recv(4096):  # the connection closes when the old node exits
                             pass
                     machine.handle(Event.DONE)
                 case State.STARTING:
@@ -88,13 +89,15 @@ class NodeProcess:
         os._exit(0)
 
     def _take_lock(self) -> Event:
-        self._lock = os.open(".", os.O_RDONLY | os.O_DIRECTORY)  # somebody could delete a lock file
+        # Lock the directory itself, because somebody could delete a lock file.
+        self._lock = os.open(".", os.O_RDONLY | os.O_DIRECTORY)
         observer = Observer(Path(), self._wait_s)
         while not _try_lock(self._lock):
             if links.connect_or_none(Path()) is not None:
                 return Event.NOT_NEEDED
             try:
-                observer.sees_progress()  # the backlog of a node that is loading can be full
+                # Keep waiting while a node is loading, because its listen backlog may be full.
+                observer.sees_progress()
             except TimeoutError:
                 raise OSError(
                     "another process has locked the folder, but no node responded within "
@@ -117,7 +120,7 @@ class NodeProcess:
         link.settimeout(self._wait_s)
         links.send(link, request)
         if not Observer(Path(), self._wait_s).wait_for(link):
-            return Event.NOT_NEEDED  # another node is loading, and the user waits for that one
+            return Event.NOT_NEEDED  # another node is loading, and the client will wait for it
         try:
             descriptors = socket.recv_fds(link, 1 << 16, 2)[1]
         except ConnectionError:
@@ -148,7 +151,7 @@ class NodeProcess:
 
 def _remove_socket(name: str) -> None:
     with suppress(OSError):
-        os.unlink(name)  # many tools cannot copy a socket
+        os.unlink(name)  # a leftover socket would make many tools fail to copy the folder
 
 
 def _enter(folder: Path, owner: int) -> Access:
@@ -173,7 +176,8 @@ def _try_lock(lock: int) -> bool:
 def _listen(access: Access) -> socket.socket:
     try:
         listener = links.listen(files.SOCKET, access)
-        with socket.socket(socket.AF_UNIX) as probe:  # some file systems only pretend
+        # Test the socket, because some file systems allow `bind` but not `connect`.
+        with socket.socket(socket.AF_UNIX) as probe:
             connect_to_file(probe, Path(files.SOCKET), links.CONTROL)
     except OSError as error:
         reason = error.strerror or error

@@ -15,7 +15,7 @@ from metastore.embedded.files import SOCKET
 from metastore.embedded.messages import Failed, Message, decode_or_none, encode
 from metastore.embedded.permissions import Access
 
-CONTROL = b" "  # the first byte of a link
+CONTROL = b" "  # the first byte that a client sends on a control connection
 MESSAGE_BYTES_MAX = 1 << 20
 
 
@@ -29,7 +29,8 @@ def listen(name: str, access: Access) -> socket.socket:
         if not access.has_ids(os.lstat(name)):
             os.chown(name, access.owner, access.group, follow_symlinks=False)
         remove_acl(name)
-        listener.listen(socket.SOMAXCONN)  # only now, so that no other group can connect
+        # Listen only after setting the permissions, so that no other group can connect.
+        listener.listen(socket.SOMAXCONN)
         listener.setblocking(False)
         undo.pop_all()
     return listener

@@ -53,7 +53,7 @@ class Ready(Message, frozen=True):
     address: str
     secret_file: str
     settings: dict[str, str]
-    release: dict[str, Any]  # see health/releases.py
+    release: dict[str, Any]  # describes the node's MetaStore release; see health/releases.py
     # The host at which it should be reachable, if its network lacks that host.
     missing_host: str = ""
 
@@ -70,9 +70,9 @@ class Launch(Message, frozen=True):
     """From a user to the process that it starts, in LAUNCH_VARIABLE."""
 
     start: Start
-    replaces: Outdated | None  # the reply of the running node, if the process is its successor
-    wait_s: float  # for the lock, or for the reply of the running node
-    owner: int  # of the folder, when the user checked it
+    replaces: Outdated | None  # the running node's reply, if that node is to be replaced
+    wait_s: float  # how long to wait for the lock, or for the running node's reply
+    owner: int  # the user ID of the folder's owner, as the launching process saw it
     import_path: list[str]
 
 
@@ -80,7 +80,7 @@ class Replace(Message, frozen=True):
     """From a successor. The node replies with Handover, or with Ready if it stays."""
 
     start: Start
-    release: dict[str, Any]  # of the node that the user has decided to replace
+    release: dict[str, Any]  # the release of the node that is to be replaced
 
 
 class Handover(Message, frozen=True):
@@ -100,7 +100,7 @@ class Stop(Message, frozen=True):
 class Stopping(Message, frozen=True):
     """From the node: the reply to Stop. All users also get it when a stop begins."""
 
-    users: list[int]  # their process IDs
+    users: list[int]  # the IDs of the processes that use the folder
 
 
 class Failed(Message, frozen=True):
@@ -108,8 +108,8 @@ class Failed(Message, frozen=True):
 
     text: str
     error: str = "NodeStopped"  # the name of a class in client/errors.py
-    is_refused: bool = False  # by its cluster, so that it must not be restarted
-    start: Start | None = None  # what has failed, unless every start would fail
+    is_refused: bool = False  # True if the cluster refused the node, which must then not restart
+    start: Start | None = None  # the start request that failed; None if any start would fail
 
 
 _KINDS = {kind.__name__.lower(): kind for kind in Message.__subclasses__()}

@@ -36,7 +36,7 @@ from metastore.transport.encryption.tokens import SCHEME
 from metastore.transport.errors import SecretFileInvalid
 
 PREFIX = "METASTORE_"
-_ADDRESS = re.compile(r".*://.*|[^/]+:\d+")  # "./a:1" is a folder
+_ADDRESS = re.compile(r".*://.*|[^/]+:\d+")  # matches a URL or HOST:PORT, but not "./a:1"
 # A new folder may contain these names, and hidden ones.
 _EXPECTED_NAMES = {
     *files.STORED,
@@ -114,7 +114,7 @@ def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, 
             f"open() takes a folder, such as 'data' or '{SCHEME}/var/lib/shop'; pass addresses to "
             f"Client(), or set {URL_VARIABLE} to a cluster's URL"
         )
-    if folder == ":memory:":  # as in SQLite
+    if folder == ":memory:":  # SQLite users may expect this name to work
         raise SettingsInvalid(
             "there is no in-memory store; pass a folder, for example from tempfile.mkdtemp(); "
             "in tests, the pytest plugin gives each test an empty store "
@@ -136,7 +136,7 @@ def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, 
     if secret_file := settings.get("secret_file"):
         _warn_of_another_secret(path, secret_file)
         if Path(secret_file).resolve() == path.resolve() / files.SECRET:
-            settings["secret_file"] = files.SECRET  # stays right if the folder is renamed
+            settings["secret_file"] = files.SECRET  # a relative path survives renaming the folder
     environment = FolderEnvironment(Attachment(path, settings))
     return environment.target, environment
 
@@ -150,7 +150,7 @@ def names_folder_or_nothing(url: str) -> bool:
 
 def _warn_of_another_secret(folder: Path, given: str) -> None:
     """This is no error, because a store may get a new secret when it grows to three machines."""
-    with suppress(OSError, ValueError):  # the node reports a file that it cannot use
+    with suppress(OSError, ValueError):  # the node itself reports an unusable secret file
         last = files.read_last_start(folder).secret_file
         if last and not filecmp.cmp(last, given, shallow=False):
             text = (
@@ -193,7 +193,7 @@ def _addresses_of_other_machines(folder: Path, settings: dict[str, str]) -> list
     except NotAMember as error:
         return str(error.value).split(",")
     except NodeSettingsInvalid:
-        pass  # the node reports it, if the remembered settings do not complete the given ones
+        pass  # the folder's stored settings may fill the gaps; if not, the node reports the error
     return []
 
 
@@ -227,7 +227,7 @@ class FolderEnvironment(SocketEnvironment):
         self.lease_marks = marks = RecordLocks(attachment.folder / files.ALIVE)
         # Also runs if the client is dropped.
         self._close = weakref.finalize(self, _release, attachment, marks, self._early)
-        self._close.atexit = False  # the client still releases its locks then
+        self._close.atexit = False  # at exit, the client still needs the node to release its locks
         super().__init__()
         self._endpoint = folder_endpoint(attachment.folder)
         self.target = Target([self._endpoint], _FolderSecurity(attachment))
@@ -273,7 +273,7 @@ class _FolderSecurity(ClientSecurity):
 
     def __init__(self, attachment: Attachment) -> None:
         self._attachment = attachment
-        self._path = ""  # of the file that was read
+        self._path = ""  # the secret file that was last read
 
     def curves(self) -> list[CurveClient]:
         path = self._attachment.secret_file

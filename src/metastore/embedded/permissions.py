@@ -23,11 +23,11 @@ from metastore.base.private_files import DIRECTORY_MODE, FILE_MODE
 
 # For a file that another user can replace. Opening a named pipe would block without O_NONBLOCK.
 UNTRUSTED_FLAGS = os.O_NOFOLLOW | os.O_NONBLOCK
-_UNCHANGED = -1  # for chown
+_UNCHANGED = -1  # tells chown to leave an ID unchanged
 _NO_GROUP = 65534  # `nogroup` or `nobody`
-_CLOCK_TICK_S = 0.02  # after this time, a change of a file gets another ctime
+_CLOCK_TICK_S = 0.02  # after this delay, changing a file is certain to change its ctime
 
-_Version = tuple[int, ...]  # see system.version_of
+_Version = tuple[int, ...]  # identifies one state of a file; see system.version_of
 
 
 class UnsafeFolder(OSError):
@@ -85,7 +85,7 @@ def node_user(folder: Path) -> dict[str, Any]:
     # The folder's group proves no membership: after `mkdir` and `chown USER`, it is root's group.
     # A group without a name, such as an fsGroup, has no list of members that could be checked.
     groups = [] if _has_name(status.st_gid) else [status.st_gid]
-    with suppress(KeyError):  # usual in a container
+    with suppress(KeyError):  # in a container, a user often has no passwd entry
         entry = pwd.getpwuid(status.st_uid)
         groups = [entry.pw_gid, *os.getgrouplist(entry.pw_name, entry.pw_gid), *groups]
     is_shared = status.st_gid in groups and _may_write(system.effective_mode(folder) >> 3)
@@ -97,7 +97,7 @@ def _has_name(group: int) -> bool:
     try:
         grp.getgrgid(group)
     except KeyError:
-        return group == 0  # also in an image without /etc/group
+        return group == 0  # root's group counts as named, even without /etc/group
     return True
 
 
@@ -122,7 +122,7 @@ def _is_member(group: int) -> bool:
 
 
 def _may_write(bits: int) -> bool:
-    return bits & 0o3 == 0o3  # write and search
+    return bits & 0o3 == 0o3  # the write and execute bits
 
 
 class Access(NamedTuple):
@@ -175,13 +175,14 @@ class Access(NamedTuple):
         """A file with hard links gains no permissions, unless it is one of the `contained` files,
         whose names are all in the folder. Another user can link a private file into the folder."""
         mode = self._mode_for(status)
-        with suppress(OSError):  # the file of another user, or a file system without modes
+        with suppress(OSError):  # fails for another user's file, or on a file system without modes
             if _has_hard_links(status) and system.version_of(status) not in contained:
                 mode &= status.st_mode
             else:
                 if not self.has_ids(status):
                     os.fchown(descriptor, self.owner, self.group)
-                system.remove_acl(descriptor)  # its entries would get the bits of the group
+                # Otherwise, chmod would extend the group's permissions to the ACL's entries.
+                system.remove_acl(descriptor)
             if mode != stat.S_IMODE(status.st_mode):
                 os.fchmod(descriptor, mode)
 
@@ -252,7 +253,8 @@ def _count_names(folder: Path, names: Sequence[str]) -> set[_Version]:
     for parent, name, status in _walk(folder, names):
         if _has_hard_links(status):
             version = system.version_of(status)
-            places[version].add((os.fstat(parent).st_ino, name))  # a directory can be moved, too
+            # Identify the parent by its inode, so that a moved directory is not counted twice.
+            places[version].add((os.fstat(parent).st_ino, name))
             if len(places[version]) == status.st_nlink:
                 complete.add(version)
     return complete

@@ -23,8 +23,8 @@ from metastore.embedded.files import LOADING
 from metastore.embedded.messages import Message
 from metastore.embedded.permissions import Access
 
-INTERVAL_S = 0.2  # between two reports, and between two checks for a report
-CPU_S_MIN = 0.001  # per interval; a process that waits for a hanging disk uses less
+INTERVAL_S = 0.2  # how often progress is reported, and how often it is checked
+CPU_S_MIN = 0.001  # CPU time per interval that counts as progress; a hung process uses less
 NOTICE_AFTER_S = 3.0
 
 
@@ -53,7 +53,7 @@ class Reporter:
         self.is_waiting = False
         self._is_closed = threading.Event()
         with suppress(OSError), ExitStack() as undo:  # the node must also start on a full disk
-            Path(LOADING).unlink(missing_ok=True)  # it can be a link to another file
+            Path(LOADING).unlink(missing_ok=True)  # an existing file could be a link elsewhere
             descriptor = os.open(LOADING, os.O_WRONLY | os.O_CREAT | os.O_EXCL, FILE_MODE)
             undo.callback(os.close, descriptor)
             access.apply(descriptor)
@@ -86,7 +86,9 @@ class Observer:
         self, folder: Path, wait_s: float, notify: Callable[[str], None] = lambda text: None
     ) -> None:
         self._folder, self._wait_s, self._notify = folder, wait_s, notify
-        self._status = _status_or_none(folder)  # a killed or frozen node has left this one
+        # An existing report is no sign of progress, because a killed or frozen node may have left
+        # it.
+        self._status = _status_or_none(folder)
         self._deadline = time.monotonic() + wait_s
         self._notice_at = time.monotonic() + NOTICE_AFTER_S
 

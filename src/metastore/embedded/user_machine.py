@@ -17,9 +17,9 @@ from metastore.embedded.messages import Failed, Outdated, Ready, Start
 from metastore.health.findings import WARNING, Finding
 from metastore.health.releases import version_key
 
-ATTEMPTS_MAX = 40  # to connect, because the node can be stopping or be replaced at that moment
-RECOVERY_S = 30.0  # a node that was restarted after a failure may fail again within this time
-KILLS_MAX = 3  # of consecutive nodes while they load, before that counts as a failure
+ATTEMPTS_MAX = 40  # maximum connection attempts; the node may be stopping or being replaced
+RECOVERY_S = 30.0  # for this long after a restart, errors still mention the node's last failure
+KILLS_MAX = 3  # the start fails once this many nodes in a row were killed while loading
 PROGRESS_S = 10.0  # a node counts as loading for this time after its last sign of progress
 _ERRORS = {error.__name__: error for error in (SettingsInvalid, BindFailed, NodeStopped)}
 
@@ -33,19 +33,19 @@ class State(Enum):
     GIVING_UP = auto()  # looks in the log for the reason why no node has replied
     ATTACHED = auto()  # reports its leases, and waits until the node fails or exits
     FAILED = auto()  # waits until a call needs the node
-    REFUSED = auto()  # loses its leases, and waits until the folder has lost the refused data
+    REFUSED = auto()  # marks its leases as lost, and waits until the refusal file is deleted
     DETACHED = auto()  # waits for the minimum time between two restarts
 
 
 class Event(Enum):
-    DONE = auto()  # the step of the state has succeeded
-    NO_NODE = auto()  # nobody listens on the socket, or the link has ended
+    DONE = auto()  # the current state's action has succeeded
+    NO_NODE = auto()  # nobody listens on the socket, or the connection has closed
     PROGRESS = auto()  # the node has loaded more of its data, or has begun to stop
     OUTDATED = auto()
-    RETRY = auto()  # the outcome concerned another start than the one that this process now wants
+    RETRY = auto()  # connect again, because the reply was based on different start settings
     NO_ATTEMPTS = auto()
     FAILURE = auto()
-    REFUSAL = auto()  # by the cluster, for good
+    REFUSAL = auto()  # the cluster has permanently refused the node
 
 
 _AWAITING_REPLY = {
@@ -76,28 +76,31 @@ IN_ANY_STATE = {
     Event.FAILURE: State.FAILED,
     Event.REFUSAL: State.REFUSED,
 }
-SETTLED = (State.ATTACHED, State.FAILED, State.REFUSED)  # `open` returns or raises
+# In these states, `open` stops waiting, and returns or raises.
+SETTLED = (State.ATTACHED, State.FAILED, State.REFUSED)
 WAITING = (State.ASKING, State.LOADING)
-LINKED = (*WAITING, State.REPLACING, State.ATTACHED)  # other states must not keep a node alive
+# Only these states keep the control connection open, because it keeps the node alive.
+LINKED = (*WAITING, State.REPLACING, State.ATTACHED)
 
 Outcome = Event | Ready | Outdated | Failed | MetastoreError
 
 
 @dataclass
 class UserMachine:
-    node: str  # its name in messages
-    version: str  # of this process
-    may_replace: bool  # a node with matching settings
-    judge: Callable[[str, dict[str, Any]], Finding | None]  # `judge_release` for this version
-    has_host: Callable[[str], bool]  # whether the network of this process has a host
-    count_starts: Callable[[], int]  # that have not finished loading; see progress.py
-    start: Start  # for Attach and Launch
+    node: str  # how error messages refer to the node
+    version: str  # the MetaStore version of this process
+    may_replace: bool  # whether this process may replace a node even if the settings match
+    # Compares the node's release with this process's; see `judge_release`.
+    judge: Callable[[str, dict[str, Any]], Finding | None]
+    has_host: Callable[[str], bool]  # returns whether a host name refers to this machine
+    count_starts: Callable[[], int]  # returns how many node starts have not finished loading
+    start: Start  # the start request that Attach and Launch messages carry
     state: State = State.CONNECTING
-    replaces: Outdated | None = None  # for Launch; None except in the state REPLACING
-    attempts: int = 1  # since `open`, or since the state DETACHED
+    replaces: Outdated | None = None  # the old node's reply; set only in the state REPLACING
+    attempts: int = 1  # connection attempts since `open`, or since the last DETACHED state
     error: MetastoreError | None = None  # why the previous node exited or did not start
-    warning: str = ""  # for the driver to log once
-    is_refused: bool = False  # from a refusal until a node has accepted this process again
+    warning: str = ""  # a message that Attachment logs once
+    is_refused: bool = False  # True from a refusal until a node accepts this process again
     _attached_at: float | None = None
     _progress_at: float | None = None
 
@@ -175,7 +178,7 @@ class UserMachine:
     def _on_ready(self, ready: Ready, now: float) -> Event:
         host = ready.missing_host
         if host and self.start.version and not self.start.host and self.has_host(host):
-            self.start = replace(self.start, host=host)  # so that the node moves to this container
+            self.start = replace(self.start, host=host)  # ask to move the node to this container
             return Event.RETRY
         if self.may_replace and (newer := self.judge(self.node, ready.release)):
             self.warning = str(newer)
