@@ -24,7 +24,7 @@ if __name__ == "__main__":
     # Loading takes a second. Ctrl-C must end the process without a traceback during this time.
     # Later, process.py handles the signal.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
-    open_missing_streams()  # before gRPC is loaded, which opens file descriptors
+    open_missing_streams()  # must run before any import that opens file descriptors
     make_new_files_private()
     _import_aiohttp()
 

@@ -33,13 +33,13 @@ from metastore.gateway.settings import GatewaySettings
 from metastore.transport.addresses import parse_node_address
 from metastore.transport.protocol.envelope import ReadLevel
 
-GRACE_S = 1.0  # for running calls when the gateway stops
-REACH_S = 3600.0  # a node may take long to recover, and its gateway waits for it
+GRACE_S = 1.0  # how long running calls may continue when the gateway stops
+REACH_S = 3600.0  # how long the gateway waits for its node, whose recovery can be slow
 LEADER_POLL_S = 0.5
 # A node that does not reply within this time counts as a node without a leader. On a busy machine,
 # a second is not enough, and all watches of Kubernetes would end when it can least afford this.
 LEADER_REPLY_S = 6.0
-LEADERLESS_S = 3.0  # as long as etcd waits
+LEADERLESS_S = 3.0  # how long a missing leader is tolerated, as in etcd
 
 _log = logging.getLogger("metastore.etcd")
 
@@ -79,13 +79,13 @@ async def start_gateway(settings: GatewaySettings, stack: AsyncExitStack) -> Seq
     await link.start(REACH_S)
     if settings.etcd_advertise:
         await link.wait_until_listed(",".join(settings.etcd_advertise))
-    with suppress(ApiError):  # so that the term and the auth state are known for the first call
+    with suppress(ApiError):  # fetch the term and the auth state before the first call
         await authenticator.refresh(ReadLevel.LOCAL)
-    with suppress(ApiError):  # so that the first requests of a dashboard can fail over
+    with suppress(ApiError):  # learn the members now, so that dashboard requests can fail over
         rules.learn((await link.status(LEADER_REPLY_S)).members)
     options = {"tls": _tls_of(settings), "connections_max": settings.connections_max}
     listener = await web.listen(stack, settings.etcd, grpc, **options)
-    if settings.etcd_metrics:  # serves no calls, only metrics and health
+    if settings.etcd_metrics:  # this listener serves only metrics and health checks
         no_calls = GrpcServer((), metrics=metrics)
         await WebApp((), link, metrics).listen(stack, settings.etcd_metrics, no_calls, **options)
     stack.push_async_callback(grpc.stop, GRACE_S)
