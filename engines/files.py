@@ -18,7 +18,9 @@ from metastore.base.private_files import data_file_mode
 
 UNFINISHED = ".unfinished"  # the suffix of a file that is still being written
 _READ_BYTES = 1 << 20
-DESCRIPTOR_WAIT_S = 5.0  # longer than an unfinished connection can hold a descriptor
+# How long to wait for a free file descriptor. A connection that never completes its handshake is
+# closed sooner than this.
+DESCRIPTOR_WAIT_S = 5.0
 
 P = ParamSpec("P")
 T = TypeVar("T")

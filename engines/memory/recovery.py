@@ -59,8 +59,8 @@ class Replay:
         self.snapshot = SnapshotMeta()
         self.entries: list[LogRecord] = []
         self.first_index = 1
-        self.sequence = 0  # of the current segment; 0 before the first segment
-        self.highest_index = 0  # of all entries in the current segment, overwritten ones included
+        self.sequence = 0  # the current segment's number; 0 before the first segment
+        self.highest_index = 0  # the highest index in the current segment, even if overwritten
         self._base_term = 0  # term of the entry before first_index; 0 if unknown
 
     @property
@@ -207,10 +207,10 @@ def _find(directory: Path, files: Files) -> tuple[list[Path], list[tuple[Path, i
     found, first = [], 0
     for name in files.names(directory):
         if name.endswith(UNFINISHED) and (_NAME.match(name) or name.startswith(FIRST_SEGMENT)):
-            files.remove(directory / name)  # contains no acknowledged data
+            files.remove(directory / name)  # an unfinished file has no acknowledged data
         elif match := _NAME.fullmatch(name):
             found.append((directory / name, int(match[1])))
-        elif name == FIRST_SEGMENT:  # if it is damaged, no segment counts as obsolete
+        elif name == FIRST_SEGMENT:  # if this file is damaged, no segment counts as obsolete
             with files.open_read(directory / name) as stream, suppress(ValueError):
                 first = int(stream.read())
     obsolete = [path for path, sequence in found if sequence < first]

@@ -27,17 +27,18 @@ from msgspec import Struct
 from metastore.engines.contract import SnapshotMeta, check_format
 
 FORMAT_VERSION = 1
-RECORD_BYTES_MAX = 256 << 20  # of the payload of one record
+RECORD_BYTES_MAX = 256 << 20  # maximum size of one record's payload
 MAGIC = b"\xa9MSL"
 SEGMENT_MAGIC = b"metastore-log\x00"
 SECTOR_BYTES = 512  # a disk writes each sector as a whole
 
 _HEADER = struct.Struct("<4sIBQI")
-_CHECKED = struct.Struct("<QQIBQ")  # sequence, position, length, kind, synced
+_CHECKED = struct.Struct("<QQIBQ")  # checksummed fields: sequence, position, length, kind, synced
 _ENTRY = struct.Struct("<QQB")
 _HARD_STATE = struct.Struct("<QQQ")
 _SNAPSHOT = struct.Struct("<QQB")
-_SEGMENT_FORMAT = struct.Struct(f"<{len(SEGMENT_MAGIC)}sH")  # the same in every format version
+# The magic bytes and the format version. This layout is the same in every version.
+_SEGMENT_FORMAT = struct.Struct(f"<{len(SEGMENT_MAGIC)}sH")
 _SEGMENT = struct.Struct(_SEGMENT_FORMAT.format + "QQQQQQQQ")
 HEADER_BYTES = _HEADER.size
 
