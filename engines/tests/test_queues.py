@@ -180,7 +180,9 @@ def test_keys_of_other_programs_do_not_stop_a_queue(machine: Timed) -> None:
     without_body = machine.one(add(b"deleted"))[3]
     machine.run(schema.delete_range(without_body), schema.put(QUEUE + b"ready/0", b""), add(b"a"))
     assert machine.bodies() == [b"a"]
-    assert machine.state.keys.records.get(QUEUE + b"ready/0") is None, "each claim would skip it"
+    assert machine.state.keys.records.get(QUEUE + b"ready/0") is None, (
+        "the foreign key must be deleted"
+    )
 
 
 def test_a_claim_is_limited_in_bytes_but_returns_at_least_one_message(machine: Timed) -> None:
@@ -198,7 +200,7 @@ def test_no_content_of_the_queues_gets_a_claim_or_a_release_refused(
     claims = [Claim(name, 1, 0, None) for name in names]
     results = run(store, *claims)
     assert [len(result[4]) for result in results] == [1, 1, 1, 0, 0]
-    assert results[-1][3] == results[-1][2], "the next claim is due at once"
+    assert results[-1][3] == results[-1][2], "the next claim must be due at once"
     results = (*results[:3], *run(store, *claims[3:]))
     taken = [(name, result[4][0][0]) for name, result in zip(names, results, strict=True)]
     for name, index_key in taken:
@@ -208,7 +210,9 @@ def test_no_content_of_the_queues_gets_a_claim_or_a_release_refused(
     ]
     assert [result[2] for result in run(store, *releases)] == [True] * 5
     run(store, schema.put(b"".join(taken[0]), b"0 " + bytes(2_500_000)))
-    assert run(store, claims[0])[0][4][0][2:] == (b"", bytes(900_000)), "without the forged note"
+    assert run(store, claims[0])[0][4][0][2:] == (b"", bytes(900_000)), (
+        "a forged note must be dropped"
+    )
 
 
 def test_a_request_skips_a_limited_number_of_claimed_messages_and_the_next_one_continues(
@@ -318,7 +322,7 @@ def test_a_claim_takes_nothing_if_its_work_ends_before_it_has_counted_the_claims
     machine.run(*[add()] * 200, Claim(QUEUE, 200, LEASE, None), add(priority=1))
     monkeypatch.setattr(rules, "WORK_MAX", 100 * rules.KEY_WORK)
     _, _, now_ms, due_ms, messages, _, free_slots = machine.one(Claim(QUEUE, 1, LEASE, 200))
-    assert (messages, due_ms, free_slots > 0) == ((), now_ms, True), "the worker claims again"
+    assert (messages, due_ms, free_slots > 0) == ((), now_ms, True), "a retry must be due at once"
 
 
 def test_the_work_of_a_limit_and_of_a_cancellation_does_not_depend_on_the_backlog() -> None:

@@ -98,7 +98,7 @@ def test_a_paused_lock_holder_causes_a_lost_update_if_the_resource_ignores_token
     register = Register(enforces_tokens=False)
     with SimulatedCluster(1) as cluster:
         done, _ = run_into_a_pause(register, cluster)
-    assert (done, register.value) == (2, 1), "two increments were done and one of them is lost"
+    assert (done, register.value) == (2, 1), "expected one of the two increments to be lost"
 
 
 @pytest.mark.long

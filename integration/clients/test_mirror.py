@@ -106,7 +106,7 @@ def test_an_access_to_a_mirror_returns_while_the_keys_change_all_the_time(
     async def wait_while_another_client_writes(deadline: float) -> Any:
         if deadline > client._driver.now():
             written.append(other.put("config/port", "81"))
-            assert len(written) < 10, "the access waits until the writes pause"
+            assert len(written) < 10, "the access must not wait for the writes to pause"
         return await wait_for_news(deadline)
 
     other.put("config/port", "80")
@@ -172,7 +172,7 @@ def test_a_mirror_leaves_a_node_that_is_cut_off_and_answers_at_once_without_a_le
     simulated.isolate(1)
     other.put("config/port", "80")
     simulated.run_for(10)
-    assert mirror["port"].text == "80", "the first access after the cut is current"
+    assert mirror["port"].text == "80", "the first access after the partition must be current"
     simulated.partition([1], [2], [3])
     simulated.run_for(10)
     assert not mirror.is_current

@@ -83,7 +83,7 @@ def test_a_write_whose_reply_is_lost_is_repeated_at_the_next_leader_and_applied_
         cluster.kill(leader)
         cluster.leader(cluster.others(leader))
         writer.join(60)
-        assert done == [True], "the repetition got another answer than the first sending"
+        assert done == [True], "the retry must return the result of the original write"
         assert counter(client).version == 2
         by_node[leader].heal()
         cluster.start(leader)

@@ -101,7 +101,7 @@ def test_writes_succeed_on_a_slow_network_that_loses_packets(
     lost = hosts.lost_count
     hosts.degrade(delay_s=0.01, loss=0.02)
     writes_go_on(written, spread, "slow and losing")
-    assert hosts.lost_count > lost, "the network lost nothing"
+    assert hosts.lost_count > lost, "no packet was dropped, so nothing was tested"
     hosts.degrade()
     with spread.client(timeout_s=10) as client:
         written.check(client, "healthy again")

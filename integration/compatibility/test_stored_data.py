@@ -42,7 +42,9 @@ def check_node(node: NodeProcesses, parts: Sequence[str], *, has_history: bool) 
 
 def test_this_release_has_golden_data() -> None:
     if metastore.__version__.replace(".", "").isdecimal():  # not a development version
-        assert (GOLDEN / "data" / metastore.__version__).is_dir(), "see releasing.md"
+        assert (GOLDEN / "data" / metastore.__version__).is_dir(), (
+            "add this release's golden data; see docs/internals/releasing.md"
+        )
 
 
 @EVERY_RELEASE

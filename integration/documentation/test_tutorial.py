@@ -67,7 +67,7 @@ def test_a_reader_of_the_tutorial_sees_the_documented_output(
         lines = [*terminals.lines("First terminal"), *terminals.lines("Second terminal")]
     assert lines.count("set up") == 1
     numbers = re.findall(r"report (\d+)", "\n".join(lines))
-    assert len(set(numbers)) == len(numbers), "the counter began again"
+    assert len(set(numbers)) == len(numbers), "a report number was repeated"
 
 
 @pytest.mark.long

@@ -105,7 +105,9 @@ def test_the_node_depends_on_neither_the_session_nor_the_directory_of_its_progra
     """)
     next_line(program)
     assert not psutil.Process(program.pid).children()
-    assert os.getsid(node_of(programs.folder).pid) != os.getsid(program.pid), "because of Ctrl-C"
+    assert os.getsid(node_of(programs.folder).pid) != os.getsid(program.pid), (
+        "the node needs its own session, so that Ctrl-C does not reach it"
+    )
     node_of(programs.folder).kill()
     assert program.communicate("\n")[0] == "written\n"
 

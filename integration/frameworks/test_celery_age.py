@@ -102,7 +102,7 @@ class Application:
 
     def restart_node(self) -> Round:
         """Kills the node, and waits until the application has restarted it."""
-        assert node_of(self._folder) == self._node, "the node has ended without a kill"
+        assert node_of(self._folder) == self._node, "the node exited before it was killed"
         assert self._limit.applies_to(self._node)
         running_mib = self._node.memory_info().rss / MIB
         self._node.kill()

@@ -81,7 +81,7 @@ def test_a_consumer_renews_its_queue_and_restores_its_binding(
             broadcast(connect, "first")
             inbox.get(timeout=WAIT_S).ack()
             store.delete(USED)
-            assert not expiring.delete_if_expired(store, "server"), "it has a consumer"
+            assert not expiring.delete_if_expired(store, "server"), "a queue in use was deleted"
             store.delete("_celery/", prefix=True)  # as by an expiry during a partition
             eventually("it is bound again", lambda: store.range("_celery/exchanges/", prefix=True))
             broadcast(connect, "second")

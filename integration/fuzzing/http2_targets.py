@@ -130,7 +130,7 @@ def _read_messages(parts: Parts) -> None:
     for part in parts:
         reader.take(part)
         if reader.missing_bytes < 0:
-            raise AssertionError("it misses less than nothing")
+            raise AssertionError("missing_bytes is negative")
 
 
 def _read_json(parts: Parts) -> None:

@@ -385,7 +385,7 @@ def test_a_job_starts_without_a_cluster_and_survives_an_outage_and_a_full_store(
             [filler.put(f"big/{number}", bytes(200_000)) for number in range(10_000)]
         runs.wait_for(len(runs.ticks) + 3)
         with pytest.raises(RequestRefused, match="space exceeded"):
-            filler.once("new", lambda: pytest.fail("it has run"))
+            filler.once("new", lambda: pytest.fail("a new job ran in a full store"))
 
 
 def test_a_job_without_permission_reports_it_and_runs_in_a_permitted_namespace(

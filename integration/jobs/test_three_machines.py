@@ -263,7 +263,7 @@ def test_runs_overlap_or_repeat_only_after_a_lost_lease(tmp_path: Path, mixed_co
         deployment.stop()
     history = deployment.history()
     assert list(history.errors()) == []
-    assert len(history.repeats()) >= 3, "the kill, the pause and the isolation each interrupt a run"
-    assert history.overlaps(), "the pause causes an overlap"
+    assert len(history.repeats()) >= 3, "the kill, pause and isolation must each repeat a run"
+    assert history.overlaps(), "the pause must cause overlapping runs"
     for log in (tmp_path / "errors", *tmp_path.glob("*/data/node.log")):
         assert "Traceback" not in log.read_text(), log

@@ -47,12 +47,12 @@ def test_captured_network_traffic_contains_stored_data_only_without_encryption(
         seen = eyes.stop()
 
     for name in SOCKETS:
-        assert any(data for port, data in seen.items() if ports[port] == name), f"nothing of {name}"
+        assert any(data for port, data in seen.items() if ports[port] == name), f"no {name} traffic"
     reported = {
         ports[port] for port, data in seen.items() if reveals(data, key) or reveals(data, value)
     }
     if ring is None:
-        assert reported == set(SOCKETS) - {"status"}, "the same eyes see what is not encrypted"
+        assert reported == set(SOCKETS) - {"status"}, "the capture must reveal unencrypted data"
     else:
         assert not reported
         assert not any(reveals(data, secret) for data in seen.values() for secret in ring.secrets())

@@ -84,7 +84,7 @@ def test_a_replica_whose_data_was_changed_on_disk_is_quarantined_until_replaced(
         victim = cluster.others(cluster.leader())[0]
         damage(cluster, victim)
         with at_node(cluster, victim) as pinned:
-            assert pinned.get(ALTERED, level="local").value == FALSE, "nobody has noticed yet"
+            assert pinned.get(ALTERED, level="local").value == FALSE, "expected the corrupt value"
         assert checked(client) == {
             node_id: "differs" if node_id == victim else "agrees" for node_id in cluster.node_ids
         }
@@ -115,10 +115,10 @@ def check_the_quarantine(cluster: NodeProcesses, victim: int) -> None:
                 pinned.get(ALTERED, level=level)
         with pytest.raises(ReplicaCorrupt):
             pinned.put(ALTERED, "more")
-        assert pinned.admin.members(), "what tells of the cluster is still told"
+        assert pinned.admin.members(), "a quarantined node must still list the members"
     endpoints = [cluster.endpoint(victim), *cluster.endpoints]
     with Client(endpoints, timeout_s=20) as roaming:
-        assert roaming.get(ALTERED, level="local").value == TRUE, "by another one"
+        assert roaming.get(ALTERED, level="local").value == TRUE, "a healthy node must serve this"
         with roaming.watch("quarantine") as watch:
             roaming.put("quarantine", "seen")
             assert next(iter(watch)).item.value == b"seen"

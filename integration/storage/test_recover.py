@@ -45,7 +45,9 @@ def test_a_cluster_can_be_recovered_from_one_of_three_nodes_with_all_acknowledge
     cluster.leader([2, 3])
     refused = recover(cluster, 1)
     assert refused.returncode == 1
-    assert "has a leader" in refused.stdout, "the others work"
+    assert "has a leader" in refused.stdout, (
+        "recover must report that the other nodes have a leader"
+    )
     cluster.kill(2, 3)
     shutil.rmtree(cluster.data_dir(2))
     done = recover(cluster, 1)

@@ -32,5 +32,5 @@ def test_a_follower_behind_the_compacted_log_catches_up_through_a_snapshot(
     all_hold_the_same(compacting)
     assert "snapshot sent" in compacting.log(leader)
     log = compacting.settle()[follower]["log"]
-    assert log["first_index"] > 100, "the follower's log begins where the snapshot ends"
+    assert log["first_index"] > 100, "the follower's log must begin after the snapshot"
     assert "snapshot received" in compacting.log(follower)

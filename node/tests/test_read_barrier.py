@@ -35,7 +35,7 @@ def test_an_earlier_request_does_not_count_for_a_later_ticket(barrier: ScriptedB
     early = barrier.enter()
     barrier.flush()
     late = barrier.enter()
-    assert not barrier.flush(), "one request at a time"
+    assert not barrier.flush(), "only one request may be in flight"
     for _ in range(2):  # the network can duplicate the reply
         barrier.confirm(barrier.contexts[0], 0)
         barrier.flush()

@@ -47,7 +47,7 @@ def test_no_item_of_many_threads_is_lost_and_the_order_of_each_thread_is_kept() 
         writer.start()
     taken: list[tuple[int, int]] = []
     while len(taken) < 4 * counts:
-        assert is_readable(queue, 10_000), "something arrived and woke nobody"
+        assert is_readable(queue, 10_000), "an item was queued without waking the reader"
         taken += queue.drain()
     for writer in writers:
         writer.join()

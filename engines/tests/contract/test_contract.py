@@ -144,7 +144,7 @@ def test_a_skipped_entry_advances_the_applied_index_and_sets_the_configuration(s
     apply_data(store, b"", term=4)
     assert store.applied == SnapshotMeta(2, 4, b"members")
     store.skip(3, 5, b"")
-    assert store.applied == SnapshotMeta(3, 5, b"members"), "nothing about the configuration"
+    assert store.applied == SnapshotMeta(3, 5, b"members"), "the configuration must be kept"
     store.skip(4, 5, b"others")
     assert store.applied == SnapshotMeta(4, 5, b"others")
     assert store.last_applied == 4
@@ -329,7 +329,7 @@ def test_the_hash_depends_only_on_the_versions_that_can_be_read(
     run(one, put(b"k", b"1"))
     run(other, put(b"k", b"2"))
     assert hash_of(one)[2] != hash_of(other)[2]
-    assert hash_of(one, 7) == (Code.OK, 8, *before[2:]), "the past has the same hash as before"
+    assert hash_of(one, 7) == (Code.OK, 8, *before[2:]), "an old revision must keep its hash"
 
 
 def test_a_hash_result_contains_the_compacted_and_the_hashed_revision(reported: Any) -> None:
@@ -365,7 +365,7 @@ def test_a_renewal_saves_a_lease_that_is_about_to_expire(store: Any) -> None:
     assert store.key_count == 1
     run_internal(store, LeaseExpire(7, store.lease_renewed_at(7)))
     assert store.key_count == 0
-    assert store.lease_renewed_at(7) == 0, "of no lease"
+    assert store.lease_renewed_at(7) == 0, "an expired lease must have no renewal index"
 
 
 # Sessions
@@ -426,8 +426,8 @@ def test_an_installed_snapshot_reports_new_and_removed_leases_as_changes(
     install(lively, target, tmp_path / "received")
     changes = {change.lease: change.ttl_s for change in target.take_lease_changes()}
     assert changes == {7: 60, 8: 50, 9: 0}
-    assert read(target, time_to_live(7))[2] == 14, "the clock is still asked"
-    assert not target.take_events()[0], "an install is no event"
+    assert read(target, time_to_live(7))[2] == 14, "the lease clock must survive the install"
+    assert not target.take_events()[0], "installing a snapshot must not produce events"
     run(target, AlarmChange(int(Alarm.CORRUPT), False))
     run(target, put(b"new", b""))
     assert [new[0] for new, _ in target.take_events()[0]] == [b"new"]

@@ -389,7 +389,7 @@ def test_no_synced_entry_is_lost_in_a_power_failure_at_any_step(
             break
         disk.lose_power(keeps_nothing=True)
         check_promises(open_log(disk)[1], promised)
-    assert cut_at > 100, "the life ends before it began to roll and compact"
+    assert cut_at > 100, "the workload is too short to roll and compact the log"
 
 
 def test_no_synced_entry_is_lost_if_only_some_unsynced_pages_reach_the_disk(

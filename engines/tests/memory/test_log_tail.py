@@ -77,7 +77,7 @@ def test_a_flipped_byte_before_the_last_record_is_refused_with_file_and_position
         with pytest.raises(StorageDamaged, match=r"\.segment: byte \d+: ") as refusal:
             reopen(tmp_path)
         assert str(segment) in str(refusal.value)
-        assert segment.stat().st_size == len(whole), "a refused file stays as it was"
+        assert segment.stat().st_size == len(whole), "a refused file must not be truncated"
 
 
 def test_an_entry_appended_after_a_repair_is_recovered_at_the_next_start(tmp_path: Path) -> None:

@@ -143,7 +143,7 @@ def test_a_power_loss_at_any_step_of_installing_leaves_the_old_or_the_new_state(
         assert cut or state[0] == NEW, "a finished install was lost"
         if not cut:
             break
-    assert cut_at == 5, "synced, renamed, directory synced, the old one removed, and no cut"
+    assert cut_at == 5, "expected four steps: file sync, rename, directory sync and removal"
 
 
 def test_a_damaged_newest_snapshot_is_not_replaced_by_an_older_one(disk: Any) -> None:  # A14
@@ -202,7 +202,7 @@ def test_a_failed_snapshot_write_is_reported_and_leaves_only_the_old_snapshot(
     assert opened(disk.files).applied == OLD
     store.close()
     store.save_snapshot(done.put)
-    assert isinstance(done.get(timeout=30), WritingStopped), "a closed store writes no more"
+    assert isinstance(done.get(timeout=30), WritingStopped), "a closed store must not write"
 
 
 @pytest.mark.parametrize("operation", ["rename", "sync_directory"])
@@ -540,7 +540,7 @@ def test_a_snapshot_that_could_not_be_loaded_does_not_replace_the_previous_one(
         store.save_snapshot(done.put)
         error = done.get(timeout=30)
     assert isinstance(error, SnapshotRejected)
-    assert not isinstance(error, StorageDamaged), "that would stop the node"
+    assert not isinstance(error, StorageDamaged), "StorageDamaged would stop the node"
     assert store.latest_snapshot() == opened(disk.files).applied == previous
     assert save(store) == opened(disk.files).applied
 

@@ -397,4 +397,4 @@ def test_a_waiting_export_keeps_its_checkpoint_when_a_newer_one_is_saved(tmp_pat
         lock, checkpoints._exporting = checkpoints._exporting, SlowLock()
         exported = store.export_snapshot(meta)
         assert verify(exported, Files()).meta == meta
-        assert not exported.with_suffix("").exists(), "the old checkpoint is removed afterwards"
+        assert not exported.with_suffix("").exists(), "the old checkpoint was not removed"

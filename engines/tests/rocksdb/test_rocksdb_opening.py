@@ -86,7 +86,7 @@ def test_close_waits_for_running_calls_and_refuses_new_ones(tmp_path: Path, name
             with pytest.raises(StorageFailed, match="closed"):
                 binding.iterate(LOG, b"", None)
             with pytest.raises(StorageFailed, match="closed"), inner._call():
-                pytest.fail("came in")
+                pytest.fail("a closed database accepted a call")
         finally:
             slow.released.set()
         closing.result()

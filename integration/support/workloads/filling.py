@@ -43,4 +43,4 @@ def some_are_right(client: Client, count: int, value_bytes: int, sample: int = 2
     for number in numbers:
         found = client.get(key_of(number))
         assert found is not None, f"key {number} is missing"
-        assert found.value == value_of(number, value_bytes), f"key {number} holds something else"
+        assert found.value == value_of(number, value_bytes), f"key {number} has the wrong value"

@@ -80,7 +80,7 @@ class Written:
 
     def _note(self, revision: int, changes: list[Change]) -> None:
         if changes:
-            assert revision == self.revision + 1, "somebody else wrote, too"
+            assert revision == self.revision + 1, "another client wrote to the store"
             self.revision = revision
             self.changes[revision] = changes
 
@@ -176,7 +176,7 @@ class Reader:
             assert not expected or expected[-1][0] < self.compacted
         assert self.seen == expected, f"seed {written.seed}: {self.key!r} {self.filters}"
         if not self.compacted:
-            assert self.watch.get(0) is None, f"seed {written.seed}: something came again"
+            assert self.watch.get(0) is None, f"seed {written.seed}: an event was repeated"
 
 
 def _to_change(event: Event) -> Change:

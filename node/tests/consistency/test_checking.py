@@ -107,7 +107,9 @@ def test_the_requests_of_several_started_nodes_cause_only_one_replica_check(
     one.tick(REQUESTED_INTERVAL_MS // settings.tick_ms - 1)
     one.hears(3, CaughtUp(wants_check=True))
     one.hears(2, CaughtUp(wants_check=True))
-    assert one.node.core.last_index == before, "many starts are no more work than one"
+    assert one.node.core.last_index == before, (
+        "the requests must not start a check before the interval ends"
+    )
     one.tick(2)
     assert one.node.core.last_index == before + 1
     report = one.agreeing(one.own())
@@ -232,7 +234,9 @@ def test_the_quarantine_of_a_replica_is_removed_after_its_data_directory_was_rep
     one.tick(2)
     one.register(n3=0)
     one.tick(2)
-    assert one.quarantined == ((3, 103),), "it may come back as it is"
+    assert one.quarantined == ((3, 103),), (
+        "the quarantine must last until the directory is replaced"
+    )
     one.register(n3=777)
     one.tick(2)
     assert one.quarantined == ()
@@ -262,7 +266,7 @@ def test_a_requested_check_does_not_wait_for_replicas_that_are_down(one: Checked
     one.checking.request((CLIENT, 8))
     before = one.node.core.last_index
     one.tick()
-    assert one.node.core.last_index == before + 1, "nor does the next one"
+    assert one.node.core.last_index == before + 1, "the next check must start without waiting"
 
 
 def test_a_request_during_a_replica_check_starts_another_check_afterwards(one: Checked) -> None:
@@ -341,7 +345,7 @@ def test_a_replica_starts_no_elections_while_it_is_quarantined(
 ) -> None:
     quarantine(one)
     assert not one.node.core.raft.is_promotable
-    assert one.node.core.role is RaftRole.LEADER, "until somebody else leads"
+    assert one.node.core.role is RaftRole.LEADER, "the node must lead until it has a successor"
     quarantine(one, is_on=False)
     assert one.node.core.raft.is_promotable
     assert [event for event in one.log.events if "quarantine" in event[1]] == [

@@ -90,7 +90,7 @@ def test_with_readable_digests_only_a_minority_of_the_voters_can_be_wrong() -> N
                 rest = {place: X for place in range(1, voters + 1) if place not in given}
                 for place, message in rest.items():
                     comparison.add(place, message)
-                assert comparison.right_or_none() is None, "it was said that nothing could help"
+                assert comparison.right_or_none() is None, "has_no_majority must be final"
 
 
 def test_a_learner_is_compared_but_does_not_count_for_the_majority() -> None:

@@ -273,7 +273,7 @@ def test_only_a_single_request_may_exceed_the_limit_of_waiting_bytes(follower: F
     assert len(small.ask(70, 71, data=b"x" * 2000).requests) == 1
     [refused] = errors(small.node)
     assert (refused.request_id, refused.code) == (71, ErrorCode.UNAVAILABLE)
-    assert small.ask(72).first == 2, "a request that has been sent no longer counts"
+    assert small.ask(72).first == 2, "a request that was sent must not count towards the limit"
 
 
 def test_a_stopping_follower_answers_all_waiting_requests(follower: Follower) -> None:

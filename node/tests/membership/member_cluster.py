@@ -97,7 +97,7 @@ class MemberServer(Server):
         pass
 
     def _note(self, waiter: Waiter, outcome: Outcome) -> None:
-        assert waiter not in self.outcomes, "answered twice"
+        assert waiter not in self.outcomes, "a request was answered twice"
         self.outcomes[waiter] = outcome
 
     def _install(self, snapshot: Snapshot) -> None:
@@ -198,7 +198,7 @@ class MemberCluster(Network):
             if found is not None:
                 asked = None
             self.run()
-        raise AssertionError("no answer")
+        raise AssertionError("the request was never answered")
 
     def do(self, *changes: MemberChange, is_forced: bool = False) -> Outcome:
         """Makes a change that must succeed."""

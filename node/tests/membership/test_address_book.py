@@ -132,7 +132,7 @@ def test_a_reported_new_address_is_dialled_first_until_the_record_changes() -> N
     membership = first_membership([record(1), known], index=1)
     address_book = AddressBook(1, membership, [], dial={})
     assert address_book.note_move(2, 77, "tcp://new:1")
-    assert not address_book.note_move(2, 77, "tcp://new:1"), "that is no news"
+    assert not address_book.note_move(2, 77, "tcp://new:1"), "a known address is not a move"
     assert address_book.peer_addresses() == {2: ["tcp://new:1", known.peer]}
 
     moved = replace(known, peer="tcp://newer:1")

@@ -208,7 +208,7 @@ def test_a_node_that_joins_gets_the_leaders_snapshot_and_then_its_entries(
     ask(alone, 1, put(1))
     let_in(alone)
     talk(alone, joiner)
-    assert alone.snapshots_asked, "a leader cannot give an empty log its entries"
+    assert alone.snapshots_asked, "a node with an empty log must be sent a snapshot"
     assert joiner.store.last_applied == 0
     hand_over_snapshot(alone, joiner)
     assert joiner.store.last_applied == alone.store.last_applied

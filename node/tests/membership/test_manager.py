@@ -149,7 +149,7 @@ def test_every_change_may_be_repeated(change: MemberChange) -> None:
     entries = cluster.leader.core.last_index
     again = cluster.do(change)
     assert again == first
-    assert cluster.leader.core.last_index == entries, "nothing was written"
+    assert cluster.leader.core.last_index == entries, "a repeated change must not append an entry"
 
 
 def test_a_leader_transfers_its_leadership_before_the_next_leader_removes_it() -> None:
@@ -349,7 +349,7 @@ def test_a_request_whose_change_raft_replaced_by_an_empty_entry_is_still_answere
     waiter = cluster.begin(1, add(4))
     assert cluster.outcome(1, waiter) is None
     assert cluster.code(1, cluster.begin(1, add(5))) == ErrorCode.UNAVAILABLE, (
-        "or the first would be forgotten"
+        "a second change must be refused while the first is pending"
     )
     cluster.run()
     assert cluster.code(1, waiter) == ErrorCode.UNAVAILABLE

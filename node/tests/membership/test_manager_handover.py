@@ -145,7 +145,7 @@ def lost_without_successor(cluster: MemberCluster, wanted: int) -> tuple[bytes, 
     cluster.settle()
     cluster.isolate(1)
     cluster.run()
-    assert cluster.outcome(1, waiter) is None, "it may hear of a leader yet"
+    assert cluster.outcome(1, waiter) is None, "the request must keep waiting for a new leader"
     cluster.run(2 * ELECTION_TIMEOUT_TICKS)
     return waiter
 

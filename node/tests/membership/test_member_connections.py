@@ -85,9 +85,9 @@ def test_a_joining_node_uses_the_members_from_the_leader_until_its_own_list_is_n
     joiner = following(4, reported)
     joiner.on_leader_members(MEMBERS.infos(), 1)
     assert set(reported.dialled) == {1, 2, 3}
-    assert reported.bootstraps == [None, None], "it has no log, and no snapshot to send"
+    assert reported.bootstraps == [None, None], "a node without a log must report no bootstrap"
     assert reported.let_in == [({1: 0, 2: 77, 3: 0}, frozenset())] * 2
-    assert reported.shown == [], "the status tells of the record"
+    assert reported.shown == [], "the status must show only the node's own member list"
     later = first_membership([record(1), record(4)], 12)
     joiner.follow(later)
     assert set(reported.dialled) == {1}

@@ -140,7 +140,7 @@ def test_a_removed_voter_keeps_its_record_until_the_joint_configuration_ends() -
 
 def test_a_replaced_member_is_expected_back_with_the_directory_that_took_its_place() -> None:
     joint = three().changed(JOINT, removed=[2], index=5)
-    assert joint.get(3) == record(3), "it still votes, and only from the directory it had"
+    assert joint.get(3) == record(3), "a member's record must not change while it still votes"
     awaited = record(3, directory_id=9)
     left = joint.changed(ConfigurationState(voters=(1,)), put=[awaited], index=6)
     assert left.members == (record(1), awaited)

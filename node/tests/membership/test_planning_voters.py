@@ -50,7 +50,9 @@ def test_a_quorum_refusal_states_how_many_voters_answer() -> None:
 def test_the_quorum_check_counts_the_voters_after_the_change(change: MemberChange) -> None:
     three = of("voter", "voter", "voter")
     assert "would lose the quorum" in refusal(three, change, alive=(2,))
-    assert isinstance(planned(three, change, alive=(3,)), ChangePlan), "2 is down and not needed"
+    assert isinstance(planned(three, change, alive=(3,)), ChangePlan), (
+        "node 2 is down, so removing it must keep the quorum"
+    )
     assert isinstance(planned(three, change, alive=(2,), is_forced=True), ChangePlan)
 
 

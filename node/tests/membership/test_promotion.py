@@ -194,7 +194,7 @@ def test_an_unfit_leader_transfers_its_leadership_to_a_fit_node() -> None:
     cluster.run(2 * ELECTION_TIMEOUT_TICKS)
     assert (cluster.leader.id, transfers(cluster)) == (3, [3])
     cluster.run(3 * ELECTION_TIMEOUT_TICKS)
-    assert cluster.leader.id == 3, "whatever the priorities say"
+    assert cluster.leader.id == 3, "an unfit node must not lead again, despite its priority"
 
 
 def test_an_unfit_leader_transfers_its_leadership_although_its_change_cannot_be_completed() -> None:

@@ -323,7 +323,7 @@ def test_registration_fails_if_all_addresses_belong_to_other_clusters(
     assert isinstance(error, JoinRefused)
     assert f"this is cluster 8 at {shown(refusing.address)}" in str(error)
     assert f"the node belongs to cluster 9 at {shown(other.address)}" in str(error)
-    assert not refusing.joins + other.joins, "a stranger is not told who we are"
+    assert not refusing.joins + other.joins, "no join request may be sent to another cluster"
 
 
 def test_a_node_with_a_log_keeps_trying_if_all_other_nodes_belong_to_another_cluster(

@@ -44,14 +44,16 @@ def test_the_survey_runs_in_slices_and_shows_no_names(bench: Bench) -> None:
     jobs = [schema.put(b"shop/_jobs/every/secret%d" % number, STOPPED) for number in range(300)]
     bench.do(*jobs, schema.put(b"_queues/secret/#dead/1", b""))
     bench.tick()
-    assert details_of(bench.node).activity == ActivitySummary(), "nobody has read the status yet"
+    assert details_of(bench.node).activity == ActivitySummary(), (
+        "the survey must not run before the status is first read"
+    )
     text, turns = scrape(bench)
     assert 'metastore_activity_findings{rule="job_without_process"} 300.0' in text
     assert 'metastore_activity_findings{rule="queue_dead_letters"} 1.0' in text
     assert 'metastore_activity_findings{rule="job_failing"} 0.0' in text
     assert "secret" not in text
     assert turns > 10
-    assert scrape(bench)[1] == 1, "the next scrape gets the same result"
+    assert scrape(bench)[1] == 1, "the second scrape must use the cached survey"
     bench.environment.wait(activity.VALID_S)
     assert details_of(bench.node).activity == ActivitySummary()
 

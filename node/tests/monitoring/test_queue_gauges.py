@@ -76,7 +76,7 @@ def test_each_message_is_counted_in_one_state_and_a_drained_queue_drops_to_zero(
     bench.do(add(), claim(1), schema.put(MAILS + b"dead/1", b""), add(shop))
     bench.do(*[add(delay_s=40)] * 3, *[add(delay_s=5000)] * 2)
     samples = refreshed(bench, after_s=100)
-    assert counts(samples) == (3, 2, 1, 1), "no claim has promoted the due messages"
+    assert counts(samples) == (3, 2, 1, 1), "due messages must count as ready before any claim"
     assert samples[AGE, "", "mails"] == 60
     assert counts(samples, "tasks/default/mails", "shop/") == (1, 0, 0, 0)
     bench.do(*(schema.delete_range(prefix, prefix_end(prefix)) for prefix in (MAILS, shop)))
@@ -159,10 +159,10 @@ def test_a_long_count_pauses_for_writes_and_is_not_repeated(
     while bench.node.monitoring.activity.continue_work():
         pass
     assert counts(scrape(bench)) == (1202, 0, 0, 0)
-    assert len(records._counts._counts) == 3, "ready/, timed/ and the part of it that is not due"
+    assert len(records._counts._counts) == 3, "expected cached counts for ready, timed and delayed"
     bench.do(schema.delete_range(MAILS, prefix_end(MAILS)))
     assert counts(refreshed(bench)) == (0, 0, 0, 0)
-    assert not records._counts._counts, "writes no longer pay for the cached count"
+    assert not records._counts._counts, "the cached counts of a deleted queue must be dropped"
 
 
 def test_a_pause_is_shown_even_in_an_empty_queue(bench: Bench) -> None:

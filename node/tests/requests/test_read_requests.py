@@ -106,7 +106,7 @@ def test_simultaneous_hash_requests_beyond_the_limit_are_refused(
     question = (0, alone.store.last_applied)
     alone.reads.on_hashed(Hashed(question, schema.encode_results([])))
     ask(alone, 99, hash_request(99), ReadLevel.LOCAL)
-    assert results(alone) == [0], "the one that is done, and none is refused"
+    assert results(alone) == [0], "expected only the result of the finished hash"
 
 
 def test_simultaneous_requests_for_the_same_hash_share_one_computation(
@@ -121,7 +121,7 @@ def test_simultaneous_requests_for_the_same_hash_share_one_computation(
     assert begun == [0]
     assert results(alone) == list(range(HASHES_MAX + 1))
     ask(alone, 99, hash_request(), ReadLevel.LOCAL)
-    assert begun == [0, 0], "what is done is not kept"
+    assert begun == [0, 0], "a finished hash must not be cached"
 
 
 def test_hashes_of_different_revisions_or_states_are_computed_separately(

@@ -213,7 +213,7 @@ def test_a_snapshot_replaces_the_state_before_it_is_recorded_in_the_log(
     node.work()
     assert (node.mirror.newest.index, node.mirror.last_index()) == (20, 20)
     assert [m.index for m in node.sent() if isinstance(m, AppendEntriesReply)] == [20]
-    assert node.membership.configuration.voters == (1, 2, 3, 5), "told on installing"
+    assert node.membership.configuration.voters == (1, 2, 3, 5), "expected the snapshot's voters"
     assert node.store.applied.configuration == node.membership.encode()
     assert node.store.applied.term == 2
     assert node.happened == ["installed"]

@@ -80,7 +80,7 @@ def test_a_leader_sends_heartbeats_during_a_delete_and_replies_at_its_end(
         assert Heartbeat in map(type, node.sent())
         node.core.step(HeartbeatReply(sender=2, to=1, term=node.core.term))
     assert (results(node), node.store.key_count, node.core.role) == ([1], 0, RaftRole.LEADER)
-    assert heartbeats >= KEYS, "one pause after the whole delete is not enough"
+    assert heartbeats >= KEYS, "the leader must send heartbeats throughout the delete"
 
 
 def test_a_follower_replies_to_heartbeats_during_a_delete(

@@ -62,7 +62,7 @@ def test_a_node_with_lost_entries_refuses_vote_requests_and_requests_to_lead(
     node.replication.filter._lost_tail = LostTail(node.core, 0)
     node.receive(message)
     node.settle()
-    assert node.sent(), "a node with a complete log reacts to the same message"
+    assert node.sent(), "a node with a complete log must react to the same message"
 
 
 def test_a_node_with_lost_entries_starts_no_election_without_a_leader(node: Runtime) -> None:
@@ -77,7 +77,7 @@ def test_a_node_takes_part_in_elections_again_after_it_has_committed_the_lost_en
     node.receive(append(sent, commit=3, prev=2))
     node.settle()
     assert node.replication.lost_tail.is_missing, (
-        "it has the entries, but nobody has said that they are the right ones"
+        "the entries must count as missing until they are committed"
     )
     node.receive(append([], commit=4, prev=4))
     node.settle()
@@ -94,7 +94,7 @@ def test_the_commit_index_of_lost_entries_is_kept_over_a_restart(
     node.settle()
     node.replication.raft_log.close()
     found = WriteAheadLog(tmp_path / "wal").recover()
-    assert found.hard_state[0] == 3, "term, vote and commit index were written anew"
+    assert found.hard_state[0] == 3, "the new term must have been stored"
     assert found.durable_commit_index == COMMITTED
 
 

@@ -59,4 +59,4 @@ def test_the_replies_that_a_dead_client_has_left_do_not_fill_the_disk(node: Runt
     for number in (20, 21):
         ask(node, 1, schema.encode_request([SessionHeader(2, number, 0), read]))
     node.settle()
-    assert node.store.revision == revision + 1, "the session is open, and applies nothing twice"
+    assert node.store.revision == revision + 1, "only the new request may be applied"

@@ -157,7 +157,7 @@ def test_an_expiry_is_not_proposed_again_before_its_entry_is_applied(bench: Benc
     assert bench.tick()
     assert bench.tick() == []
     bench.apply_all()
-    assert bench.tick() == [LeaseExpire(7, 70)], "applied, and the lease is still there"
+    assert bench.tick() == [LeaseExpire(7, 70)], "a lease that survived must be expired again"
 
 
 def test_an_expiry_that_was_pending_in_an_earlier_term_is_proposed_again(

@@ -112,7 +112,7 @@ def test_a_renewal_that_is_applied_after_the_expiry_still_extends_the_lease(benc
     bench.apply((7, 5))
     assert bench.expired() == []
     bench.now_s += 6
-    assert bench.expired() == [7], "and it expires at last when nobody renews it any more"
+    assert bench.expired() == [7], "the lease must expire once the renewals stop"
 
 
 def test_after_a_snapshot_was_installed_only_its_leases_exist(bench: Bench) -> None:

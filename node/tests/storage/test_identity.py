@@ -45,7 +45,9 @@ def test_two_copies_of_a_directory_get_different_incarnations(tmp_path: Path) ->
     shutil.copytree(tmp_path / "one", tmp_path / "other")
     older = [start(tmp_path / "other") for _ in range(5)][-1]
     assert [start(tmp_path / "one") for _ in range(5)][-1] != older
-    assert start(tmp_path / "one") > older, "one more start wins"
+    assert start(tmp_path / "one") > older, (
+        "the copy with more starts must have a higher incarnation"
+    )
 
 
 def test_the_identity_file_contains_the_cluster_the_node_and_the_engine(tmp_path: Path) -> None:
@@ -211,7 +213,7 @@ def test_a_directory_in_use_is_refused_with_the_id_of_the_process_that_uses_it(
             start(tmp_path)
         holder.kill()
         holder.wait()
-    assert start(tmp_path) > 1, "the lock ended with the killed process"
+    assert start(tmp_path) > 1, "the lock must be released when its process is killed"
 
 
 def test_closing_a_data_directory_releases_its_lock(tmp_path: Path) -> None:

@@ -295,7 +295,7 @@ def test_a_commit_index_beyond_the_end_of_the_log_is_reduced_with_a_warning(disk
     assert hard_state.commit_index == 5
     assert len(found.warnings) == 1
     assert "110" in found.warnings[0]
-    assert found.durable_commit_index == 110, "the node must not vote as if it had them"
+    assert found.durable_commit_index == 110, "the node must remember that it has lost entries"
 
 
 def test_a_commit_index_of_dropped_entries_is_reduced(disk: Disk) -> None:
@@ -343,7 +343,7 @@ def test_entries_that_a_durable_store_has_applied_are_not_applied_again(
     found = durable.start()
     assert (found.last_applied, indexes(found)) == (4, [2, 3, 4, 5, 6])
     hard_state, _ = found.mirror.initial_state()
-    assert hard_state.commit_index == 4, "what was applied is committed"
+    assert hard_state.commit_index == 4, "applied entries must count as committed"
 
 
 def test_the_members_are_those_of_the_last_entry_that_a_durable_store_has_applied(

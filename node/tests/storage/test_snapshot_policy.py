@@ -232,7 +232,7 @@ def test_a_leader_keeps_the_log_until_the_receiver_of_a_snapshot_has_caught_up(
     node: Driver,
 ) -> None:
     sent = send_slowly(node)
-    assert save_after(node, 10, 0) == sent, "the follower is still installing the snapshot"
+    assert save_after(node, 10, 0) == sent, "the log must be kept while the snapshot is installed"
     for index in range(sent + 20, sent + 140, 20):
         assert save_after(node, 10, index) == index
     caught_up = node.store.last_applied + 10

@@ -46,7 +46,7 @@ def test_a_save_starts_when_the_log_has_grown_by_enough_bytes(tmp_path: Path) ->
     meta = node.manager.on_saved(node.saved())
     assert meta == to_meta(snapshot_of(3, 1, BOOTSTRAPPED))
     node.apply(1, b"x" * 600)
-    assert node.store.asked == [3], "the bytes count from the last snapshot on"
+    assert node.store.asked == [3], "the byte count must restart at each snapshot"
 
 
 def test_no_second_save_starts_while_one_is_under_way(node: Node) -> None:
@@ -305,7 +305,7 @@ def test_a_snapshot_for_a_backup_contains_all_applied_entries(node: Node) -> Non
     assert node.manager.save_now() is None
     assert node.manager.on_saved(node.saved()) == to_meta(snapshot_of(3, 1, BOOTSTRAPPED))
     assert node.manager.save_now() == to_meta(snapshot_of(3, 1, BOOTSTRAPPED)), (
-        "the one that is there"
+        "the existing snapshot must be reused"
     )
     assert node.store.asked == [3]
 

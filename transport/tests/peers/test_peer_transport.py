@@ -258,7 +258,7 @@ def test_a_refused_unknown_sender_is_logged_with_the_reason(
     one = node(1, {2: NOWHERE}, clock=lambda: now)
     speak(raw, one.address, encode_header(Header(CLUSTER, 3, 77, 1)), b"payload")
     eventually("the peer is refused", lambda: one.drain(10) or one.counters()["refused"])
-    assert not caplog.records, "node 3 may be a member that has just joined"
+    assert not caplog.records, "the first refusal must not be logged: node 3 may have just joined"
     now = MEMBER_LIST_GRACE_S
     speak(raw, one.address, encode_header(Header(8, 2, 77, 1)), b"payload")
     speak(raw, one.address, encode_header(Header(CLUSTER, 3, 77, 1)), b"payload")

@@ -230,7 +230,7 @@ def test_a_sender_waits_while_the_receiver_prepares_the_file(
     go_on = threading.Event()
     receiving.prepare = lambda *facts: go_on.wait(WAIT_S)
     outcome = Outcome(sender, receiving.server.address, lambda: source)
-    assert not outcome.is_known.wait(1.0), "three stalls long, and still it waits"
+    assert not outcome.is_known.wait(1.0), "the sender must keep waiting beyond the stall timeout"
     go_on.set()
     assert outcome.wait() == (True, "")
 

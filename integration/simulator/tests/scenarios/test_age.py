@@ -83,7 +83,7 @@ def test_a_quiet_watch_resumes_after_a_restart_in_a_burst() -> None:
                     writer.put("large", bytes(1 << 20))
                 cluster.run_for(2.0)
             store = cluster._node(1).real.store
-            assert store.compacted_revision > 3, "the limit does not wait for the watch"
+            assert store.compacted_revision > 3, "compaction must not wait for the watch"
             cluster.kill(1)
             cluster.start(1)
             revision = writer.put("key", "second").revision

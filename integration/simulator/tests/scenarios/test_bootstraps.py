@@ -89,7 +89,7 @@ def test_a_node_that_bootstrapped_its_own_cluster_stops_when_the_other_members_s
         lambda: node.loop is not None and node.real.core.leader_id == MISTAKEN, 30.0
     )
     simulation.run_for(5.0)  # its registration with itself ends
-    assert node.is_running, "no other cluster has a leader yet"
+    assert node.is_running, "the node must keep running until the other cluster has a leader"
 
     for node_id in (2, 3):
         cluster.nodes[node_id].start()

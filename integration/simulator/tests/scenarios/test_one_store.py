@@ -79,7 +79,7 @@ def test_copies_of_one_image_say_which_folders_to_empty_and_one_of_them_continue
     assert "store at each of 10.0.0.1:7001, 10.0.0.2:7001, 10.0.0.3" in second.real.waits_for()
     third.wipe()
     deployment.start(3)
-    assert not serving_after(10.0, deployment), "only a person chooses among the other two"
+    assert not serving_after(10.0, deployment), "two copies remain, so neither may serve"
     first.kill()
     assert serving_after(10.0, deployment) == [2]
     deployment.start(1)

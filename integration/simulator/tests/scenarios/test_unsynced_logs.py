@@ -63,4 +63,4 @@ def test_a_restarted_leader_gets_its_missing_entries_without_a_snapshot(seed: in
         return former.real.store.last_applied == successor.real.store.last_applied
 
     assert simulation.run_until(has_caught_up, 10.0)
-    assert former.real.core.raft.log.first_index == 2, "it kept its log"
+    assert former.real.core.raft.log.first_index == 2, "the former leader must keep its log"

@@ -232,7 +232,7 @@ def test_the_command_and_its_children_end_if_metastore_is_killed(cluster: Any, n
     with running(cluster, "lock", "jobs", "--ttl", "2", "--", "sh", "-c", script) as process:
         assert line_of(process) == b"runs"
         process.send_signal(number)
-        assert line_of(process) == b"", "the output ends when the last of its writers has ended"
+        assert line_of(process) == b"", "the command or one of its children survived"
 
 
 def test_a_lock_without_a_command_is_held_until_ctrl_c(cluster: Any) -> None:

@@ -93,7 +93,7 @@ class FakeNode:
 
     def wait_for(self, condition: Callable[[], bool]) -> None:
         with self.changed:
-            assert self.changed.wait_for(condition, WAIT_S), "it did not happen"
+            assert self.changed.wait_for(condition, WAIT_S), "timed out waiting for the fake node"
 
     def _run(self) -> None:
         poller = zmq.Poller()

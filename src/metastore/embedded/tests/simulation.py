@@ -76,7 +76,9 @@ class Folder(Kernel):
         """Replaces `Observer.wait_for`."""
         seen = self.reports_count
         yield Wait(WAIT_S, lambda: link.is_readable() or self.reports_count != seen)
-        assert link.is_readable() or self.reports_count != seen, "no reply and no progress"
+        assert link.is_readable() or self.reports_count != seen, (
+            "the wait ended without a reply or a progress report"
+        )
         return link.is_readable()
 
     def can_read(self, version: str) -> bool:
@@ -136,7 +138,7 @@ class User(Process):
             is_own = self.settings == settings
             assert is_own or str(settings) not in error, "open failed with another user's settings"
         is_own = self.version != NEW_FORMAT
-        assert is_own or UNREADABLE not in error, "open failed because an older version did"
+        assert is_own or UNREADABLE not in error, "open failed with an older version's error"
         # The count of starts can include a node that another user has just started.
         is_killed = self.folder.killed_count >= user_machine.KILLS_MAX - 1
         assert is_killed or "memory" not in error, "open blames memory without repeated kills"
@@ -210,9 +212,11 @@ class Node(Process):
                     if failure is not None:
                         yield from self._report(failure)
                 case state.CLEANING_UP:
-                    assert folder.socket is self.listener, "removes the socket of another node"
+                    assert folder.socket is self.listener, (
+                        "a node is removing another node's socket"
+                    )
                     holders = [one for one in folder.nodes() if one.listener is self.listener]
-                    assert holders == [self], "removes the socket that its successor has"
+                    assert holders == [self], "a node is removing its successor's socket"
                     folder.socket = None
                     machine.handle(event.DONE)
             yield Wait()
@@ -396,7 +400,7 @@ def check_settled(folder: Folder) -> None:
     load_s_max, folder.load_s_max = folder.load_s_max, 0.25  # several hand-overs can still follow
     folder.run_for(load_s_max + SETTLE_S)
     users = folder.users()
-    assert all(user.is_open for user in users), "an open has not ended"
+    assert all(user.is_open for user in users), "a call to open is still waiting"
     newest = max((user.version for user in users if user.may_replace), default="")
     if folder.is_refused:
         assert not any(user.has_leases for user in users), "a refused store still protects leases"
@@ -405,7 +409,9 @@ def check_settled(folder: Folder) -> None:
         folder.run_for(2 * host_machine.LINGER_S)
         assert folder.handovers_count == handovers_count, "the users keep replacing the node"
         assert not any(user.machine.problem() for user in users), "a user has no node"
-        assert not any(user.machine.is_loading(folder.now) for user in users), "still loading"
+        assert not any(user.machine.is_loading(folder.now) for user in users), (
+            "a user is still waiting for the node to load"
+        )
         (node,) = folder.nodes()
         assert node.version >= newest, "an older node is still running"
     for user in users:

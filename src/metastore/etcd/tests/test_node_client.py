@@ -67,7 +67,7 @@ async def test_a_start_that_waits_for_the_node_logs_why(
         with pytest.raises(ApiError):
             await link.start(0.05)
         reports = [record for record in caplog.records if "cannot serve" in record.message]
-        assert len(reports) == 2, "after 0.01 and 0.03 s"
+        assert len(reports) == 2, "expected log records after 0.01 s and 0.03 s"
         assert vars(reports[0])["node"] == link.client_address
 
 

@@ -76,7 +76,7 @@ def test_a_link_that_loses_replies_forwards_requests_and_closes_the_connection_w
     far.sendall(b"answer")
     eventually("the answer is lost", lambda: link.lost_bytes == len(b"answer"), 10)
     link.heal()
-    assert is_over(near), "a connection with a gap must not go on"
+    assert is_over(near), "a connection that has lost data must be closed"
 
 
 def test_a_new_connection_through_a_link_that_loses_replies_gets_the_first_message(

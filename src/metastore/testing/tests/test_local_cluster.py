@@ -100,7 +100,7 @@ def test_an_isolated_leader_is_replaced_and_gets_the_new_data_when_the_links_are
     client = cluster.client()
     client.put("k", "without it")
     assert value_at(cluster, second, "k") == b"without it"
-    assert cluster.status(first)["store"]["key_count"] == 0, "its status is never cut off"
+    assert cluster.status(first)["store"]["key_count"] == 0, "the isolated node received the write"
     cluster.heal()
     cluster.settle()
     assert value_at(cluster, first, "k") == b"without it"

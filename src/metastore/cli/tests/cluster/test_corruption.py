@@ -95,7 +95,7 @@ def test_a_corrupt_replica_is_tried_again_after_a_pause() -> None:
     assert not discovery.holds_data("tcp://n1:1", 100.0)
     assert discovery.holds_data("tcp://n2:1", 100.0)
     assert discovery.holds_data("tcp://n1:1", 100.0 + QUARANTINED_S)
-    assert discovery.leader_id == 0, "it will not lead any more"
+    assert discovery.leader_id == 0, "the client must forget a quarantined leader"
     assert discovery.reason == "it differs"
 
 
@@ -141,7 +141,7 @@ def test_alarms_and_quarantined_replicas_are_listed_and_cleared_together(cluster
     before = len(cluster.leader.requests)
     with Client(cluster.leader.address) as client:
         assert client.admin.disarm().quarantined == ()
-    assert len(cluster.leader.requests) == before + 1, "there is nothing to clear"
+    assert len(cluster.leader.requests) == before + 1, "without alarms, one request must be enough"
 
 
 def compared(cluster: Any, *rows: tuple[int, str, bytes]) -> None:

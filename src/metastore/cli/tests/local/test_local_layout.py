@@ -29,7 +29,7 @@ def test_cluster_json_contains_the_documented_fields(tmp_path: Path) -> None:
     assert node.keys() >= {"node_id", "pid", "address", "status", "log", "data_dir"}
     host, port = node["address"].split(":")
     assert (host, node["status"]) == ("127.0.0.1", f"tcp://127.0.0.1:{int(port) + 2}")
-    assert not list(tmp_path.glob(".cluster.json*")), "the file written aside was renamed"
+    assert not list(tmp_path.glob(".cluster.json*")), "the temporary file was left behind"
 
 
 def test_ports_stay_below_those_of_tests_and_of_outgoing_connections() -> None:

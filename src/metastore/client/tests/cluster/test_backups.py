@@ -59,7 +59,7 @@ def test_a_backup_replaces_the_old_file_only_when_complete_and_checked(
     assert (facts.revision, facts.snapshot_index, facts.size_bytes) == (7, 3, len(DATA))
     assert facts.sha256 == hashlib.sha256(DATA).digest()
     assert target.read_bytes() == DATA
-    assert checked == [("the one before", DATA)], "under another name until it was read back"
+    assert checked == [("the one before", DATA)], "the old file must remain during the check"
     assert shown[-1] == (len(DATA), len(DATA))
     assert list(target.parent.iterdir()) == [target]
 

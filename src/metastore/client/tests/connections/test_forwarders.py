@@ -83,7 +83,7 @@ def test_a_write_to_the_leader_does_not_overtake_a_forwarded_one(
         second.join()
     puts = [operation.value for operation in cluster.applied if type(operation) is Put]
     assert puts == [b"0", b"1", b"2"]
-    assert len(cluster[2].requests) == 1, "the last write went directly to the leader"
+    assert len(cluster[2].requests) == 1, "the last write must go directly to the leader"
 
 
 def read_until(client: Client, condition: Callable[[], bool]) -> None:
@@ -92,7 +92,7 @@ def read_until(client: Client, condition: Callable[[], bool]) -> None:
         if condition():
             return
         client.get("a")
-    pytest.fail("it did not happen")
+    pytest.fail("the condition never became true")
 
 
 @pytest.mark.parametrize("is_leader_named", [True, False])

@@ -78,7 +78,7 @@ def test_a_node_that_does_not_answer_the_greeting_is_silent(
     clock.now += SILENCE_S_MAX + 0.1
     asked.send_hello(2, 0)
     asked.send_queued()
-    assert not asked.is_doubtful(clock.now + 0.1), "one greeting is enough"
+    assert not asked.is_doubtful(clock.now + 0.1), "a pending HELLO must not cause another one"
     assert not asked.is_silent(clock.now + DOUBT_S_MAX)
     assert asked.is_silent(clock.now + DOUBT_S_MAX + 0.1)
 

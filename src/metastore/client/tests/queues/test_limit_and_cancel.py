@@ -70,7 +70,7 @@ def test_a_worker_that_keeps_failing_leaves_its_slot_free_for_longer_than_others
             simulated.run_for(0.1)
             if number < 40 or number % 5:  # from then on, every fifth call succeeds
                 message.fail(cause)
-    assert len(pauses) == count, "the first 40 calls last for one interval, but not for two"
+    assert len(pauses) == count, "expected 40 failing calls to span one pause interval, not two"
     assert pauses[:1] in ([], [5])
 
 
@@ -106,7 +106,7 @@ def test_a_cancelled_message_is_not_delivered_and_leaves_no_key(
         assert not queue.cancel(message.id)
         message.fail()
     run(advance_messages(queue._backend, 60))
-    assert not client.queue("calls").cancel(ids[1]), "another namespace"
+    assert not client.queue("calls").cancel(ids[1]), "cancel must not cross namespaces"
     assert [queue.cancel(one) for one in ids * 2] == [True] * 3 + [False] * 3
     assert (queue.take(0), queue.count(), keys_of(client)) == (None, 0, [])
 

@@ -32,7 +32,7 @@ def test_recipes_of_one_name_do_not_mix_their_data(simulated: SimulatedCluster) 
         client.queue("mails/jobs").put("another message")
         assert list(client.registry("mails").workers()) == ["host-a"]
         assert client.queue("mails").count() == 1
-        assert not client.barrier("mails", 2).wait(0.1), "the holder of the lock was counted"
+        assert not client.barrier("mails", 2).wait(0.1), "the lock's holder was counted as a party"
         other.close()
 
 
@@ -154,7 +154,7 @@ def test_a_barrier_stays_open_for_latecomers_but_not_for_a_second_round(
     barrier = client.barrier("start", 2)
     assert barrier.wait(timeout_s=1)
     assert client.barrier("start", 2).wait(timeout_s=1)
-    assert not barrier.wait(timeout_s=1), "the other party has not even left the first round"
+    assert not barrier.wait(timeout_s=1), "a party of the first round must not count for the second"
     client.batch([ops.lease_grant(600, 8), ops.put("_barriers/start/8", "", lease=8)])
     assert client.barrier("start", 2).wait(timeout_s=1)
     barrier.reset()  # of the first round

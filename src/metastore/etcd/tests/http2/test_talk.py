@@ -61,7 +61,7 @@ def test_long_responses_share_the_window_and_continue_as_the_client_reads() -> N
     assert len(talk.answered(first)) == WINDOW_DEFAULT  # the window of the connection
     talk.read()
     assert Flushed(first) not in talk.events
-    assert talk.answered(second), "each stream has its turns"
+    assert talk.answered(second), "the second stream must get a share of the window"
     while talk.server.streams_count:
         talk.read()
     assert (talk.answered(first), talk.answered(second)) == (data, data[::-1])

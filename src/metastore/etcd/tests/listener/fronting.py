@@ -67,7 +67,7 @@ def put(value: bytes = b"") -> bytes:
 
 
 def no_grpc(*_: object) -> asyncio.Protocol:
-    raise AssertionError("nobody speaks HTTP/2 here")
+    raise AssertionError("this test expects no HTTP/2 connection")
 
 
 async def ask_put(channel: grpc.aio.Channel, value: bytes = b"") -> int:

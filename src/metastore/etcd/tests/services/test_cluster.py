@@ -59,7 +59,7 @@ class MembersLink:
         if not self.may_admin:
             raise ApiError(Status.PERMISSION_DENIED, Reason.PERMISSION_DENIED.message)
         if (caller, need) != (CALLER, Need.ADMIN):
-            raise AssertionError("asked for another right, or for somebody else")
+            raise AssertionError("expected a check of CALLER's admin permission")
 
     async def status(self, timeout_s: float | None = None, address: str = "") -> DetailedStatus:
         self.asked_statuses.append(address)
@@ -109,7 +109,7 @@ def refusal(link: MembersLink, method: str, **fields: Any) -> tuple[int, str]:
         answer(link, method, **fields)
     except ApiError as error:
         return int(error.code), error.message
-    raise AssertionError("it was not refused")
+    raise AssertionError("the call was not refused")
 
 
 NEW = "http://h9:2380"

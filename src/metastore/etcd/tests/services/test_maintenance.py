@@ -187,7 +187,9 @@ def test_disarming_the_alarm_of_a_quarantined_member_removes_only_its_quarantine
     assert (link.changes, reply.header.revision) == ([Unquarantine(3)], 13)
     link.changes.clear()
     reply = ask(link, "alarm", rpc.AlarmRequest(action=DEACTIVATE, alarm=CORRUPT, memberID=2))
-    assert link.changes == [AlarmChange(CORRUPT, False)], "that of the cluster"
+    assert link.changes == [AlarmChange(CORRUPT, False)], (
+        "expected the cluster-wide alarm to be cleared"
+    )
 
 
 def test_without_a_leader_alarms_are_listed_for_the_own_node() -> None:

@@ -109,7 +109,7 @@ class WatchLink:
     async def check(
         self, _caller: Caller, _need: int, key: bytes, _range_end: bytes, *, level: ReadLevel
     ) -> None:
-        assert level == ReadLevel.LOCAL, "there may be no leader"
+        assert level == ReadLevel.LOCAL, "the permission check must work without a leader"
         self.checks_count += 1
         if self.check_gate is not None:
             await self.check_gate.wait()
