@@ -42,8 +42,8 @@ from metastore.transport.encryption.tokens import Token, Url, format_url, is_url
 from metastore.transport.errors import SecretFileInvalid
 from metastore.transport.protocol.detailed_status import DetailedStatus
 
-NOTICE_AFTER_S = 5.0  # for a node that shows no progress
-DIAGNOSIS_S = 3.0  # `status` and `doctor` report a node that shows no progress for this time
+NOTICE_AFTER_S = 5.0  # tell the user after waiting this long for a folder's node
+DIAGNOSIS_S = 3.0  # `status` and `doctor` report a node that makes no progress for this long
 CLUSTER_FILE = "cluster.json"
 
 
@@ -128,7 +128,7 @@ def _find_secret_file(ctx: click.Context) -> str:
             if reached.is_running and reached.secret_file:
                 read_secret_file(reached.secret_file)
         except SecretFileInvalid:
-            return ""  # the node of the folder needs no key, and forwards to the other members
+            return ""  # the folder's node needs no secret, and forwards to the other members
         return reached.secret_file
     cluster = read_cluster_or_none(ctx)
     return "" if cluster is None else cluster.secret_file

@@ -29,9 +29,10 @@ from metastore.client.results import BatchResult, ErrorResult
 from metastore.transport.protocol import schema
 
 BATCH_KEYS_MAX = 128
-BATCH_BYTES_MAX = 128 << 10  # bytes of keys and values; a single larger pair gets its own batch
+# Maximum size of a batch's keys and values; a larger pair is sent alone.
+BATCH_BYTES_MAX = 128 << 10
 IN_FLIGHT_MAX = 16
-STALL_S_MAX = 60.0  # seconds without a stored batch until the load fails
+STALL_S_MAX = 60.0  # the load fails if no batch is stored for this long
 
 
 @dataclass(slots=True)
@@ -135,7 +136,7 @@ class Loader:
             try:
                 results = future.result()
                 break
-            except InvalidRequest as error:  # only the node knows its limit for a request
+            except InvalidRequest as error:  # only the node knows its request size limit
                 raise LoadFailed(f"line {batch.line_numbers[0]}: {error}", error.code) from None
             except (OutcomeUnknown, Unavailable) as error:
                 self._check_deadline(batch, error)

@@ -40,7 +40,8 @@ def use_folder(ctx: click.Context, folder: Path) -> None:
     if (name := ctx.invoked_subcommand) in _RUN_NODES:
         ctx.fail(f"`{name}` does not work on a metastore.open folder; omit --dir")
     data = {"data_dir": folder / files.DATA}
-    secret = {"file": folder / files.SECRET}  # unless the node has another one; see secret.py
+    # secret.py overrides this default if the node uses a different secret file.
+    secret = {"file": folder / files.SECRET}
     ctx.default_map = {
         "recover": data,
         "inspect": {"path": folder / files.DATA},
@@ -127,7 +128,8 @@ def _change_directory(ctx: click.Context, directory: Path) -> None:
     try:
         if os.fstat(descriptor).st_uid != 0:
             for name in _LATE_IMPORTS:
-                with suppress(ImportError):  # an extra is not installed
+                # The module may belong to an extra that is not installed.
+                with suppress(ImportError):
                     import_module(name)
         os.fchdir(descriptor)
     finally:
@@ -209,7 +211,8 @@ def node_process_hint(folder: Path) -> str:
     The peer of the socket would be the launcher, which has exited, so this reads the lock file."""
     import psutil
 
-    from metastore.node.storage.identity import LOCK_FILE  # most commands need no node
+    # Imported late, because most commands do not need the node package.
+    from metastore.node.storage.identity import LOCK_FILE
 
     try:
         process_id = int(files.read_end(folder / files.DATA / LOCK_FILE))

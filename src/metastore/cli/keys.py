@@ -169,7 +169,7 @@ def get(
         items: Iterable[KeyValue]
         if order or sort_by or not end:
             items = client.range(start, end, limit=limit, **options).items
-        else:  # in pages, because there may be many keys
+        else:  # read in pages, because there may be many keys
             items = islice(scan_one_revision(client, start, end, **options), limit or None)
         for item in items:
             found_count += 1
@@ -218,7 +218,8 @@ def delete(
     metastore del jobs/ --prefix --prev
     """
     start, end = range_of(ctx, key, is_prefix, range_end)
-    if is_prefix and not key and not yes:  # often a shell variable that is not set
+    # An empty prefix often comes from an unset shell variable.
+    if is_prefix and not key and not yes:
         if not sys.stdin.isatty():
             ctx.fail("an empty prefix deletes all keys; pass --yes if you intend that")
         click.confirm("The prefix is empty. Delete all keys?", abort=True, err=True)
@@ -267,7 +268,8 @@ def watch(
     it resumes on another node without missing or repeating any change. It exits with 1 if the next
     changes have been compacted.
     """
-    outages = logging.StreamHandler()  # otherwise an outage would look like a time without changes
+    # Show outages, which would otherwise look like periods without changes.
+    outages = logging.StreamHandler()
     outages.setFormatter(logging.Formatter("metastore: %(message)s"))
     LOG.logger.addHandler(outages)
     ctx.call_on_close(lambda: LOG.logger.removeHandler(outages))

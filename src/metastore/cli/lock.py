@@ -40,8 +40,8 @@ from metastore.client.recipes.contender import TTL_S
 
 STOP_S_MAX = 5.0  # seconds between SIGTERM and SIGKILL for a command that has lost its lock
 STOPS_PER_TTL = 4  # the command has a quarter of the TTL to end before the lease expires
-COMMAND_NOT_FOUND = 127  # the exit code of shells for this error
-SIGNAL_EXIT = 128  # plus the number of the signal, as in shells
+COMMAND_NOT_FOUND = 127  # the exit code that shells use
+SIGNAL_EXIT = 128  # as in shells, a command killed by signal N exits with 128 + N
 
 ttl_option = click.option(
     "--ttl",
@@ -116,7 +116,8 @@ def lock(
             held = stack.enter_context(wanted)
         except TimedOut as error:
             fail(error, ExitCode.NOT_HELD)
-        key = os.fsencode(namespace) + held.key  # the other commands take whole keys
+        # Include the namespace, because other commands expect full keys.
+        key = os.fsencode(namespace) + held.key
         if not command:
             try:
                 hold(held, held_line(key, held.fencing_token, output))
@@ -175,7 +176,8 @@ class _Relay:
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
         self._early_signals: list[int] = []
-        self.signalled_tree: list[psutil.Process] = []  # of the command at the last signal
+        # The command's process tree when the last signal was forwarded.
+        self.signalled_tree: list[psutil.Process] = []
 
     def take(self, number: int, _: object) -> None:
         if number == signal.SIGINT:

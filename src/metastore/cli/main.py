@@ -117,7 +117,7 @@ class LazyGroup(click.Group):
         return [*found, *click.Command.shell_complete(self, ctx, incomplete)]
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        width = max(map(len, SUBCOMMANDS))  # the same in all sections
+        width = max(map(len, SUBCOMMANDS))  # align the columns across all sections
         for title, section in SECTIONS.items():
             with formatter.section(title):
                 formatter.write_dl(

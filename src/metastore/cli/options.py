@@ -56,10 +56,10 @@ class GlobalOptions:
 
     endpoints: tuple[str, ...]
     cluster: str | None
-    folder: Path | None  # absolute
+    folder: Path | None  # an absolute path
     secret_file: str | None
     timeout_s: float
-    reached: ReachedFolder | None = None  # the node of `folder`, after `reach_folder`
+    reached: ReachedFolder | None = None  # the folder's node; set by `reach_folder`
 
 
 def global_options(ctx: click.Context) -> GlobalOptions:

@@ -36,7 +36,7 @@ def guard(stop_s: float) -> Iterator[Callable[[], None]]:
             os.write(writer, b"%d\n" % os.getpid())
 
         yield report
-        process.kill()  # after an exception, the guard stops the command instead
+        process.kill()  # not reached after an exception, so the guard then stops the command
         process.wait()
     finally:
         os.close(reader)

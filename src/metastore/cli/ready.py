@@ -46,7 +46,7 @@ def ready(ctx: click.Context, /, **flags: Any) -> None:
     reply = ask_statuses(zmq.Context.instance(), [address], timeout_s, security)[address]
     status = parse_status(reply)
     if isinstance(status, DetailedStatus):
-        node_id = status.node_id or node_id  # the cluster can have given another one
+        node_id = status.node_id or node_id  # the cluster may have assigned a different ID
     name = f"node {node_id}" if node_id else "the node"
     if isinstance(status, StatusError):
         fail(f"{name} at {address}: {status.message}", ExitCode.UNAVAILABLE)

@@ -27,7 +27,7 @@ from metastore.cli.terminal.printing import TABLE, output_option, write_document
 from metastore.client.activity.job_control import Job
 from metastore.client.client import Client
 
-WAITERS_SHOWN = 3  # in the table of all jobs
+WAITERS_SHOWN = 3  # the table of all jobs lists at most this many waiters per job
 DONE_SHOWN = 20
 ERROR_CHARACTERS_SHOWN = 120
 # For each flag: the action, and what the command then prints about the job

@@ -98,7 +98,7 @@ def plain(value: Any, name: str = "") -> Any:
         if isinstance(value, MessageInfo) and not value.is_truncated:
             record |= encode_field("body", record.pop("body"))
         return record
-    if isinstance(value, str):  # many JSON parsers reject surrogates
+    if isinstance(value, str):  # escape lone surrogates, which many JSON parsers reject
         is_name = name in ("namespace", "name")
         return shown_name(value) if is_name else value.encode(errors="backslashreplace").decode()
     if isinstance(value, list | tuple):

@@ -78,7 +78,7 @@ class QueueActions:
             show_state(state, islice(messages, limit or MESSAGES_SHOWN))
             if next(messages, None) is not None:
                 click.echo("and more; raise --limit, or export all of them with -o json")
-        elif sys.stdout.isatty():  # a progress bar would overwrite the lines
+        elif sys.stdout.isatty():  # no progress bar here, because it would overwrite the output
             for message in islice(messages, limit):
                 write_item(plain(message), self._output)
         else:

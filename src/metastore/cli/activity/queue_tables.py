@@ -21,7 +21,7 @@ from metastore.cli.terminal.printing import (
     printable,
 )
 
-CHARACTERS_SHOWN = 60  # of a body or a reason in a table
+CHARACTERS_SHOWN = 60  # tables truncate a message body or a failure reason to this length
 
 
 def show_queues(queues: Sequence[QueueInfo]) -> None:
@@ -63,7 +63,7 @@ def show_queue(queue: QueueInfo) -> None:
     _show_messages("dead letter", queue.dead_letters)
     if (hidden := queue.dead_letter_count - len(queue.dead_letters)) > 0:
         click.echo(f"and {hidden} more; use --limit to show them")
-    shown = set()  # many messages fail in the same way
+    shown = set()  # print each traceback once, because many messages fail in the same way
     for message in (*queue.dead_letters, *queue.retried_messages, *queue.taken_messages):
         text = next((one.traceback for one in reversed(message.failures) if one.traceback), "")
         if text and (stack := text.rstrip().rpartition("\n")[0]) not in shown:
@@ -139,7 +139,7 @@ def _brief(reason: str) -> str:
 
 
 def _summary(message: MessageInfo) -> str:
-    if message.task_id:  # the id stays whole, because `revoke` needs it
+    if message.task_id:  # never truncate the task ID, because `revoke` needs it
         return printable(f"{message.task_name[-CHARACTERS_SHOWN:]} {message.task_id}")
     text = text_of(message.body[:BODY_BYTES_MAX])
     if len(text) <= CHARACTERS_SHOWN:

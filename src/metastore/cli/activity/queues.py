@@ -32,7 +32,7 @@ from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest, PermissionDenied
 from metastore.transport.protocol.queue_keys import public_id
 
-NAMES_SHOWN = 20  # after a name that looks like a typo
+NAMES_SHOWN = 20  # maximum number of queue names suggested for a mistyped name
 
 
 class _Candidate(NamedTuple):
@@ -40,7 +40,7 @@ class _Candidate(NamedTuple):
 
     namespace: bytes
     name: bytes
-    is_used: bool  # the queue has messages, consumers or a pause
+    is_used: bool  # the queue has messages or consumers, or is paused
 
 
 def _checked_id(given: str) -> str:

@@ -69,7 +69,7 @@ def backup(ctx: click.Context, file: Path, is_local: bool, wait_s: float, output
         # Without a majority this request fails at once. Otherwise the command would first wait for
         # every node.
         with open_client(ctx) as client:
-            client.batch([ops.alarms()])  # a read that every client may do
+            client.batch([ops.alarms()])  # a read that needs no permissions
     with output_file(file) as target:
         try:
             facts = _fetch_from_any_node(ctx, target, wait_s, is_current=not is_local)
@@ -131,6 +131,6 @@ def _check(path: Path) -> None:
             "backup with the node's release"
         ) from error
     except BAD as error:
-        if not is_damage(error):  # this machine cannot read the file, so the node is not the cause
+        if not is_damage(error):  # a local read error is not the node's fault
             raise
         raise Unavailable(f"the backup is incomplete: {error}") from error

@@ -53,7 +53,8 @@ def _find_node(ctx: click.Context) -> tuple[str, str]:
     timeout_s = given_timeout(ctx) or STATUS_TIMEOUT_S
     with open_client(ctx) as client:
         nodes = [node for node in client.admin.known_nodes() if node.client]
-    nodes.sort(key=lambda node: folder_or_none(node.client) is None)  # a folder's own node first
+    # Try the local folder's node first.
+    nodes.sort(key=lambda node: folder_or_none(node.client) is None)
     addresses = [node.status for node in nodes]
     replies = ask_statuses(zmq.Context.instance(), addresses, timeout_s, find_security(ctx))
     for node in nodes:

@@ -55,7 +55,7 @@ def create(file: Path) -> None:
         if stream is not None:
             stream.write(file_content([new_secret()]))
             return
-    umask = os.umask(_FOLDER_UMASK)  # chmod would follow a symbolic link
+    umask = os.umask(_FOLDER_UMASK)  # use the umask, because chmod would follow a symbolic link
     # Usually the folder exists. Other errors are reported below.
     with suppress(OSError), entry_of(file.parent, follows_link=False) as (directory, name):
         os.mkdir(name, dir_fd=directory)

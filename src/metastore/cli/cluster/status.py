@@ -139,7 +139,8 @@ def _find_nodes(ctx: click.Context) -> tuple[dict[int, str], str | None]:
             if not global_options(ctx).endpoints:
                 raise
             error = native_error
-    from metastore.client.cluster.etcd_urls import find_by_urls  # loads ssl and http
+    # Imported late, because it loads ssl and http.
+    from metastore.client.cluster.etcd_urls import find_by_urls
 
     if found := find_by_urls(endpoints, reply_timeout_s(ctx), find_security(ctx)):
         endpoint = address_for_client(found[0].client)

@@ -142,7 +142,7 @@ def _state_of(fingerprints: Collection[str], files: Collection[Sequence[str]]) -
 
 def _make_admin(client: Client, name: str) -> None:
     """Gives the role root to a user. Creates the user, without a password, if necessary."""
-    client.batch([UserAdd(name, b"")], return_errors=True)  # it may exist
+    client.batch([UserAdd(name, b"")], return_errors=True)  # the user may already exist
     client.batch([UserGrant(name, ROOT)])
 
 

@@ -118,7 +118,7 @@ def _is_running(data_dir: Path) -> bool:
             return False
     except DataDirectoryLocked:
         return True
-    except DataDirectoryUnusable:  # usually because it does not exist yet
+    except DataDirectoryUnusable:  # usually the directory does not exist yet
         return False
 
 
@@ -159,7 +159,7 @@ def _check_certificate(file: Path | None, key_file: Path | None) -> Iterator[Fin
 
 
 def _check_descriptors(settings: Settings) -> Iterator[Finding]:
-    limit = system.descriptors_max()  # the node raises its limit to this one
+    limit = system.descriptors_max()  # the node raises its descriptor limit to this value
     wanted = settings.connections_max + DESCRIPTORS_BESIDE_CLIENTS
     if limit < wanted:
         yield Finding(

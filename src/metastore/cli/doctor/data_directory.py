@@ -29,7 +29,7 @@ _ADVICE = {
 }
 _NO_NODE = "check the path; for a folder with backups, use `metastore doctor --backups DIR`"
 
-CLOCK_SLACK_S = 600  # the clock of a file server can be ahead
+CLOCK_SLACK_S = 600  # tolerance for file timestamps, because a file server's clock can be ahead
 SECTOR_BYTES = 512
 
 
@@ -63,7 +63,7 @@ def _check_owner(path: Path, settings: Settings) -> Iterator[Finding]:
     try:
         identity = identity_of(path)
     except (DataDirectoryForeign, FromLaterRelease, OSError):
-        return  # verify_directory reports this
+        return  # verify_directory reports these errors
     for name in ("cluster_id", "node_id"):
         stored, expected = getattr(identity, name), getattr(settings, name)
         if stored != expected:

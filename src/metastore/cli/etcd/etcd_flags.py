@@ -75,7 +75,7 @@ class Topic(NamedTuple):
     """Flags that are ignored, and the reason."""
 
     reason: str
-    flags: str  # separated by spaces
+    flags: str  # flag names, separated by spaces
     switches: str = ""
 
 
@@ -211,7 +211,8 @@ _TLS_KEYS = (
 _SECTIONS: Mapping[str, Mapping[str, str]] = {
     "client-transport-security": {
         **{key: key for key in _TLS_KEYS.split()},
-        "allowed-cn": "client-cert-allowed-hostname",  # has no flag, and the same reason applies
+        # "allowed-cn" has no flag of its own, so it is treated like "allowed-hostname".
+        "allowed-cn": "client-cert-allowed-hostname",
         "allowed-hostname": "client-cert-allowed-hostname",
         "skip-client-san-verification": "peer-skip-client-san-verification",
     },
@@ -223,7 +224,7 @@ _SECTIONS: Mapping[str, Mapping[str, str]] = {
     },
 }
 _EMPTY: tuple[object, ...] = (None, "", [])
-_EXPONENT = re.compile(r"[0-9]+(\.[0-9]*)?[eE]\+?[0-9]+")  # PyYAML takes 8e9 for a text
+_EXPONENT = re.compile(r"[0-9]+(\.[0-9]*)?[eE]\+?[0-9]+")  # PyYAML parses 8e9 as a string
 
 
 @dataclass(slots=True)
@@ -301,7 +302,7 @@ def read_flags(given: Mapping[str, Sequence[str]], environ: Mapping[str, str]) -
 def _take_file(flags: EtcdFlags, path: Path) -> None:
     """Reads the settings from etcd's configuration file, which is YAML."""
     try:
-        import yaml  # of the extra [etcd]
+        import yaml  # optional dependency from the [etcd] extra
     except ModuleNotFoundError:
         raise click.UsageError(
             "--config-file requires `pip install metastore-raft[etcd]`"
@@ -365,7 +366,7 @@ def _to_text(name: str, value: object) -> str:
     is_numeric = name in DURATIONS or USED.get(name, "").isdecimal()
     if is_numeric and isinstance(value, str) and _EXPONENT.fullmatch(value):
         value = float(value)
-    if isinstance(value, float) and value.is_integer():  # as Helm writes large numbers
+    if isinstance(value, float) and value.is_integer():  # Helm writes large integers as floats
         value = int(value)
     return f"{value}ns" if name in DURATIONS and isinstance(value, int) else str(value)
 

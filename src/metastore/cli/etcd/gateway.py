@@ -21,6 +21,6 @@ def gateway(ctx: click.Context, /, **options: Any) -> None:
     """
     if missing := missing_packages():
         raise InvalidRequest(f"the package {missing[0]} is not installed; {INSTALL_HINT}")
-    from metastore.gateway.process import run  # needs the extra [etcd]
+    from metastore.gateway.process import run  # imported late: it needs the [etcd] extra
 
     ctx.exit(run(options))

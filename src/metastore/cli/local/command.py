@@ -109,7 +109,8 @@ class Launcher:
             ]
             sockets = [node.status for node in running]
             replies = status.ask_all(sockets, timeout_s=_ASK_SECONDS, security=security)
-            counted = [  # a node that hangs is no failure of the start of another one
+            # Ignore unresponsive nodes that this command did not start, so they cannot fail it.
+            counted = [
                 reply
                 for node, reply in zip(running, replies, strict=True)
                 if node.node_id in self.children or "error" not in reply
@@ -154,7 +155,7 @@ class Launcher:
         def running(node: NodeLayout) -> bool:
             child = self.children.get(node.node_id)
             if child is not None and child.pid == node.pid:
-                return child.poll() is None  # also collects the exit code
+                return child.poll() is None  # poll() also reaps the child
             return processes.is_running(node)
 
         # Another --start may have changed cluster.json since this session read it. After a failed

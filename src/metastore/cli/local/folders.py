@@ -95,7 +95,8 @@ def _ports(nodes: int, base_port: int | None) -> list[int]:
 
 def _with_gateways(layout: ClusterLayout, base_port: int | None) -> ClusterLayout:
     count, planned = len(layout.nodes), layouts.ports_of(layout)
-    if base_port is None:  # the ports of the nodes seem free, because no node listens yet
+    if base_port is None:
+        # Exclude the nodes' ports, which look free because no node is listening yet.
         ports = [port for port in random_ports(count + len(planned)) if port not in planned]
     else:
         ports = layouts.consecutive_ports(base_port + count * PORTS_PER_NODE, count)

@@ -19,7 +19,7 @@ from metastore.base.private_files import opener
 from metastore.cli.local.layout import ClusterLayout, NodeLayout
 from metastore.node.command_line import MODULE, node_command
 
-STOP_SECONDS = 5.0  # between SIGTERM and SIGKILL; a node should exit within two
+STOP_SECONDS = 5.0  # delay between SIGTERM and SIGKILL; a node should exit within 2 s
 _POLL_SECONDS = 0.05
 _LOG_LINES_SHOWN = 15
 _LOG_TAIL_BYTES = 64 * 1024
@@ -91,7 +91,7 @@ def _command_line(pid: int) -> Sequence[str]:
     """Returns nothing for a process that has exited, even if it remains as a zombie."""
     try:
         process = psutil.Process(pid)
-        process.send_signal(0)  # fails if the process of another user has this id now
+        process.send_signal(0)  # fails if another user's process has reused the PID
         return tuple(process.cmdline())
     except psutil.Error:
         return ()
@@ -115,5 +115,5 @@ def stop(
 
 def _signal(nodes: Sequence[NodeLayout], number: signal.Signals) -> None:
     for node in nodes:
-        with suppress(ProcessLookupError):  # it has exited since the check
+        with suppress(ProcessLookupError):  # the process may have just exited
             os.kill(node.pid, number)

@@ -128,7 +128,8 @@ class _Command(click.Command):
     help="As for etcdutl. With --bump-revision, all earlier revisions always count as compacted.",
 )
 @click.option("--wal-dir", metavar="DIR", help="Has no effect, because the log is in --data-dir.")
-@click.option("--initial-memory-map-size", type=int, hidden=True)  # for bbolt
+# An option of etcd's storage engine, bbolt; accepted and ignored.
+@click.option("--initial-memory-map-size", type=int, hidden=True)
 @click.pass_context
 def restore(
     ctx: click.Context,
@@ -275,7 +276,7 @@ def _check_etcd_is_meant(ctx: click.Context, file: Path, flags: Mapping[str, Any
 def _is_own_backup(file: Path) -> bool:
     try:
         return is_snapshot(file)
-    except OSError:  # the restore reports it, with the right exit code
+    except OSError:  # the restore reports this error later, with the right exit code
         return False
 
 
@@ -417,5 +418,5 @@ def _running_members(plan: Any) -> list[int]:
 def _is_confirmed() -> bool:
     try:
         return click.confirm("Continue?")
-    except click.Abort:  # interrupted, or there is no terminal for the question
+    except click.Abort:  # Ctrl-C, or there is no terminal to prompt on
         return False

@@ -42,14 +42,15 @@ def while_read() -> Iterator[None]:
 
     def look() -> None:
         poller = select.poll()
-        poller.register(STANDARD_OUTPUT, select.POLLHUP)  # macOS reports only what it is asked for
+        # macOS reports POLLHUP only if it is requested.
+        poller.register(STANDARD_OUTPUT, select.POLLHUP)
         poller.register(end_reader, select.POLLIN)
         events = dict(poller.poll())
         # Not POLLNVAL, which macOS reports for devices such as /dev/null.
         has_gone = events.get(STANDARD_OUTPUT, 0) & (select.POLLERR | select.POLLHUP)
         if has_gone and end_reader not in events:
             is_unread.set()
-            signal.pthread_kill(main_thread, signal.SIGINT)  # ends a waiting call
+            signal.pthread_kill(main_thread, signal.SIGINT)  # interrupts a blocking call
 
     thread = threading.Thread(target=look, name="output", daemon=True)
     thread.start()
