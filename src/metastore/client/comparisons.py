@@ -11,8 +11,9 @@ from metastore.client.errors import InvalidRequest
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import Compare, CompareResult, CompareTarget
 
-_SIGNS = ("==", ">", "<", "!=")  # in the order of CompareResult
-_FUNCTIONS = ("version", "create_revision", "mod_revision", "value", "lease_of")  # by CompareTarget
+_SIGNS = ("==", ">", "<", "!=")  # indexed by CompareResult
+# The names of the public functions, indexed by CompareTarget.
+_FUNCTIONS = ("version", "create_revision", "mod_revision", "value", "lease_of")
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,9 +70,9 @@ class Subject:
     def _neighbour(self, operand: object, step: int) -> object:
         """Returns the next lower or higher number, because the protocol has no operator for `>=`
         and `<=`."""
-        if self._target is CompareTarget.VALUE:  # a text has no such neighbour
+        if self._target is CompareTarget.VALUE:  # values are bytes, so they cannot be incremented
             raise InvalidRequest("a value can only be compared with ==, !=, > or <")
-        number: object = getattr(operand, "id", operand)  # for a Lease, as in _compare
+        number: object = getattr(operand, "id", operand)  # a Lease is compared by its ID
         return number + step if isinstance(number, int) else operand
 
     def _compare(self, result: CompareResult, operand: object) -> Comparison:
@@ -81,7 +82,7 @@ class Subject:
                 raise InvalidRequest("a value must be compared with bytes or str")
             wire_operand = to_bytes(operand, "operand")
         else:
-            number = getattr(operand, "id", operand)  # for a Lease, the operand is its ID
+            number = getattr(operand, "id", operand)  # a Lease is compared by its ID
             if type(number) is not int or abs(number) > INT64_MAX:
                 raise InvalidRequest(f"a {self._target.name.lower()} must be compared with an int")
             wire_operand = number

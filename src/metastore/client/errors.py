@@ -216,7 +216,7 @@ class RequestRefused(OperationalError):
             9 if the state does not allow the request.
     """
 
-    def __init__(self, message: str, code: int = 9) -> None:  # FAILED_PRECONDITION
+    def __init__(self, message: str, code: int = 9) -> None:  # gRPC's FAILED_PRECONDITION
         super().__init__(message)
         self.code = code
 
@@ -244,7 +244,7 @@ class ClusterCorrupt(RequestRefused):
     """
 
     def __init__(self, message: str) -> None:
-        super().__init__(message, code=15)  # transport.schema.Code.DATA_LOSS
+        super().__init__(message, code=15)  # gRPC's DATA_LOSS
 
 
 class Compacted(RequestRefused):
@@ -255,7 +255,7 @@ class Compacted(RequestRefused):
     """
 
     def __init__(self, message: str, revision: int = 0) -> None:
-        super().__init__(message, code=11)  # transport.schema.Code.OUT_OF_RANGE
+        super().__init__(message, code=11)  # gRPC's OUT_OF_RANGE
         self.revision = revision
 
 

@@ -8,10 +8,10 @@ from metastore.client.arguments import Level
 from metastore.client.errors import Compacted, ResponseTooLarge
 from metastore.client.results import KeyValue, RangeResult
 
-PAGE_BYTES = 256 << 10  # the intended size, estimated from the keys of the previous page
+PAGE_BYTES = 256 << 10  # target page size; the key count is estimated from the previous page
 PAGE_KEYS_FIRST = 16
 PAGE_KEYS_MAX = 2000
-KEY_OVERHEAD_BYTES = 32  # for the revisions and the encoding of each key
+KEY_OVERHEAD_BYTES = 32  # estimated size of each key's revisions and encoding
 
 
 # Reads one page: (key, range_end) and the options of Client.range.
@@ -68,7 +68,7 @@ async def scan_pages(
             ) from None
         revision = revision or page.revision
         first_revision = first_revision or revision
-        if revision < first_revision:  # a local read on a node that is behind would miss keys
+        if revision < first_revision:  # this node is behind the first page, and would miss keys
             revision = first_revision
             continue
         # The node's own filter would read the whole range for every page.

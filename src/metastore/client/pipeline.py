@@ -40,7 +40,7 @@ from metastore.client.results import (
 )
 from metastore.transport.protocol.envelope import ReadLevel
 
-PIPELINE_BYTES_MAX = 8 << 20  # in flight; more would only wait in the queue of the leader
+PIPELINE_BYTES_MAX = 8 << 20  # limit on bytes in flight; more would only queue at the leader
 WINDOW_COUNT = 512  # the default maximum of requests in flight in one pipeline
 REFUSAL_S = 1.0  # seconds during which a pipeline refuses requests after a full window timed out
 
@@ -96,8 +96,9 @@ class Future(ProcessBound, Generic[Value]):
         timeout_s = to_timeout(timeout_s)
         call, is_done = self._call, self.is_done()
         if not (is_done or call.is_sent):
-            with suppress(ClientClosed):  # the error of the call says whether it may have happened
-                self._driver.push()  # now, because another thread may be driving
+            # The call's own error is more useful, because it says whether a write may have applied.
+            with suppress(ClientClosed):
+                self._driver.push()  # send now, because another thread may be blocked in poll
         try:
             if not call.is_done:
                 if timeout_s is None:
@@ -113,7 +114,7 @@ class Future(ProcessBound, Generic[Value]):
 
     def exception(self) -> MetastoreError | None:
         """Waits for the request to complete, then returns its error, or None if it succeeded."""
-        self.is_done()  # raises in a forked process; this is no error of the request
+        self.is_done()  # in a forked process, raise here instead of returning the error
         try:
             self.result()
         except MetastoreError as error:
@@ -152,11 +153,11 @@ class Pipeline(ProcessBound):
         self._process_id = os.getpid()
         self._lock = threading.RLock()
         self._under_way: deque[Future[Any]] = deque()
-        self._size_bytes = 0  # of the requests in `_under_way`
+        self._size_bytes = 0  # total size of the requests in `_under_way`
         self._held_count = 0  # requests that were added since the last `send`
         self._added_count = 0
-        self._failed: list[Future[Any]] = []  # futures of failed requests
-        self._has_block_ended = False  # whether the `with` block has ended
+        self._failed: list[Future[Any]] = []
+        self._has_block_ended = False
         # When a request was last found to have ended, except by its time limit.
         self._progress_at = driver.now()
         self._refuses_until = 0.0
@@ -232,7 +233,7 @@ class Pipeline(ProcessBound):
             BatchError: Some requests failed, and their errors have not been received through their
                 futures.
         """
-        with suppress(ClientClosed):  # `close` has ended the requests
+        with suppress(ClientClosed):  # `close` has already failed the pending requests
             self.send()
         with self._lock:
             self._wait_below(1)
@@ -280,7 +281,8 @@ class Pipeline(ProcessBound):
         if self._namespace is not WHOLE_STORE:
             sent = self._namespace.whole_operations(operations)
             decode = partial(_decode_short, self._namespace, decode)
-        with self._lock:  # the time limit starts afterwards, because another thread may wait here
+        # Start the timeout only after taking the lock, which another thread may hold for long.
+        with self._lock:
             call = self._make_call(sent, level)
             future = Future(self._driver, call, decode, (self._added_count, operations))
             return self._add_future(future)

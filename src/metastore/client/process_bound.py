@@ -64,7 +64,7 @@ class AsyncOnly:
 
     __slots__ = ()
 
-    if not TYPE_CHECKING:  # a type checker must still refuse the plain `with`
+    if not TYPE_CHECKING:  # hidden, so that type checkers still reject a plain `with`
 
         def __enter__(self) -> NoReturn:
             raise ClientMisused(

@@ -46,7 +46,8 @@ async def end_dead_letters(
     """Requeues or discards these dead letters, or all for None. Returns how many there were."""
     prefix = queue_prefix(namespace, name)
     if ids is not None:
-        starts = [prefix + DEAD + one for one in ids]  # the priority follows the ID
+        # These are key prefixes, because a dead letter's key has the priority after the ID.
+        starts = [prefix + DEAD + one for one in ids]
         reads = [first_keys(start, prefix_end(start), 1, keys_only=True) for start in starts]
         pages = await RequestReader(requests).read(reads)
         # A missing ID is also sent, so that a caller without write permission is always refused.

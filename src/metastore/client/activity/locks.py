@@ -64,7 +64,7 @@ class LockListing:
         self._prefix = prefix
         self._keys_left = searched_keys_max
         self._leases: list[LeaseInfo] | None = None
-        self._keys_of: Mapping[int, Sequence[bytes]] = {}  # by lease
+        self._keys_of: Mapping[int, Sequence[bytes]] = {}  # lease ID -> attached keys
         self.is_partial = False
 
     async def locks(self) -> list[LockInfo]:
@@ -117,7 +117,7 @@ class LockListing:
     async def _search(self) -> dict[int, list[bytes]]:
         """Returns the keys that belong to the prefix, by their lease. Raises PermissionDenied only
         if the caller may read none of the ranges that can contain them."""
-        leases: dict[bytes, int] = {}  # by key
+        leases: dict[bytes, int] = {}  # key -> lease ID
         prefixes, refusals = _key_prefixes(self._prefix), []
         for prefix in prefixes:
             try:

@@ -24,8 +24,8 @@ from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError, Unavailable
 from metastore.client.process_bound import ForkAware, abandon
 
-BLOCKED_S = 0.1  # by which a timer is late if the application has blocked the event loop
-STATUS_REQUESTS_MAX = 8  # in flight to one node
+BLOCKED_S = 0.1  # a timer that is this late means that the application blocked the event loop
+STATUS_REQUESTS_MAX = 8  # maximum number of concurrent status requests to one node
 
 Value = TypeVar("Value")
 Waiting: TypeAlias = "asyncio.Future[None]"
@@ -41,7 +41,7 @@ class WriteWindow:
 
     def __init__(self) -> None:
         self._free_count = UNANSWERED_MAX
-        self._waiting: deque[asyncio.Future[None]] = deque()  # also those that gave up
+        self._waiting: deque[asyncio.Future[None]] = deque()  # includes cancelled waiters
         self._served_count = 0  # writes that have ended without an error
 
     async def acquire(self, call: PendingRequest) -> None:
@@ -63,7 +63,7 @@ class WriteWindow:
             await asyncio.sleep(0)
             await self._wait(slot, limit_s)
         except BaseException:
-            if not slot.cancel():  # the slot was granted at the same moment
+            if not slot.cancel():  # the slot was granted just before the cancellation
                 self._pass_on()
             raise
         if self._served_count != served_before:
@@ -125,7 +125,8 @@ class Bridge(ForkAware):
             partial(asyncio.Semaphore, STATUS_REQUESTS_MAX)
         )
         self._followers: dict[WatchState, Follower] = {}
-        self._watches_count = 0  # watches that later calls must not overtake
+        # Numbers the watches that a node must accept before later calls are sent.
+        self._watches_count = 0
         self._ended: Waiting | None = None
         self._failure = ""  # why the thread failed, or ""
         # Filled by the thread.
@@ -158,14 +159,16 @@ class Bridge(ForkAware):
             await waiting
         finally:
             if not call.is_done:
-                call.deadline = 0.0  # the next turn of the driver then ends the call
+                call.deadline = 0.0  # makes the driver expire the abandoned call
         return call
 
     def send(self, call: PendingRequest) -> Waiting:
         """Sends a call, together with all other calls of this turn of the loop. Returns a future
         that is done when the call has ended."""
         self._thread()
-        if call.is_read or not call.is_idempotent:  # a keep-alive must never wait for a watch
+        # Calls wait until earlier watches have started, except idempotent writes such as
+        # keep-alives, which must never be delayed.
+        if call.is_read or not call.is_idempotent:
             call.follows = self._watches_count
         waiting = self._expect(call)
         if not self._unsent:
@@ -223,7 +226,8 @@ class Bridge(ForkAware):
         watch, so that the watch delivers their changes."""
         thread = self._thread()
         stream.known_revision = self._driver.known_revision
-        if not stream.next_revision:  # a watch with a start revision misses nothing
+        # Only a watch without a start revision could miss a later write.
+        if not stream.next_revision:
             self._watches_count += 1
             stream.number = self._watches_count
         thread.open_stream(stream)
@@ -280,8 +284,10 @@ class Bridge(ForkAware):
             return
         if self._driving is None or self._is_over or sys.is_finalizing():
             return  # the driver closes its connections in its own __del__
-        self._is_closed = True  # a lock that was dropped with the client can still make a call
-        self._driving.drop()  # before the warning, which a filter can turn into an exception
+        # Reject calls from a lock that is garbage collected together with the client.
+        self._is_closed = True
+        # Clean up first, because a filter can turn the warning into an exception.
+        self._driving.drop()
         text = "an asyncio client was garbage collected without close()"
         warnings.warn(text, ResourceWarning, source=self, stacklevel=2)
 
@@ -388,7 +394,7 @@ class Bridge(ForkAware):
             if not waiting.done():
                 waiting.set_exception(self._end_error(call))
         if failure:
-            with suppress(Exception):  # the driver may be damaged
+            with suppress(Exception):  # the failure may have left the driver inconsistent
                 self._driver.close()
         if self._ended is not None and not self._ended.done():
             self._ended.set_result(None)

@@ -24,8 +24,8 @@ from metastore.client.errors import MetastoreError
 
 THREAD_NAME = "metastore-aio"
 
-Command: TypeAlias = Callable[[], None]  # from the loop, for the thread to run
-Callback: TypeAlias = Callable[[], None]  # from the thread, for the loop to run
+Command: TypeAlias = Callable[[], None]  # sent by the event loop, run by the driver thread
+Callback: TypeAlias = Callable[[], None]  # sent by the driver thread, run by the event loop
 Lent: TypeAlias = Sequence[tuple[WatchState, Sequence[EventBatch], MetastoreError | None]]
 
 
@@ -64,7 +64,7 @@ class DriverThread:
         self._on_end = on_end
         # Both threads use these queues. Appending to a deque and popping from it need no lock.
         self._commands: deque[Command] = deque()
-        self._finished: deque[Callback] = deque()  # functions to call for finished calls
+        self._finished: deque[Callback] = deque()  # completion callbacks of finished calls
         self._is_woken = False
         # A queue instead of an Event, because finalizers can use a SimpleQueue safely.
         self._wake_ups: SimpleQueue[None] = SimpleQueue()
@@ -73,7 +73,8 @@ class DriverThread:
         self._calls_count = 0  # calls that the driver has not finished yet
         self._streams: set[WatchState] = set()
         self._waits: dict[Wait, None] = {}
-        self._updated_streams: dict[WatchState, None] = {}  # followed streams with updates
+        # Watches with updates that have not been passed to the event loop yet.
+        self._updated_streams: dict[WatchState, None] = {}
         self._thread = threading.Thread(target=self._run, name=THREAD_NAME, daemon=True)
         self._thread.start()
 

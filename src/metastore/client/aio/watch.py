@@ -18,7 +18,7 @@ from metastore.client.namespace import Namespace
 from metastore.client.process_bound import AsyncOnly
 from metastore.client.watch import BaseWatch, Event, Revision
 
-HANDOVER_S = 1.0  # limit for the thread of the driver to pass on a batch that it has
+HANDOVER_S = 1.0  # time allowed for the driver thread to deliver a batch that has already arrived
 
 
 class Watch(BaseWatch, AsyncOnly):
@@ -43,7 +43,7 @@ class Watch(BaseWatch, AsyncOnly):
         try:
             asyncio.get_running_loop()
         except RuntimeError:
-            return  # the first use begins the watch
+            return  # without a running loop, the watch starts on first use
         self._begin()
 
     async def get(self, timeout_s: float | timedelta | None = None) -> Event | None:
@@ -62,7 +62,7 @@ class Watch(BaseWatch, AsyncOnly):
         await self._open()
         async for revision in self._next_revisions():
             yield revision
-            await self._open()  # the application may have forked
+            await self._open()  # reopen the watch if the application has forked
 
     async def ask_progress(self) -> None:
         """Requests a progress notification.
@@ -112,7 +112,7 @@ class Watch(BaseWatch, AsyncOnly):
         stream = self._stream
         is_ready = await self._bridge.wait(stream.is_ready, self._timeout_s)
         if not is_ready or (stream.error is not None and not stream.is_created):
-            if stream is self._stream:  # otherwise another coroutine has done this
+            if stream is self._stream:  # another coroutine may have replaced the stream already
                 self._bridge.close_stream(stream)
                 self._stream, self._is_begun = stream.anew(), False  # the next use tries again
             text = f"no node is serving the watch; {stream.stale_reason}"
@@ -169,6 +169,7 @@ class Watch(BaseWatch, AsyncOnly):
     def _listen(self) -> Waiting:
         """Returns the future for the next batch. The first call requests the first batch in
         advance, so that `get` with a time-out of 0 can return an event."""
-        if self._update is None or self._update.done():  # done: its batch was already taken
+        # A completed future is stale, because its batch has already been consumed.
+        if self._update is None or self._update.done():
             self._update = self._bridge.listen(self._stream, self._batches)
         return self._update

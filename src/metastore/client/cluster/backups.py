@@ -43,10 +43,10 @@ from metastore.transport.protocol.operations import ListAlarms
 from metastore.transport.request_client import Reply, RequestClient
 from metastore.transport.sockets import HANDSHAKE_FAILURES, use_private_id
 
-WINDOW_PIECES = 4  # pieces that were requested and have not arrived yet
-HELLO_INTERVAL_S = 1.0  # between two HELLO frames, which check that a busy node still runs
-RETRY_S = 0.2  # until the next request to a node that is behind or busy
-QUESTION = schema.encode_request([ListAlarms()])  # a read that every client may do
+WINDOW_PIECES = 4  # maximum number of backup chunks requested but not yet received
+HELLO_INTERVAL_S = 1.0  # how often a HELLO frame checks that a busy node is still running
+RETRY_S = 0.2  # delay before retrying a node that is lagging or busy
+QUESTION = schema.encode_request([ListAlarms()])  # a read that needs no permissions
 
 
 class BackupFacts(NamedTuple):
@@ -198,7 +198,8 @@ def _open(
     if not has_descriptors():
         raise Unavailable(NO_DESCRIPTORS)
     socket = context.socket(zmq.DEALER)
-    socket.linger = 1000  # ms, to send the last frame, which lets the node delete the backup
+    # Allow 1 s to send the last frame, which lets the node delete its copy of the backup.
+    socket.linger = 1000
     use_private_id(socket, private_id)
     client = RequestClient(socket, HANDSHAKE_FAILURES | zmq.EVENT_HANDSHAKE_SUCCEEDED)
     try:
@@ -225,7 +226,8 @@ class _FolderRequests:
 
     def send(self, make_frame: Callable[[int], envelope.ClientFrame]) -> int:
         request_id = next(self._request_ids)
-        self._channel.send([make_frame(request_id).encode()])  # a failure shows as a missing reply
+        # The result is ignored, because a failed send shows up as a missing reply.
+        self._channel.send([make_frame(request_id).encode()])
         return request_id
 
     def receive(self, request_id: int, timeout_s: float) -> Reply | None:

@@ -25,7 +25,7 @@ class PeerHostPort(NamedTuple):
 
     def address(self, socket: str) -> str:
         """Returns the address of one socket. `socket` is a key of DISTANCES."""
-        if not self.port:  # the system chooses a free port
+        if not self.port:  # port 0 lets the system choose a free port
             return str(Address(self.host, 0))
         port = self.port + DISTANCES[socket]
         if port >= _PORTS_END:

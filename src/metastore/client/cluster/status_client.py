@@ -40,12 +40,12 @@ from metastore.transport.sockets import HANDSHAKE_FAILURES, close_monitor, open_
 # Seconds for a reply. With the handshake, a request takes six round trips, so this is enough for
 # nodes on other continents.
 STATUS_TIMEOUT_S = 2.0
-REFUSED_S = 0.5  # for a node whose port is closed; a stopped node must not delay the others
+REFUSED_S = 0.5  # timeout if a node's port is closed, so a stopped node does not delay the rest
 NO_ADDRESS = f"its address is not known; {ADD_ADDRESS}"
 NOT_LET_IN = "not_let_in"  # error code: the node is reachable, but refuses this client
 _MONITORED_EVENTS = HANDSHAKE_FAILURES | zmq.EVENT_CLOSED | zmq.EVENT_CONNECTED
 LOOKUP_POLL_S = 0.005  # seconds between two checks of a host name that is being resolved
-POLL_S_MIN, POLL_S_MAX = 0.001, 0.02  # between two checks for a reply to `raft_status`
+POLL_S_MIN, POLL_S_MAX = 0.001, 0.02  # bounds of the polling interval for a `raft_status` reply
 
 
 def ask_statuses(
@@ -152,7 +152,7 @@ class _Question:
         self._request = msgpack.packb({"method": method})
         self.address = address
         self.reply: dict[str, Any] | None = None
-        self.failure_hint = ""  # why there may be no reply
+        self.failure_hint = ""  # the likely cause, reported if no reply arrives
         self.is_closed = False  # whether the last attempt to connect has failed
         self._connected_s = 0.0
         # The sockets to wait for: the REQ socket and its monitor.

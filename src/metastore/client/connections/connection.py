@@ -33,15 +33,15 @@ from metastore.transport.protocol.results import Code, Failure, Result, StoreOk
 CONNECT_S_MAX = 2.0  # seconds for the node to reply to the first HELLO
 # Seconds without a message while replies are due. Then the client sends a HELLO.
 SILENCE_S_MAX = 1.0
-SLOW_S = 0.5  # seconds without a message of the leader; then the client asks the other nodes
-DOUBT_S_MAX = 0.5  # seconds for the reply to this HELLO; a working node replies in its next turn
+SLOW_S = 0.5  # if the leader is silent for this long, the client asks the other nodes who leads
+DOUBT_S_MAX = 0.5  # timeout for the HELLO that probes a silent node; a healthy node replies at once
 FRAMES_MAX = 512  # the maximum number of frames in a multipart message
 # The maximum size of a multipart message in bytes, unless a single frame is larger.
 FRAMES_BYTES_MAX = 1 << 20
-RECEIVE_MESSAGES_MAX = 256  # the maximum number of messages received in one turn
+RECEIVE_MESSAGES_MAX = 256  # the maximum number of messages received per loop iteration
 # Milliseconds for sending the last message after the connection was closed.
 SESSION_CLOSE_MS_MAX = 200
-NOTICE_ID = 0  # replaces the request ID of a frame that gets no reply
+NOTICE_ID = 0  # placeholder request ID for frames that get no reply
 _REFUSALS: dict[str, Callable[[str], InvalidRequest | RequestRefused]] = {
     ErrorCode.INVALID: InvalidRequest,
     ErrorCode.TOO_LARGE: ResponseTooLarge,
@@ -127,10 +127,10 @@ class PendingRequest:
         self.round: Round | None = None
         # Whether the leader must collect the quorum, because this is a write or a round has failed.
         self.needs_barrier = not self.is_read
-        self.deadline = deadline  # in seconds of the driver's `now()`
+        self.deadline = deadline  # in seconds on the driver's `now()` clock
         # The number of the last watch that a node must accept before this call is sent, or 0.
         self.follows = 0
-        self.sent_at = 0.0  # at or shortly before the last sending
+        self.sent_at = 0.0  # timestamp taken just before the request was last sent
         self.is_sent = False
         self.doubted: object | None = None  # the connection whose size limit the request exceeds
         self.met_quarantine = False  # a quarantined replica has refused the request
@@ -140,7 +140,7 @@ class PendingRequest:
         self.on_done: Callable[[], None] | None = None  # must not block or raise
         self.results: Sequence[Result] = ()
         self.term = 0  # the term of the node that replied
-        self.index = 0  # of the log; see envelope.Results
+        self.index = 0  # the Raft log index in the reply; see envelope.Results
         self.error: MetastoreError | None = None
         # Why the request has not been served so far.
         self.reason = "the timeout expired before the request could be sent"
@@ -211,9 +211,10 @@ class Round:
     def __init__(self, leader: "Connection", began_at: float) -> None:
         self.leader = leader
         self.began_at = began_at
-        self.replied_at = 0.0  # when the first provisional result arrived, or 0
+        self.replied_at = 0.0  # when the leader's first unconfirmed result arrived, or 0
         self.awaited_count = 0  # followers that may still reply
-        self.received: dict[bytes, Connection] = {}  # by fingerprint, so each voter counts once
+        # Confirmations, keyed by the voter's fingerprint so that each voter counts once.
+        self.received: dict[bytes, Connection] = {}
         self.held: list[envelope.ProvisionalResults] = []
 
 
@@ -231,27 +232,29 @@ class Connection:
         """`curve` has the keys with which the channel encrypts. `now` returns the seconds of
         base/clock.py, or of its replacement in a simulation."""
         self.channel = channel
-        self.endpoint = endpoint  # the client socket
-        self.address = address_for_client(endpoint)  # for messages, as users write it
+        self.endpoint = endpoint  # the address of the node's client socket
+        self.address = address_for_client(endpoint)  # the form shown in logs and errors
         self.curve = curve
         self.refusal = ""  # why the node refused this client, if this broke the connection
-        self.not_serving = ""  # why the node serves only requests about members and alarms for now
+        # The reason, if the node currently serves only member and alarm requests.
+        self.not_serving = ""
         self.is_ready = False
         self.is_broken = False
         self.is_closed = False
         self.waiting: dict[int, PendingRequest] = {}
         # Calls that were sent again because the node was silent. Its reply can still arrive.
         self.late: dict[int, PendingRequest] = {}
-        self.streams: dict[int, WatchState] = {}  # by the request ID of the WATCH
+        self.streams: dict[int, WatchState] = {}  # request ID of the WATCH frame -> watch
         self.hello_ids: set[int] = set()  # request IDs of HELLO frames without a reply
         self.hello_cluster_id = 0  # the cluster ID in the last HELLO
         # The HELLO that waits for a new leader: its request ID (0: none), `other_than` and time.
         self.question_id = 0
         self.other_than = 0
         self.asked_at = -math.inf
-        self.node_id = 0  # like `voters`, from the last WELCOME
+        self.node_id = 0  # `node_id` and `voters` come from the node's last WELCOME frame
         self.voters: Sequence[int] = ()
-        self.confirming: dict[int, Round] = {}  # by the request ID of a CONFIRM without a reply
+        # The rounds that await a CONFIRM reply from this node, keyed by request ID.
+        self.confirming: dict[int, Round] = {}
         # After a missing, late or wrong confirmation: when it was requested, and the backoff.
         self.missed_at = self.avoided_until = -math.inf
         self.backoff_s = 0.0
@@ -313,7 +316,8 @@ class Connection:
             batch = self._next_batch()
             if not batch:
                 return
-            now = self._now()  # before sending, because a lease must not count from a later time
+            # Read the clock before sending, so that a lease's lifetime is never overestimated.
+            now = self._now()
             if not self.channel.send([frame for _, frame in batch]):
                 self._outbox.extendleft(reversed(batch))
                 return

@@ -19,7 +19,7 @@ BACKOFF_S_MAX = 0.5  # seconds; the backoff doubles up to this value
 _CHECK_MAJORITY = "check that a majority of the nodes is running"
 _CHECK_NODE = "the node may be loading its data, overloaded or paused; see `metastore status`"
 QUARANTINED_S = 5.0  # seconds until the client tries a quarantined replica again
-ELECTION_S = 1.0  # seconds in which a new leader is expected after the loss of the old one
+ELECTION_S = 1.0  # how long an election is expected to take after the leader is lost
 # Seconds for which a node must refuse the client before a warning. Short refusals are normal while
 # a node starts, waits for an election, or changes its key at the end of a rotation.
 REFUSAL_WARNING_S = 2.0
@@ -56,33 +56,34 @@ class Discovery:
     def __init__(self, endpoints: Sequence[str], is_pinned: bool) -> None:
         self.given = tuple(dict.fromkeys(endpoints))
         self.is_pinned = is_pinned
-        self.cluster_id = 0  # 0: no node has reported it yet
-        self.timeline: TimelineId | None = None  # of the store; None until a node has reported it
+        self.cluster_id = 0  # 0 until a node has reported the ID
+        self.timeline: TimelineId | None = None  # None until a node has reported the timeline
         self.on_new_timeline: Callable[[], None] = lambda: None  # must not block
         self.leader_id = 0  # 0: no leader was reported
         self.known_revision = 0  # the highest revision in any reply so far
         self.members: dict[int, MemberAddresses] = {}
-        self.limits: dict[str, RequestLimits] = {}  # endpoint -> what its node accepts
-        self._of_folder: MemberAddresses | None = None  # the node that answers in a given folder
+        self.limits: dict[str, RequestLimits] = {}  # endpoint -> the node's request limits
+        # The local node, if one of the endpoints is a folder.
+        self._of_folder: MemberAddresses | None = None
         self._members_source_id = 0  # the node that reported `members`
         self.status_source_id = 0  # the node that `get_raft_status()` last chose
         self.reason = "no node has been reached yet"  # why there is no leader to send requests to
-        self.local_failure: Callable[[], str] = str  # see ClientEnvironment
+        # Returns why the folder's local node is failing, or "".
+        self.local_failure: Callable[[], str] = str
         # The error of a node that refused this client permanently.
         self.refusal: MetastoreError | None = None
-        self.backoff = Backoff()  # for all requests that need the leader
+        self.backoff = Backoff()  # shared by all requests that need the leader
         self._node_of: dict[str, int] = {}  # endpoint -> id of the node that answered there
         self._backoffs: dict[str, Backoff] = {}  # endpoint -> backoff after failures to reach it
         self._redirects_count = 0
         self._answered: set[str] = set()  # endpoints where a node of the cluster has answered
         self._logged_leader_id = 0
-        self._failed_leader = (0, 0.0)  # its ID, and until when a new leader is expected
+        self._failed_leader = (0, 0.0)  # (node ID, time by which a successor is expected)
         self._lost_at: dict[str, float] = {}  # endpoint -> when a working connection broke
         # True while the client cannot reach the leader, and another node forwards requests to it.
         self.is_forwarding = False
-        self._quarantined: dict[
-            str, float
-        ] = {}  # endpoint -> time until which the client avoids it
+        # Endpoint -> time until which the client avoids it.
+        self._quarantined: dict[str, float] = {}
         # Endpoints that refused the last attempt -> when to warn, or infinity after the warning.
         self._refusing: dict[str, float] = {}
         self.last_refusal = ""
@@ -233,7 +234,7 @@ class Discovery:
             self.backoff.extend(now)
 
     def on_unavailable(self, reason: str, now: float) -> None:
-        self.reason = reason  # calls that expire during the backoff report it
+        self.reason = reason  # reported by calls that time out during the backoff
         self.backoff.extend(now)
 
     def on_quarantined(self, endpoint: str, reason: str, now: float) -> None:
@@ -242,7 +243,7 @@ class Discovery:
         self._quarantined[endpoint] = now + QUARANTINED_S
         self.reason = reason
         if endpoint == self.leader_endpoint_or_none():
-            self.leader_id = 0  # the node transfers its leadership, or has already done so
+            self.leader_id = 0  # a quarantined node gives up its leadership
             self.backoff.extend(now)
 
     def on_served(self) -> None:
@@ -279,12 +280,12 @@ class Discovery:
             self._lost_at[endpoint] = now
             self.suspect_leader(endpoint, now)
         if backs_off:
-            if endpoint not in self._backoffs:  # once for each outage, not for each attempt
+            if endpoint not in self._backoffs:  # log once per outage, not once per attempt
                 LOG.info("node lost: endpoint=%s reason=%s", address_for_client(endpoint), reason)
             self._backoffs.setdefault(endpoint, Backoff()).extend(now)
         if endpoint == self.leader_endpoint_or_none() and not self.is_forwarding:
             self.leader_id = self._logged_leader_id = 0
-        self._node_of.pop(endpoint, None)  # another node may answer there next
+        self._node_of.pop(endpoint, None)  # a different node may take over this endpoint
 
     def on_reached(self, endpoint: str) -> None:
         self._backoffs.pop(endpoint, None)
@@ -295,12 +296,12 @@ class Discovery:
         """Processes the silence of a node. The node may be stopped, and another node may lead by
         now."""
         is_leader = endpoint == self.leader_endpoint_or_none()
-        if (
-            self.leader_id or self.reason != self._no_leader
-        ):  # otherwise, this node is not the cause
+        # If the cluster has no leader, keep that as the reason instead of blaming this node.
+        if self.leader_id or self.reason != self._no_leader:
             self.reason = f"{address_for_client(endpoint)}: {reason}"
         if is_leader:
-            if endpoint not in self._silent_leaders:  # once, although other nodes still report it
+            # Log once, even if other nodes keep reporting this node as the leader.
+            if endpoint not in self._silent_leaders:
                 LOG.info("leader not responding: endpoint=%s", address_for_client(endpoint))
                 self._silent_leaders.add(endpoint)
             self.leader_id = self._logged_leader_id = 0

@@ -4,7 +4,7 @@ Implements Channel from environment.py. See transport/local_socket.py for the fr
 side.
 """
 
-import _socket  # gevent and eventlet replace the class in `socket` by one that is tied to a thread
+import _socket  # gevent and eventlet replace `socket.socket` with a class tied to one thread
 import os
 from collections.abc import Sequence
 from contextlib import suppress
@@ -51,7 +51,7 @@ class LocalChannel:
         if self.check_broken() or self._stream.unsent:
             return False
         is_sent, self._is_torn = False, True
-        with suppress(OSError):  # the next `receive_or_none` reaches the end of the connection
+        with suppress(OSError):  # the next `receive_or_none` detects the broken connection
             self._stream.send(frames)
             is_sent = True
         self._is_torn = False
@@ -84,7 +84,8 @@ class LocalChannel:
     def close(self, linger_ms: int) -> None:
         """The kernel still delivers the data that it has accepted, so nothing has to linger."""
         if os.getpid() == self._process_id:
-            with suppress(OSError):  # also ends the copies that forked processes have
+            # Unlike close(), shutdown() also disconnects the copies in forked processes.
+            with suppress(OSError):
                 self._stream.link.shutdown(_socket.SHUT_RDWR)
         self._stream.has_ended = True
         self._stream.link.close()

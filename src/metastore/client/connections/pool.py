@@ -15,9 +15,9 @@ from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode
 
-QUESTION_S_MIN = 0.05  # seconds between two equal questions about the leader to one node
+QUESTION_S_MIN = 0.05  # minimum interval between identical leader queries to one node
 REFRESH_S = 1.0  # seconds between two updates of the member list while there are no errors
-QUESTION_S_MAX = 3.0  # seconds after which the client repeats a question without a reply
+QUESTION_S_MAX = 3.0  # an unanswered leader query is repeated after this long
 NEXT_ENDPOINT_S = 0.1  # seconds for an endpoint to answer before the client tries the next one
 FORWARD_AFTER_S = 0.3  # seconds for the leader to answer before another node is asked to forward
 DIRECT_AGAIN_S = 5.0  # seconds between two attempts to reach the leader while another node forwards
@@ -39,7 +39,7 @@ class ConnectionPool:
     ) -> None:
         self.discovery = discovery
         self.connections: dict[str, Connection] = {}
-        self.changes_count = 0  # grows when the set of connections changes
+        self.changes_count = 0  # incremented whenever the set of connections changes
         # Called with the connection on which the new timeline was found.
         self.on_cluster_replaced: Callable[[Connection], None] = lambda connection: None
         self._environment = environment
@@ -47,7 +47,8 @@ class ConnectionPool:
         self._with_old_key: set[str] = set()  # endpoints whose next connection uses the old secret
         self._request_ids = itertools.count(1)
         self._hello_at: dict[str, float] = {}
-        self._forwarder: Connection | None = None  # to the node that forwards to the leader
+        # The connection to the node that forwards requests to the leader.
+        self._forwarder: Connection | None = None
         self._avoided = ""  # the endpoint of the last node that could not forward
         # The endpoint of a leader that could not be reached, and when to try it again.
         self._unreached_leader = ""
@@ -139,7 +140,8 @@ class ConnectionPool:
             return False
         if not direct.is_ready:
             return now - direct.made_at > FORWARD_AFTER_S
-        return direct.is_silent(now - ELECTION_S)  # after a crash, another node would lead by now
+        # If the leader had crashed, a successor would have been elected by now.
+        return direct.is_silent(now - ELECTION_S)
 
     def _forwarder_or_none(self, now: float) -> Connection | None:
         forwarder = self._forwarder
@@ -253,7 +255,7 @@ class ConnectionPool:
         if welcome.request_id == connection.question_id:
             connection.question_id = 0
             if welcome.leader_id not in (0, connection.other_than):
-                self.discovery.backoff.until = 0.0  # the client has waited for this
+                self.discovery.backoff.until = 0.0  # a new leader is known, so cancel the backoff
 
     def _follow_timeline(self, connection: Connection, welcome: envelope.Welcome) -> str:
         """Moves the client to the timeline of this node if that has replaced the known one. Returns
@@ -309,7 +311,8 @@ class ConnectionPool:
         a backup has replaced the old one, the client continues with the restored cluster."""
         now = self._environment.now()
         if connection.hello_cluster_id != self.discovery.cluster_id:
-            self.send_hello(connection, now)  # the HELLO had the ID of the replaced cluster
+            # Retry, because the last HELLO carried the old cluster's ID.
+            self.send_hello(connection, now)
             return
         is_old_cluster_alive = any(
             other.is_ready and not other.check_broken() and not other.is_silent(now)
@@ -323,7 +326,7 @@ class ConnectionPool:
             self.send_hello(connection, now)
         elif connection.endpoint in self.discovery.given and not was_member:
             self.discovery.refusal = error
-        else:  # a member's machine was reused, or its address leads elsewhere from this machine
+        else:  # a member's address was reused, or routes to a different host from here
             connection.refusal = str(error)
             connection.is_broken = True
 

@@ -36,11 +36,11 @@ from metastore.transport.sockets import (
 )
 
 ENDINGS = zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED | HANDSHAKE_FAILURES
-UNREACHED_S = 1.0  # without a connection for this time, the next attempt uses another IP address
+UNREACHED_S = 1.0  # if connecting takes this long, the next attempt uses another IP address
 NO_SOCKET = "this process has run out of ZeroMQ sockets ({}); close clients, or share one"
-LOOKUP_POLL_S = 0.002  # between two checks of a host name that is being resolved
+LOOKUP_POLL_S = 0.002  # polling interval while a host name is being resolved
 # The first socket of a process also needs those of the context and its threads.
-PIPES_NEEDED = 16  # two descriptors each
+PIPES_NEEDED = 16  # pipes opened to test for free file descriptors; each uses two
 NO_DESCRIPTORS = (
     "this process has too few file descriptors left for a connection; close some, or raise the "
     "limit (ulimit -n)"
@@ -165,7 +165,7 @@ class SocketPoll:
         self._channels: Sequence[SocketChannel] = ()
         self._local: Sequence[LocalChannel] = ()
         self._by_socket: dict[Source, Channel] = {}
-        self._is_resolving = False  # whether a host name is being resolved
+        self._is_resolving = False
 
     def watch(self, channels: Sequence[Channel]) -> None:
         self._channels = [one for one in channels if isinstance(one, SocketChannel)]

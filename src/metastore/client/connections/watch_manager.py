@@ -19,8 +19,8 @@ LOG = SafeLogger("metastore.client.watches")
 
 # Seconds without a frame for a watch; a node sends a progress notification every 5 s.
 SILENCE_S_MAX = 12.0
-RETRY_S = 0.2  # seconds until the next attempt after all nodes have ended a watch
-MOVE_S_MAX = 2.0  # seconds without a node after which the log reports a watch
+RETRY_S = 0.2  # retry delay after every node has dropped a watch
+MOVE_S_MAX = 2.0  # a watch that no node has served for this long is logged
 # Seconds that a call waits for an earlier watch. In this time, the client replaces a stopped node.
 DELAY_S_MAX = 2.0
 
@@ -139,7 +139,7 @@ class WatchManager:
             request_id = self._nodes.next_id()
             frame = stream.opening_frame(request_id, connection.endpoint, now)
             limits = self._nodes.discovery.limits[connection.endpoint]
-            if len(frame) > limits.frame_bytes:  # the node would close the connection
+            if len(frame) > limits.frame_bytes:  # an oversized frame would make the node disconnect
                 self._fail(stream, InvalidRequest(limits.too_large(len(frame))))
                 continue
             connection.queue_watch(request_id, stream, frame)

@@ -13,8 +13,8 @@ from metastore.client.errors import MetastoreError
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import WatchEvent, WatchFlag
 
-MOD: Final = 3  # the position of mod_revision in a kv
-CREDIT_FRAMES = 16  # the maximum of frames in flight or unread; limits the memory for a slow reader
+MOD: Final = 3  # index of mod_revision in a key-value tuple
+CREDIT_FRAMES = 16  # flow-control window, in frames; bounds the memory used for a slow reader
 
 
 class EventBatch(NamedTuple):
@@ -31,17 +31,18 @@ class WatchState:
     def __init__(self, key: bytes, range_end: bytes, start_revision: int, flags: int) -> None:
         self.key = key
         self.range_end = range_end
-        self.next_revision = start_revision  # 0: the first revision after the start of the watch
+        self.next_revision = start_revision  # 0 means "start at the next change"
         self.first_revision = start_revision  # the first revision that the watch delivers, or 0
         # The position among the watches that later calls must not overtake, or 0.
         self.number = 0
         self.delays_since = 0.0  # when this watch delayed a call for the first time, or 0
-        self.known_revision = 0  # the highest revision that the client had received at the start
+        self.known_revision = 0  # the client's highest known revision when the watch started
         self.is_created = False  # a node has accepted the watch at least once
         self.is_answered = False  # the current node has accepted the watch
-        self.is_outdated = False  # its revisions belong to a cluster that was replaced
+        self.is_outdated = False  # the watch's revisions belong to a cluster that was replaced
         self.is_closed = False
-        self.error: MetastoreError | None = None  # raised after the batches that have arrived
+        # Raised once the batches that have already arrived are consumed.
+        self.error: MetastoreError | None = None
         self.endpoint = ""
         self.request_id = 0  # the request ID on the connection to `endpoint`
         # The endpoints that failed to serve the watch, the latest one last. Several nodes can be
@@ -50,7 +51,7 @@ class WatchState:
         self.retry_at = 0.0  # the earliest time of the next attempt, in seconds of `now()`
         self.heard_at = 0.0  # when the last frame of this watch arrived
         self.stale_reason = "no node has been reached yet"
-        self.is_node_full = False  # whether that reason is a node with too many watches
+        self.is_node_full = False  # whether the last node refused because it has too many watches
         self.accepted_revision = 0  # the revision of the node when it accepted the watch
         # Called by the driving thread after each change, while the driver's lock is held.
         self.on_update: Callable[[], None] | None = None
@@ -58,9 +59,10 @@ class WatchState:
         self._batches: deque[EventBatch] = deque()
         self._fragments: list[WatchEvent] = []  # events of a revision that is not complete yet
         self._credit_owed = 0
-        self._lent_count = 0  # batches that were lent and not given back yet
+        # Batches passed to the reader whose flow-control credit has not been returned yet.
+        self._lent_count = 0
         self.wants_progress = False  # whether the next progress notification is delivered
-        self._missed_revision = 0  # the revision of the node to which the watch has moved
+        self._missed_revision = 0  # after moving to another node, the revision to catch up to
 
     @property
     def is_current(self) -> bool:
@@ -121,14 +123,16 @@ class WatchState:
     def on_events(self, frame: envelope.Events, events: Sequence[WatchEvent]) -> int:
         """Processes a frame with its decoded events. Returns the credit that must be sent back
         immediately."""
-        if not frame.events:  # an empty list of events is not progress: it ends a large revision
+        # Only a frame without a payload is a progress notification. An encoded empty list ends a
+        # fragmented revision.
+        if not frame.events:
             self._on_progress(frame.revision)
             return 0
         if events and events[0][0][MOD] < self.next_revision:
             events = [event for event in events if event[0][MOD] >= self.next_revision]
         if frame.is_fragment:
             self._fragments += events
-            return 1  # the node needs credit to send the rest of this revision
+            return 1  # the node needs flow-control credit to send the rest of this revision
         all_events = [*self._fragments, *events] if self._fragments else events
         self._fragments.clear()
         self.next_revision = max(self.next_revision, frame.revision + 1)
@@ -140,7 +144,7 @@ class WatchState:
 
     def _on_progress(self, revision: int) -> None:
         if self._fragments:
-            return  # the incomplete revision would be skipped if the connection broke now
+            return  # advancing now would skip the incomplete revision after a reconnect
         self.next_revision = max(self.next_revision, revision + 1)
         if self._flags & WatchFlag.PROGRESS or self.wants_progress:
             self.wants_progress = False

@@ -36,14 +36,14 @@ from metastore.client.recipes.backend import Backend, HasBackend
 # This logger has no handler, so Python prints its warnings if the application has not set up
 # logging.
 LOG = SafeLogger("metastore.jobs")
-RETRY_S = 0.2  # after a request without a result
-BACKOFF_S_MIN, BACKOFF_S_MAX = 1.0, 60.0  # after the cluster has refused a request
-ABANDONED_MAX = 3  # calls that go on after their time limit, because a thread cannot be killed
+RETRY_S = 0.2  # retry delay after a request has failed without a result
+BACKOFF_S_MIN, BACKOFF_S_MAX = 1.0, 60.0  # bounds of the retry delay after a refused request
+ABANDONED_MAX = 3  # limit on timed-out calls that keep running, because threads cannot be killed
 T = TypeVar("T")
 
 # Each gets every call that has ended, with its exception. For the test kit.
 CALL_OBSERVERS: list[Callable[[Call, BaseException | None], object]] = []
-_DISPATCHERS: dict["Dispatcher", None] = {}  # of all clients, from the declaration to the end
+_DISPATCHERS: dict["Dispatcher", None] = {}  # the active dispatchers of all clients
 
 
 def dispatchers() -> list["Dispatcher"]:
@@ -64,8 +64,8 @@ class Dispatcher(ABC):
         is_async: Whether coroutines run in the event loop that is running now.
     """
 
-    kind: str  # for messages
-    backend: RunnerBackend  # from the start on
+    kind: str  # the noun used in logs and errors, such as "job"
+    backend: RunnerBackend  # set when the dispatcher starts
     abandoned_max = ABANDONED_MAX
 
     def __init__(
@@ -84,7 +84,7 @@ class Dispatcher(ABC):
             raise InvalidRequest(
                 f"time_limit_s must be a positive number of seconds or None, not {time_limit_s!r}"
             )
-        self._program = client._make_backend()  # also keeps the client in memory
+        self._program = client._make_backend()  # this reference also keeps the client alive
         self.renewer, self.namespace = self._program.renewer, self._program.namespace
         self.renewer.check_open()
         if not self.renewer.environment.has_threads:
@@ -98,16 +98,18 @@ class Dispatcher(ABC):
         self._context = contextvars.copy_context() if is_async else contextvars.Context()
         self.process_id = os.getpid()
         self.is_stopped = False
-        self.is_busy = False  # from before a claim until the result is stored; `close` waits for it
+        # True from just before claiming work until its result is stored; `close` waits meanwhile.
+        self.is_busy = False
         self.awaited_until = math.inf  # when the application stops waiting for the calls
         self._on_end: Callable[[], object] = bool
         self.refreshes = 0  # counts the calls of `refresh`
-        self.idle_after: float = -1  # `refreshes` before the last look that has found no work
+        # The value of `refreshes` before the last check that found no work.
+        self.idle_after: float = -1
         self._runner: Runner | None = None
         self._is_woken = False
-        self._is_blocked = False  # whether the last call has not begun in time
+        self._is_blocked = False  # whether the last call failed to start in time
         self._backoff_s = BACKOFF_S_MIN
-        self._calls: dict[Call, float] = {}  # with the time at which each is reported as late
+        self._calls: dict[Call, float] = {}  # call -> when to warn that it is still running
         self._abandoned: list[Call] = []
 
     @abstractmethod
@@ -135,7 +137,7 @@ class Dispatcher(ABC):
     def stop(self) -> None:
         """Asks the calls to end, and begins no others. Does not wait."""
         if self.process_id != os.getpid() and self._runner is not None:
-            return  # it runs in the parent process
+            return  # after a fork, the dispatcher runs only in the parent process
         self.is_stopped = True
         for call in list(self._calls):
             call.interrupt()
@@ -173,7 +175,7 @@ class Dispatcher(ABC):
                 break
             except Exception as error:
                 await self._back_off(error)
-        for call in self._calls:  # the client has not waited for them any longer
+        for call in self._calls:  # cancel the calls that the client has stopped waiting for
             call.interrupt(cancels=True)
         if self._runner is not None:
             self._runner.leave()
@@ -342,7 +344,7 @@ class Dispatcher(ABC):
 
         if self.can_begin:
             return
-        await self.rest(BACKOFF_S_MIN)  # also lets calls end that were cancelled just now
+        await self.rest(BACKOFF_S_MIN)  # also gives just-cancelled calls time to finish
         if not self.can_begin and len(self._abandoned) >= self.abandoned_max:
             text = (
                 "leaving %s to other processes: name=%r reason=%d runs are still running after "

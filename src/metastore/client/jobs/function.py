@@ -106,7 +106,7 @@ def _takes_tick(function: Callable[..., object]) -> bool:
     """An optional parameter keeps its default, as in `lambda i=i: ...`, unless it is `tick`."""
     try:
         signature = _signature(function)
-    except ValueError:  # some built-in functions have none
+    except ValueError:  # some built-in functions have no signature
         return False
     is_named = next(iter(signature.parameters), "") == "tick"
     for arguments in ([None],) if is_named else ([], [None]):

@@ -24,8 +24,8 @@ from metastore.client.recipes.leader import start_task
 # The time for a run to end when its client or its application ends. gunicorn and Kubernetes kill a
 # process after 30 s, and it has other things to do before.
 FINISH_S = 20.0
-QUIET_S = 0.5  # a longer wait for such a run is logged
-POLL_INTERVAL_S = 0.005  # between two looks at a run that must end
+QUIET_S = 0.5  # log a warning if stopping has to wait longer than this for a run
+POLL_INTERVAL_S = 0.005  # how often to check whether a stopping run has finished
 
 Started = TypeVar("Started", bound=Dispatcher)
 
@@ -104,7 +104,8 @@ class AsyncHandle(BaseHandle[Started], AsyncOnly):
         async def wait() -> None:
             try:
                 await ended.wait()
-            finally:  # before the runs report their cancellation, which then is no failure
+            finally:
+                # Stop before the runs see their cancellation, so it does not count as a failure.
                 dispatcher.stop()
 
         dispatcher.call_at_end(report_end)
@@ -164,13 +165,13 @@ def finish(stopped: Iterable[Dispatcher], timeout_s: float | None) -> Iterator[f
                 LOG.warning(text, limit_s, [one.name for one in awaited])
             yield POLL_INTERVAL_S
     finally:
-        for one in awaited:  # after Ctrl-C
+        for one in awaited:  # if Ctrl-C ended the wait, do not wait for these runs again
             one.awaited_until = -math.inf
 
 
-@atexit.register  # runs before the hook of the renewer, which was registered earlier
+@atexit.register  # runs before the lease renewer's exit hook, which was registered earlier
 def _finish_at_exit() -> None:
-    with suppress(KeyboardInterrupt):  # the runs then count as interrupted
+    with suppress(KeyboardInterrupt):  # after Ctrl-C, unfinished runs count as interrupted
         for pause_s in finish(dispatchers(), None):
             time.sleep(pause_s)
 
@@ -184,7 +185,7 @@ def _finish_before_executors() -> None:
     def finish_first() -> None:
         ending = {threading.main_thread(), threading.current_thread(), *list(pool_threads)}
         if any(not one.daemon and one not in ending for one in threading.enumerate()):
-            return  # the application goes on in another thread
+            return  # the application is still running in another thread
         _finish_at_exit()
         if Threads.busy:
             # Python would wait for the executor of a hung run, whose threads are daemons, too.

@@ -51,7 +51,7 @@ class Once:
         self._timeout_s = timeout_s
         self._deadline = math.inf if timeout_s is None else self._backend.now() + timeout_s
         self._has_warned = False
-        self._run: Run | None = None  # the last one of this call
+        self._run: Run | None = None  # the latest run that this object has attempted
 
     async def ensure(self) -> bool:
         """Returns when the job is done: True if this call has done it."""
@@ -79,15 +79,15 @@ class Once:
 
     async def _work(self, leased: LeasedKey) -> None:
         """Calls the function, unless the job is done. Raises the exception of the function."""
-        await self._persist(self._load)  # the process for which this one has waited may be done
+        await self._persist(self._load)  # the previous leader may have completed the job
         if (run := await self._claim(leased)) is None:
             return
         argument = partial(make_tick, to_datetime(run.tick_ms), self._stored.revision, run.attempt)
         call = self._election.call = Call(self._function, argument, leased)
-        self._renewer.check_open()  # a `close` before this point has found no call to tell
+        self._renewer.check_open()  # catch a `close` that ran before the call was registered
         process_id = os.getpid()
         cancellation = await self._make(call)
-        check_process(process_id)  # the function has forked, and returned in the child
+        check_process(process_id)  # raises if the function forked and returned in the child
         failure = call.take_failure()
         if not call.has_begun:
             failure = LeaseLost(leased.lease.id, "it was lost before the run started")
@@ -99,9 +99,8 @@ class Once:
             return
         is_replaced = not call.has_begun or (result.outcome == INTERRUPTED and leased.is_lost)
         if call.has_begun:
-            with suppress(
-                MetastoreError
-            ):  # only one try, because the caller waits for an exception
+            # Try only once, so that the caller's exception is not delayed.
+            with suppress(MetastoreError):
                 await store()
         if cancellation is not None:
             raise cancellation
@@ -114,7 +113,8 @@ class Once:
         run = self._stored.new_run(wall_ms(self._backend), before.attempt + 1 if before else 1)
 
         def claim(record: Record) -> Record | None:
-            if _has_succeeded(record):  # perhaps late, while a process that has now ended ran it
+            if _has_succeeded(record):
+                # A late success can leave another process's unfinished run behind, so clear it.
                 return replace(record, current=None) if record.current else None
             own = {"writer": leased.revision, "function": self._function.origin}
             return replace(record, current=run, runs_count=run.number, **own)
@@ -164,7 +164,7 @@ class AsyncOnce(Once):
                 loop.call_soon_threadsafe(finished.set)
 
         call.start(Threads(), loop, contextvars.copy_context(), report)
-        while not call.is_done:  # also after a cancellation: the next run must not begin before
+        while not call.is_done:  # wait even after a cancellation, so that runs never overlap
             try:
                 await finished.wait()
             except asyncio.CancelledError as error:

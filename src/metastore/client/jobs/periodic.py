@@ -28,9 +28,9 @@ from metastore.client.jobs.tick import make_tick
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.recipes.backend import Backend, HasBackend
 
-ATTEMPTS_MAX = 3  # of one tick
-REPEAT_DELAY_S = 1.0  # before the second attempt; it doubles for each further one
-PAUSE_S_MAX = 10.0  # between two looks at the system clock
+ATTEMPTS_MAX = 3  # maximum number of attempts for one scheduled run
+REPEAT_DELAY_S = 1.0  # delay before the second attempt; doubles for each further attempt
+PAUSE_S_MAX = 10.0  # longest sleep before the system clock is checked again
 AHEAD_MS_LOGGED = 1000
 # A run is very late if it delays the next tick or takes an hour, unless that is usual for its job.
 LATE_MS_MIN, LATE_MS_MAX, LATE_FACTOR = 10_000, 3_600_000, 3
@@ -42,7 +42,7 @@ class Scheduler(Dispatcher):
 
     kind = "job"
     _election: Election | None = None
-    due_ms: float = math.inf  # the next tick, while this process leads
+    due_ms: float = math.inf  # when the next run is due; set only while this process leads
 
     def __init__(
         self,
@@ -62,9 +62,10 @@ class Scheduler(Dispatcher):
         self.schedule = schedule
         self.settings = (schedule.text, at_most_once, self.time_limit_s, self.ttl_s, self.loop)
         self._attempts_max = 1 if at_most_once else ATTEMPTS_MAX
-        self._other_origins: set[str] = set()  # for which a warning was logged
-        self._logged_tick_ms = 0  # the last tick for which a wait for the clock was logged
-        self._repeat: tuple[Run, float] | None = None  # an interrupted run, and its next time
+        # Other functions with this job's name that a warning has already reported.
+        self._other_origins: set[str] = set()
+        self._logged_tick_ms = 0  # avoids repeating the clock warning for the same tick
+        self._repeat: tuple[Run, float] | None = None  # an interrupted run, and when to retry it
 
     @property
     def is_leader(self) -> bool:
@@ -136,7 +137,8 @@ class Scheduler(Dispatcher):
         self.due_ms = math.inf if record.is_paused else self._due_ms(record, now_ms)
         interrupted = record.interrupted
         if record.is_paused and interrupted and interrupted.tick_ms == record.last_tick_ms:
-            interrupted = None  # a pause holds back the ticks of the schedule, but no requested run
+            # A paused job retries manually requested runs, but not scheduled ones.
+            interrupted = None
         self._repeat = self._repeat if interrupted else None
         if record.writer != leased.revision:
             await self._update(leased, partial(self._taken_over, leased, now_ms))
@@ -149,7 +151,7 @@ class Scheduler(Dispatcher):
             if (pause_s := self._repeat_at(interrupted) - self.renewer.now()) > 0:
                 return pause_s
             await self._tick(election, leased, interrupted.tick_ms, interrupted.attempt + 1)
-        elif self.due_ms <= now_ms:  # one run stands for all ticks that were missed
+        elif self.due_ms <= now_ms:  # all missed ticks are coalesced into one run
             tick_ms = max(int(self.due_ms), self.schedule.latest(now_ms))
             ticks = {"last_tick_ms": tick_ms, "next_tick_ms": self.schedule.after(now_ms)}
             await self._tick(election, leased, tick_ms, 1, is_requested=False, **ticks)
@@ -172,7 +174,8 @@ class Scheduler(Dispatcher):
         due_ms, stored_ms = self.schedule.after(now_ms), record.next_tick_ms
         if record.resumed_ms:
             stored_ms = self.schedule.after(min(record.resumed_ms, now_ms))
-        if 0 < stored_ms < due_ms:  # a later one comes from a clock that was ahead
+        # Ignore a later stored time, which comes from a clock that was ahead.
+        if 0 < stored_ms < due_ms:
             due_ms = stored_ms
         if due_ms <= record.last_tick_ms <= now_ms + AHEAD_MS_MAX:
             due_ms = self.schedule.after(record.last_tick_ms)
@@ -226,7 +229,8 @@ class Scheduler(Dispatcher):
         def claim(record: Record) -> Record | None:
             if record == before:
                 return replace(record, current=run, runs_count=run.number, **changes)
-            return record if run.is_same(record.current) else None  # after a lost reply
+            # An earlier attempt may have stored this run, and its reply was lost.
+            return record if run.is_same(record.current) else None
 
         def give_back(record: Record) -> Record | None:
             undone = {name: getattr(before, name) for name in changes}
@@ -337,7 +341,7 @@ class AsyncPeriodicJob(BasePeriodicJob, AsyncHandle[Scheduler]):
     """The asyncio version of PeriodicJob. It also stops when its event loop does."""
 
 
-_JOBS: dict[bytes, list[BasePeriodicJob]] = {}  # of all clients, by their key
+_JOBS: dict[bytes, list[BasePeriodicJob]] = {}  # job key -> jobs, across all clients
 
 
 def every(

@@ -45,14 +45,17 @@ class Election(Contender):
 
     _kind = _role = "job"
     _not_held = "this process is not the job's leader"
-    _is_loss_logged = False  # the job reports the run that a loss interrupts
-    call: Call | None = None  # is interrupted at a loss
+    _is_loss_logged = False  # the job logs the interrupted run instead
+    call: Call | None = None  # the current call, which is interrupted if leadership is lost
 
     def __init__(self, client: HasBackend, key: bytes, ttl_s: int | timedelta) -> None:
         super().__init__(client, key, b"", ttl_s=ttl_s)
-        self._needed_prefix = self._backend.namespace.whole_key(JOBS)  # covers all of its keys
-        self.on_loss: Callable[[], object] = bool  # called by the renewer, and must not block
-        self.check_running: Callable[[], object] = bool  # raises an error to end a wait in `win`
+        # This prefix covers all the keys that a job writes.
+        self._needed_prefix = self._backend.namespace.whole_key(JOBS)
+        # Called by the lease renewer when leadership is lost; must not block.
+        self.on_loss: Callable[[], object] = bool
+        # Called while `win` waits, and raises an error to abort the wait.
+        self.check_running: Callable[[], object] = bool
         # Gets the leader's participant key before this process waits.
         self.before_waiting: Callable[[bytes], Awaitable[None]] | None = None
 
@@ -72,10 +75,10 @@ class Election(Contender):
 
     async def resign(self) -> None:
         if self.call is not None and self.call.has_begun and not self.call.is_done:
-            return  # the next run must not begin before the lease has ended
+            return  # keep the leadership until the lease ends, so that runs do not overlap
         leased, self._leased = self._own(self._leased), None
         if leased is not None:
-            with suppress(MetastoreError):  # the renewer repeats the request
+            with suppress(MetastoreError):  # the lease renewer retries a failed release
                 await self._release(leased)
 
     async def _wait(self, leased: LeasedKey, view: QueueView, deadline: float) -> bool:
@@ -97,7 +100,7 @@ class StoredRecord:
         self.key = backend.namespace.whole_key(kind + to_name(name), "name")
         self._recent = recent_runs_prefix(backend.namespace.prefix, kind, to_name(name))
         self.record = NO_RECORD
-        self.revision = 0  # of the record, or 0 if there is none
+        self.revision = 0  # the record's revision, or 0 if there is no record
 
     async def load(self, timeout_s: float | None = None) -> int:
         """Returns the revision of the store."""

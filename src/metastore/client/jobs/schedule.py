@@ -20,14 +20,14 @@ NICKNAMES = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
-DAY_S = 86400  # more than any offset from UTC, and less than the time between two of its changes
+DAY_S = 86400  # longer than any UTC offset, and shorter than the time between two DST changes
 _EPOCH = datetime(1970, 1, 1)
 PERIOD_S_MIN = 0.001
 PERIOD_S_MAX = 100 * 365 * 86400
 
 
 class Schedule(Protocol):
-    text: str  # for people, and to detect that the schedule of a job has changed
+    text: str  # shown to users, and compared to detect a changed schedule
     zone: tzinfo
 
     def after(self, time_ms: int) -> int:

@@ -13,7 +13,7 @@ from metastore.base import redirection
 from metastore.client.jobs import frameworks
 from metastore.client.jobs.dispatcher import LOG, Dispatcher, dispatchers
 
-UNSTARTED_S = 60.0  # after this time, a job that no process has started causes a warning
+UNSTARTED_S = 60.0  # warn if no process has started a declared job after this long
 
 
 class _Deferred:
@@ -21,8 +21,9 @@ class _Deferred:
 
     def __init__(self) -> None:
         self.waiting: list[Dispatcher] = []
-        self.has_started = mmap.mmap(-1, 1)  # shared, so that the master sees the start in a worker
-        self._watched_by = 0  # the process that will give the warning
+        # Shared memory lets the master process see that a worker has started the jobs.
+        self.has_started = mmap.mmap(-1, 1)
+        self._watched_by = 0  # PID of the process that will warn about unstarted jobs
 
     def add(self, dispatcher: Dispatcher) -> None:
         self.waiting.append(dispatcher)

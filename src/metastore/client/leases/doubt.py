@@ -10,8 +10,9 @@ from metastore.client.leases.lease_state import ENDED, NEW_TIMELINE, LeaseState
 from metastore.client.results import BatchResult, KeepAlive, TimeToLive, decode_only
 from metastore.transport.protocol.operations import Operation
 
-RETRY_S = 0.1  # after a failed keep-alive, until the next one
-GRACE_S = 5.0  # for the node's answer, after the process was starved or the node was loading
+RETRY_S = 0.1  # delay before retrying a failed keep-alive
+# Extra time for the node to reply after this process was starved or the node was loading.
+GRACE_S = 5.0
 ATTEMPT_S = GRACE_S / 2
 # A step of the renewer that ends this late shows that the process was starved. One step takes at
 # most a third of the TTL, so this must be less than a third of the shortest TTL.
@@ -42,7 +43,7 @@ async def list_keys(lease: LeaseState, perform: PerformUntil, deadline: float) -
     listed = decode_only(await perform(listing, deadline), TimeToLive)
     if listed.ttl_s < 0:
         lease.lose(ENDED)
-    elif listed.revision < newest:  # somebody has put back older copies of the disks
+    elif listed.revision < newest:  # the revision went backwards, so older data was restored
         lease.lose(NEW_TIMELINE)
     else:
         return listed

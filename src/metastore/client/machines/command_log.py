@@ -23,24 +23,24 @@ from metastore.client.paging import read_latest
 from metastore.client.recipes.backend import Backend, EventSource
 from metastore.client.results import KeyValue
 
-PART_BYTES = 1 << 20  # of a saved state; a request can hold about 1.5 MB
+PART_BYTES = 1 << 20  # chunk size of a saved state; a request can hold about 1.5 MB
 
 
 class SavedState(NamedTuple):
     """The description of a saved state."""
 
     version: int
-    revision: int  # of the last command that the state contains
+    revision: int  # the revision of the last command included in the state
     digest: bytes
     size_bytes: int
-    id: bytes  # of its parts
+    id: bytes  # identifies the keys that hold the state's chunks
 
 
 class LogHead(NamedTuple):
     """The end of the log."""
 
-    revision: int  # of the newest command or mark; 0 if there is none
-    version: int  # the highest version that has written
+    revision: int  # the revision of the newest write to the log; 0 if there is none
+    version: int  # the highest state machine version that has written to the log
     marks: dict[bytes, KeyValue]
 
 
@@ -104,7 +104,7 @@ class CommandLog:
         outdated."""
         is_current = [
             mod_revision(*prefix_range(self._marks)) < last.mod_revision,
-            mod_revision(last.key) == last.mod_revision,  # false in a cluster that was restored
+            mod_revision(last.key) == last.mod_revision,  # fails if a restore has lost the command
             value(self._newest) == self._version,
         ]
         start, end = prefix_range(self._parts + saved.id)
@@ -113,7 +113,8 @@ class CommandLog:
             if not (await self._backend.txn(is_current, [part])).succeeded:
                 return
         changes = [
-            ops.put(self._state, encode(tuple(saved), "a mark")),  # followers need this one first
+            # This put comes first, because followers must see it before the deletions.
+            ops.put(self._state, encode(tuple(saved), "a mark")),
             ops.put(self._newest, self._version),
             ops.delete(self._commands, last.key + b"\0"),
             # The parts of older states, also of processes that failed while they saved one.

@@ -19,11 +19,12 @@ from metastore.client.machines.machine import declarations_of, decode, digest_of
 from metastore.client.recipes.backend import Backend, EventSource
 from metastore.client.results import KeyValue
 
-SAVE_COMMANDS = 1_000  # between two save points, or so many bytes; more if the state is large
+# The state is saved after this many commands or SAVE_BYTES, and less often if it is large.
+SAVE_COMMANDS = 1_000
 SAVE_BYTES = 4 << 20
-RECORD_BYTES = 64  # that the store needs for a command besides its value
-WATCH_S = 15.0  # until the log is read without the watch; a failover can take a second
-ARRIVED_S_MAX = 1.0  # for applying commands, if they arrive faster than they are applied
+RECORD_BYTES = 64  # storage overhead of one command, in addition to its value
+WATCH_S = 15.0  # if the watch delivers nothing for this long, read the log directly
+ARRIVED_S_MAX = 1.0  # time limit for catching up, in case commands arrive faster than they apply
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,20 +41,23 @@ class Follower:
         self.machine = machine
         self.version, self._rejections = declarations_of(machine)
         self.log = CommandLog(backend, name, self.version)
-        self.outcomes: dict[bytes, Outcome | None] = {}  # of the commands of this process, by ID
-        self.failed: KeyValue | None = None  # the last command at which this follower stopped
+        # Command ID -> outcome, for the commands that this process has submitted.
+        self.outcomes: dict[bytes, Outcome | None] = {}
+        self.failed: KeyValue | None = None  # the last command that could not be applied
         self.save_commands = SAVE_COMMANDS  # must be the same in all processes
         self._backend = backend
         self._name = name.decode(errors="backslashreplace")
         self.first_state = encode(machine.snapshot(), "a state")
         self._stack = AsyncExitStack()
         self._watch: EventSource | None = None
-        self._revision = 0  # of the last command or mark that the state contains
+        self._revision = 0  # the state reflects the log up to this revision
         self._last: KeyValue | None = None  # the last command since the state was restored
         self._marks: dict[bytes, KeyValue] | None = None  # None if the state must be restored
         self._marked_revision = self._saved_bytes = 0
-        self._count = self._bytes = 0  # of the commands since the last mark or save point
-        self._digests: dict[int, bytes] = {}  # of the save points since the last mark, by revision
+        # The number and size of the commands since the last mark or save point.
+        self._count = self._bytes = 0
+        # Revision -> state digest, for the save points since the last mark.
+        self._digests: dict[int, bytes] = {}
         self._to_save: deque[tuple[SavedState, bytes, KeyValue]] = deque(maxlen=1)
 
     def forget(self) -> None:
@@ -97,7 +101,7 @@ class Follower:
             return
         try:
             await self.log.save(*point)
-        except MetastoreError as error:  # the caller must get the result of its command
+        except MetastoreError as error:  # a failed save must not fail the caller's command
             LOG.warning(
                 "cannot save state machine, will retry later: name=%r error=%s", self._name, error
             )
@@ -120,7 +124,7 @@ class Follower:
             return False
         item = event.item
         if item.mod_revision <= self._revision:
-            pass  # `_load` has read the change, or it is a deletion that belongs to a saved state
+            pass  # already read by `_load`, or a deletion caused by saving the state
         elif event.kind == "delete":
             LOG.warning(
                 "reloading state machine because a command was removed: name=%r", self._name
@@ -196,7 +200,8 @@ class Follower:
                 if version == self.version:
                     self._on_save_point(item, is_own=is_own)
             elif not self._marks and not self._digests and self._count.bit_count() == 1:
-                self._checked_state()  # so that even a short test of the application finds mistakes
+                # Check early and often, so that even a short test of the application finds bugs.
+                self._checked_state()
         if is_own:
             self.outcomes[command_id] = outcome
 

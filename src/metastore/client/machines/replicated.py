@@ -31,14 +31,14 @@ from metastore.client.machines.machine import Applying, SomeMachine, encode
 from metastore.client.process_bound import AsyncOnly, ForkAware, ProcessBound
 from metastore.client.recipes.backend import HasBackend
 
-STALE_S = 5.0  # for which a copy relies on its watch alone
+STALE_S = 5.0  # how long a local copy trusts its watch before checking with the cluster
 
 Level = Literal["linearizable", "local"]
 Command = TypeVar("Command")
 Result = TypeVar("Result")
 Value = TypeVar("Value")
 Machine = TypeVar("Machine", bound=SomeMachine, covariant=True)
-GivenMachine = TypeVar("GivenMachine", bound=SomeMachine)  # for arguments
+GivenMachine = TypeVar("GivenMachine", bound=SomeMachine)
 
 
 @dataclass(slots=True)
@@ -47,10 +47,11 @@ class _Use:
 
     first_state: bytes
     user: "weakref.ref[BaseReplicatedMachine]"
-    kept: object = None  # an object without weak references, so that its ID stays unique
+    # Keeps an object alive if it does not support weak references, so its id() is not reused.
+    kept: object = None
 
 
-_USES: dict[int, _Use] = {}  # by the ID of the object, which may not be hashable
+_USES: dict[int, _Use] = {}  # keyed by id(), because a machine may not be hashable
 
 
 class BaseReplicatedMachine(ProcessBound, ForkAware):
@@ -63,10 +64,11 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
             self._backend, self._backend.namespace.whole_key(name, "name"), machine
         )
         self._name = name
-        self._current_s = -math.inf  # the state has all commands that were acknowledged before
+        # The state includes every command acknowledged before this time.
+        self._current_s = -math.inf
         # False while the follower works, so that an exception or a fork leaves it False.
         self._is_whole = True
-        self._failure: MetastoreError | None = None  # the last one of the follower
+        self._failure: MetastoreError | None = None  # the last error from following the log
         self._is_closed = False
         with self._backend.renewer.lock:
             self._adopt(machine)
@@ -108,7 +110,8 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
             await self._advance(self._backend.now() - STALE_S)
         began_s, failure = self._backend.now(), None
         try:
-            follower.outcomes[command_id] = None  # it can arrive before the reply to the write
+            # Register first, because the watch can deliver the command before the write returns.
+            follower.outcomes[command_id] = None
             revision = await follower.log.append(data)
             if not revision:
                 raise follower.outdated()
@@ -118,7 +121,8 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
                 failure = error
         finally:
             outcome = follower.outcomes.pop(command_id, None)
-        if outcome is None:  # after any other error, the caller could repeat the command
+        if outcome is None:
+            # Any error other than OutcomeUnknown would invite a retry of the stored command.
             reason = failure or "it was skipped, or this process had fallen too far behind"
             raise OutcomeUnknown(
                 f"the state machine command was stored, but its result is unavailable: {reason}"
@@ -374,7 +378,8 @@ class AsyncReplicatedMachine(BaseReplicatedMachine, AsyncOnly, Generic[Machine])
     def _check_caller(self) -> None:
         super()._check_caller()
         loop = asyncio.get_running_loop()
-        if self._loop is None or self._loop.is_closed():  # the old lock and watch belong to it
+        # The old lock and watch were bound to the closed loop.
+        if self._loop is None or self._loop.is_closed():
             self._loop, self._lock = loop, asyncio.Lock()
             self._is_whole, self._current_s = False, -math.inf
         elif self._loop is not loop:

@@ -12,7 +12,7 @@ from metastore.transport.protocol.queue_keys import DELAYS, TIMED, parse_index_k
 
 
 class DelayedMessage(NamedTuple):
-    item: KeyValue  # of its index key
+    item: KeyValue  # the stored key-value pair of `index_key`
     index_key: bytes
     message_id: bytes
     due_ms: int

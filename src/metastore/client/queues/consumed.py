@@ -16,7 +16,8 @@ class BaseConsumedMessage(HasValue, Generic[Stop]):
 
     def __init__(self, message: ClaimedMessage, call: Call, stop: Stop) -> None:
         self._check = call.check
-        self._verify_claim = call.leased.verify  # unlike `check`, it ignores a shutdown
+        # Like `check`, but does not raise just because the consumer is stopping.
+        self._verify_claim = call.leased.verify
         self.id = message.id
         """The message ID, as returned by `put`."""
         self.value = message.value

@@ -20,8 +20,10 @@ from metastore.transport.protocol.operations import Ending
 
 # Most crashes are not caused by a message, so one interruption does not mark it as poison.
 POISON_INTERRUPTIONS = 2
-ALONE_S_MAX = 60.0  # the longest that a poison message and the other calls wait for each other
-POISON_RETRY_S = 2.0  # the delay of a poison message that lets other messages go first
+# A suspected poison message runs alone. This limits how long it waits for the other calls, and how
+# long they wait for it.
+ALONE_S_MAX = 60.0
+POISON_RETRY_S = 2.0  # a suspected poison message is delayed this long to let others go first
 
 
 class Isolation:
@@ -29,8 +31,10 @@ class Isolation:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self.alone_until: float | None = None  # while the next message is probably poison
-        self._overdue = WeakSet[ClaimedMessage]()  # the worker has already waited for them in vain
+        # The deadline for running a suspected poison message alone, or None if there is none.
+        self.alone_until: float | None = None
+        # Running messages that outlasted an earlier wait, and are not waited for again.
+        self._overdue = WeakSet[ClaimedMessage]()
 
     def capacity(self, free: int, running: Collection[ClaimedMessage]) -> int:
         """Returns how many of its `free` slots the worker can fill now."""

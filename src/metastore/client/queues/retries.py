@@ -31,7 +31,7 @@ class RetryAfter(MetastoreError):
             header. In a consumer's function, this is an ordinary failure with the queue's backoff.
     """
 
-    _delay_s: float | None = None  # a subclass can omit the call of the constructor
+    _delay_s: float | None = None  # default for subclasses that do not call __init__
 
     def __init__(self, delay_s: float | timedelta, reason: str = "") -> None:
         if isinstance(seconds := to_seconds(delay_s), int | float) and seconds < 0:
@@ -85,7 +85,8 @@ class Failure(NamedTuple):
     def of(cls, cause: object) -> "Failure":
         """In an exception group, DoNotRetry takes precedence, and then the longest RetryAfter.
         Causes decide nothing, because the application has replaced them with another exception."""
-        if isinstance(cause, type) and issubclass(cause, DoNotRetry):  # as `raise` accepts it
+        # Like `raise`, accept the class as well as an instance.
+        if isinstance(cause, type) and issubclass(cause, DoNotRetry):
             return cls(cause.__name__, is_final=True, is_expected=True)
         if not isinstance(cause, BaseException):
             return cls(str(cause))

@@ -20,11 +20,13 @@ from metastore.transport.protocol.queue_keys import stored_id
 # So many messages must have kept failing for so long, which outlasts the usual rate limit window.
 MESSAGES_MIN = 3
 FAILING_S = 60
-DEAD_LETTERS_MIN = 5  # they are final, so there is nothing to wait for
-GRACE_S = 60  # a report lasts this much longer than the wait for the next retry
+DEAD_LETTERS_MIN = 5  # this many dead letters are reported at once, without waiting FAILING_S
+GRACE_S = 60  # a failure report expires this long after the next retry is due
 TTL_S_MAX = 600
-REFRESH_S = 10  # limits the writes of a busy worker
-IDLE_S = 600  # after so long without a failure, other workers may have finished the messages
+REFRESH_S = 10  # minimum interval between similar reports, to limit a busy worker's writes
+# A streak lapses after this long without a failure, because other workers may have finished its
+# messages.
+IDLE_S = 600
 IDS_MAX = 100
 QUEUES_MAX = 1000
 
@@ -94,7 +96,8 @@ class Streak:
 
     def _report(self, renewer: LeaseRenewer, reason: str, ttl_s: int) -> None:
         now = renewer.now()
-        until = max(now + ttl_s, self._reported_until)  # an earlier retry can be due later
+        # Never shorten the report, because an earlier failure's retry can be due later.
+        until = max(now + ttl_s, self._reported_until)
         if now < self._reported_at + REFRESH_S and until < self._reported_until + REFRESH_S:
             return
         self._reported_at = now

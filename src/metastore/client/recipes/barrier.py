@@ -32,13 +32,13 @@ class _Party(Contender):
     _kind = "barrier participant"
     _role = "barrier"
     _protects_work = False
-    _is_loss_logged = False  # `wait` raises an error
+    _is_loss_logged = False  # `wait` raises an error instead
 
     def __init__(self, client: HasBackend, name: bytes, parties: int, ttl_s: int) -> None:
         super().__init__(client, name, RESERVED, ttl_s=ttl_s)
         self._state_key = self._queue.prefix + b"state"
         self._parties = self._holders_max = parties
-        self.passed = 0  # a revision of the state; only an opening up to it has let this party pass
+        self.passed = 0  # the revision of the barrier's state key when this party passed
 
     async def wait(self, timeout_s: float | timedelta | None) -> bool:
         try:

@@ -26,11 +26,12 @@ class Holder(ProcessBound):
     """An object with at most one LeasedKey at a time."""
 
     _leased: LeasedKey | None = None
-    _kind = ""  # for messages
-    _not_held = ""  # the message for a use without a LeasedKey
+    _kind = ""  # the noun used in logs and errors
+    _not_held = ""  # the error message for using the object while it holds no key
     _protects_work = True  # whether an early release lets two processes do the same work
-    _is_work = False  # whether holding it protects the lease in a folder (leases/protection.py)
-    _is_pinned = True  # whether the LeasedKey stays if the application drops the object
+    # Whether a folder's node keeps the lease alive while the key is held (leases/protection.py).
+    _is_work = False
+    _is_pinned = True  # whether the key stays held after the application drops the object
 
     def __init__(self, backend: Backend, on_lost: Callable[[], object] | None = None) -> None:
         self._backend = backend
@@ -112,7 +113,8 @@ class Holder(ProcessBound):
                 if self._is_work:
                     leased.protect()
                 else:
-                    leased.unprotect()  # it is no longer a waiter
+                    # End the protection from expiry, which applied only while waiting.
+                    leased.unprotect()
                 await leased.outlast_doubt(self._backend.sleep)
                 if self._is_pinned:
                     self._renewer.pin(leased)
@@ -122,7 +124,7 @@ class Holder(ProcessBound):
                 leased.check()
                 is_taken = True
         except (ClientClosed, LeaseLost):
-            if self._renewer.is_closing:  # after this call had begun
+            if self._renewer.is_closing:  # the client was closed during this call
                 raise Unavailable("the client was closed") from None
             raise
         finally:

@@ -34,7 +34,7 @@ class BaseLease(Holder):
     ) -> None:
         super().__init__(backend)
         self.id = state.id
-        self.ttl_s = state.ttl_s  # as granted, in seconds
+        self.ttl_s = state.ttl_s  # the TTL that the cluster granted, in seconds
         self._state = state
         self._report = None if on_lost is None else backend.callback(on_lost)
         self._leased = self._own_leased = LeasedKey(self, state, backend.caller())
@@ -69,7 +69,8 @@ class BaseLease(Holder):
 
     def _keep(self) -> None:
         if not self._own_leased.is_in_block:
-            self._state.kept_object = self  # an application can keep only the ID
+            # Keep this object alive, because the application may hold on to only the lease ID.
+            self._state.kept_object = self
         self._renewer.keep(self._state)
 
     @property
@@ -138,7 +139,8 @@ class BaseLease(Holder):
 
     async def _end_block(self) -> None:
         if self._own(self._own_leased) is not None:
-            with suppress(Unavailable, OutcomeUnknown, ClientClosed):  # then the lease expires
+            # If the revocation fails, the lease expires by itself.
+            with suppress(Unavailable, OutcomeUnknown, ClientClosed):
                 await self._revoke(None)
 
 

@@ -26,8 +26,8 @@ class _Block(NamedTuple):
     """An open `with` block."""
 
     acquisition: BaseAcquisition
-    frame: FrameType  # the function call that has called `__enter__`
-    statement: FrameType  # the same, or the call with the `with` statement of a wrapper
+    frame: FrameType  # the frame that called `__enter__`
+    statement: FrameType  # the frame with the `with` statement; differs from `frame` in a wrapper
     caller: object  # the thread or task that has called `__enter__`
 
     @property
@@ -66,7 +66,7 @@ class BaseLock(ProcessBound, Generic[Held]):
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._name!r}>"
 
-    if not TYPE_CHECKING:  # a type checker must still refuse unknown attributes
+    if not TYPE_CHECKING:  # hidden, so that type checkers still reject unknown attributes
 
         def __getattr__(self, name: str) -> object:
             """Helps those who expect the methods of `threading.Lock`."""
@@ -130,7 +130,7 @@ class BaseLock(ProcessBound, Generic[Held]):
         wrapper, statement = frame.f_locals.get("self"), _statement_of(frame)
         wrapped = [] if wrapper is None else [one for one in blocks if one.wrapper is wrapper]
         if wrapped and isinstance(wrapper, ExitStack | AsyncExitStack):
-            return wrapped[-1]  # a stack ends its blocks in reverse order, whoever closes it
+            return wrapped[-1]  # an ExitStack unwinds in reverse order, whoever closes it
         caller = self._caller()
         own = [one for one in wrapped if one.statement is statement]
         if own := own or [one for one in wrapped if one.caller == caller]:

@@ -29,7 +29,8 @@ async def describe_holder(
             queue.start,
             queue.end,
             revision=revision,
-            limit=limit + FIRST_READ_KEYS,  # the range can also contain the keys of longer names
+            # Read extra keys, because the range can include locks with longer names.
+            limit=limit + FIRST_READ_KEYS,
             keys_only=True,
             sort_order="ascend",
             sort_target="create",
@@ -59,7 +60,8 @@ async def describe_holder(
 
 
 async def _with_value(backend: Backend, participant: KeyValue) -> KeyValue:
-    if participant.version == 1:  # the value is empty until the holder stores a time in it
+    # Skip the read, because the value is empty until the holder updates the key.
+    if participant.version == 1:
         return participant
     found = decode_only(
         await backend.perform([ops.get(participant.key)], REQUEST_S_MIN), RangeResult

@@ -68,7 +68,7 @@ class LockQueue:
             # start with the name.
             read, skip = self.backend.range, self._next_candidate
             pages = scan_pages(read, self.start, self.end, keys_only=True, key_after=skip)
-            with suppress(Compacted):  # between two pages: read the queue again
+            with suppress(Compacted):  # after a compaction between pages, read the queue again
                 views = [self.view_of(page.revision, page) async for page in pages]
                 participants = (participant for view in views for participant in view.participants)
                 return self.view_of(views[0].revision, participants)
@@ -76,7 +76,8 @@ class LockQueue:
     async def read_until(self, revision: int, count: int) -> QueueView | None:
         """Returns the last `count` participant keys that were created up to `revision`, or all of
         them if there are fewer. Returns None if other keys are in the way; use `read` then."""
-        with suppress(ResponseTooLarge):  # the node sorts all keys of the range
+        # Possible despite the limit, because the node sorts the whole range.
+        with suppress(ResponseTooLarge):
             found = await self.backend.range(
                 self.start,
                 self.end,
@@ -123,7 +124,7 @@ async def observe(queue: LockQueue, timeout_s: float) -> AsyncGenerator[tuple[in
             yield revision, first
         start, end = (queue.start, queue.end) if first is None else (first.key, b"")
         deadline = backend.now() + timeout_s
-        with suppress(Compacted):  # read the queue again
+        with suppress(Compacted):  # after a compaction, read the queue again
             async with backend.watch(start, end, revision + 1) as watch:
                 while (event := await watch.get(deadline - backend.now())) is not None:
                     if queue.is_participant(event.item) == (first is None):
