@@ -25,13 +25,15 @@ from metastore.client.activity.reading import RequestReader, readable_namespaces
 from metastore.dashboard.contents import UserCalls, text_of
 from metastore.transport.protocol.operations import prefix_end
 
-ROWS_MAX = 50  # of each list
-INNER_ROWS_MAX = 20  # of a list in one row, such as the waiters of a lock
-PAGE_READS_MAX = 50  # for one page of messages, because ready ones can follow many taken ones
-SEARCHED_KEYS_MAX = 50_000  # for the leases of a prefix
-SHOWN_BYTES_MAX = 2000  # of a name or a value
+ROWS_MAX = 50  # maximum number of rows in a top-level list
+INNER_ROWS_MAX = 20  # maximum length of a list within a row, such as a lock's waiters
+# The maximum number of reads for one page of messages. Finding ready messages can require skipping
+# many taken ones.
+PAGE_READS_MAX = 50
+SEARCHED_KEYS_MAX = 50_000  # maximum number of keys scanned to find a prefix's leases
+SHOWN_BYTES_MAX = 2000  # names and values are truncated to this size
 TRACEBACK_CHARACTERS_MAX = 20_000
-SEARCH_KEPT_FACTOR = 50  # the result of a search is kept for so many times its duration
+SEARCH_KEPT_FACTOR = 50  # a search result is cached for this multiple of the search's duration
 SEARCH_KEPT_S_MAX = 60.0
 SEARCHES_KEPT_MAX = 100
 
@@ -42,7 +44,8 @@ class NamespaceSearches:
     """Caches namespace searches, which read many keys in a large store."""
 
     def __init__(self) -> None:
-        self._found: dict[tuple[str, str, bytes], tuple[Namespaces, float]] = {}  # with their end
+        # Each value is a search result and its expiry time.
+        self._found: dict[tuple[str, str, bytes], tuple[Namespaces, float]] = {}
 
     async def find(self, calls: UserCalls, prefix: bytes) -> Namespaces:
         began = clock.now()
@@ -126,7 +129,7 @@ async def read_message(calls: UserCalls, prefix: bytes, message_id: str) -> dict
     message = await QueueLookup(calls, prefix).message(message_id)
     if message is None:
         return {"message": None}
-    failures = _plain(message.failures)  # all of them, unlike a list within a row
+    failures = _plain(message.failures)  # converted separately to avoid the limit INNER_ROWS_MAX
     return {"message": _plain(message) | {"body": text_of(message.body), "failures": failures}}
 
 
@@ -171,16 +174,17 @@ def _plain(value: Any, name: str = "") -> Any:
         return {one.name: _plain(getattr(value, one.name), one.name) for one in fields(value)}
     if isinstance(value, list | tuple):
         if value and isinstance(value[0], AttemptInfo):
-            value = value[::-1]  # the newest first, as those of a job
+            value = value[::-1]  # newest first, like a job's runs
         rows = value[: INNER_ROWS_MAX if name else ROWS_MAX]
         return {"count": len(value), "rows": list(map(_plain, rows))}
     if isinstance(value, str) and name in ("namespace", "name"):
-        value = encode_name(value)  # the page sends it back with an action
+        value = encode_name(value)  # the page sends names back, so they must round-trip
     if isinstance(value, bytes):
         return text_of(value[:SHOWN_BYTES_MAX])
     if isinstance(value, str):
         part = value[-TRACEBACK_CHARACTERS_MAX:] if name == "traceback" else value[:SHOWN_BYTES_MAX]
-        return part.encode(errors="replace").decode()  # JSON can contain halves of surrogate pairs
+        # Strings decoded from JSON can contain lone surrogates.
+        return part.encode(errors="replace").decode()
     if isinstance(value, datetime):
         return (datetime.now(UTC) - value).total_seconds()
     return f"{value:x}" if name == "lease" else value

@@ -40,13 +40,13 @@ from metastore.transport.protocol.operations import (
     prefix_end,
 )
 
-LEADER_S = 2.0  # the wait for the leader, before the data of the own node are shown
+LEADER_S = 2.0  # wait this long for the leader before showing the local node's data
 # Every user may ask for a lease with its keys, and the lease 0 never exists.
 ANY_USER = LeaseTimeToLive(0, True)
 
 FOLDER_ROWS = 100
-FOLDER_BYTES_MAX = 1 << 20  # of the keys in one reply
-FIRST_READ_KEYS = 4  # after a subfolder, because the next key often begins another one
+FOLDER_BYTES_MAX = 1 << 20  # maximum total size of the keys in one listing
+FIRST_READ_KEYS = 4  # read few keys after a subfolder, because another subfolder often follows
 _NO_END = b"\0"
 
 

@@ -25,8 +25,8 @@ from metastore.transport.protocol.detailed_status import (
 )
 from metastore.transport.protocol.operations import ListAlarms
 
-READ_S = 0.5  # the limit for the measured read
-FRESH_S = 0.2  # pages that ask within this time get the same overview
+READ_S = 0.5  # timeout of the read that measures latency
+FRESH_S = 0.2  # how long the overview is cached
 
 
 class Overview:

@@ -70,8 +70,8 @@ _HEADERS = {
 
 PATH = "/dashboard"
 TRANSFER_S = 15.0
-SERIES_S = 3.0  # the wait for the records of the nodes
-SERIES_FRESH_S = 1.0  # pages that ask within this time get the same records
+SERIES_S = 3.0  # timeout for fetching the nodes' time series
+SERIES_FRESH_S = 1.0  # how long the time series are cached
 SMALL_BODY_BYTES = 64 << 10
 _JOB_ACTIONS = {
     "run_now": JobControl.run_now,
@@ -127,7 +127,8 @@ class PageServer:
         self._rules = rules
         self._files = PageFiles()
         self._overview = Overview(link, is_open=is_open)
-        self._series: tuple[float, dict[str, Any]] = (-SERIES_FRESH_S, {})  # with its time
+        # The time of the last fetch, and its result.
+        self._series: tuple[float, dict[str, Any]] = (-SERIES_FRESH_S, {})
         self._series_lock = asyncio.Lock()
         self._searches = activity.NamespaceSearches()
         self._large_body_lock = asyncio.Lock()

@@ -26,7 +26,7 @@ _JOINS: dict[str, Callable[[list[float]], float]] = {
 }
 
 Reply = Mapping[str, Any]
-Condition = tuple[str, str, int]  # kind, node id or alarm, term
+Condition = tuple[str, str, int]  # (kind, node ID or alarm name, Raft term)
 
 
 @dataclass(slots=True)
@@ -74,7 +74,8 @@ def _samples_at(ages: Sequence[float], reply: Reply) -> Iterator[Sample | None]:
 
 
 def _joined(name: str, samples: Sequence[Sample]) -> float | None:
-    if name == "changes_per_s":  # a follower that catches up applies old changes
+    # Prefer the leader's samples, because a follower that catches up applies old changes.
+    if name == "changes_per_s":
         samples = [sample for sample in samples if sample.lag_entries is not None] or samples
     values = [value for sample in samples if (value := getattr(sample, name)) is not None]
     return round(_JOINS[name](values), 2) if values else None

@@ -27,8 +27,8 @@ export async function change(gateways, text, seen, bytes) {
 
 export class Editor {
   #gateways;
-  #seen; // the item that the next attempt replaces
-  #warned = null; // a text that is not JSON, and that the user can save anyway
+  #seen; // the stored item that the next save expects to replace
+  #warned = null; // invalid JSON that the user was warned about; saving it again succeeds
   #end;
   #isHex;
   #wasJson;
@@ -44,7 +44,7 @@ export class Editor {
     [this.#gateways, this.#seen, this.#end] = [gateways, item, end];
     const bytes = fromBase64(item?.value);
     const text = textOrNull(bytes);
-    this.#isHex = text === null || text.includes("\r"); // a textarea changes the ends of lines
+    this.#isHex = text === null || text.includes("\r"); // a textarea normalizes line endings
     this.#wasJson = !this.#isHex && indentedJsonOrNull(text) !== null;
     this.#value.value = this.#isHex ? toHex(bytes) : text;
     this.#key = el("input", { required: true, spellcheck: "false", autocapitalize: "off" });

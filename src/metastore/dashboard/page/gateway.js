@@ -3,10 +3,10 @@
 import { sentence } from "./format.js";
 import { secret } from "./route.js";
 
-const REPLY_MS = 20_000; // the activity of a large store needs many reads
+const REPLY_MS = 20_000; // read timeout; listing a large store's activity takes many reads
 const WRITE_MS = 15_000;
 const UNKNOWN = "the cluster did not respond, so the change may or may not have been made";
-const UNAVAILABLE = 503; // HTTP; the gateway does not reach its node
+const UNAVAILABLE = 503; // the HTTP status if the gateway cannot reach its node
 const PERMISSION_DENIED = 7;
 const OUT_OF_RANGE = 11;
 const UNAUTHENTICATED = 16;
@@ -34,7 +34,7 @@ export class Refused extends Error {
   }
 
   get needsLogin() {
-    const isSecret = this.message.includes("`metastore dashboard`"); // the secret in its address
+    const isSecret = this.message.includes("`metastore dashboard`"); // the URL's secret was refused
     return (this.code === UNAUTHENTICATED && !isSecret) || this.message === NO_USER;
   }
 }

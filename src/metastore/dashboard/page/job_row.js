@@ -9,7 +9,7 @@ export const JOB_HEADINGS = ["Name", "State", "Recent runs", "Last result", ""];
 // The strip, in pixels. It has a slot for each stored run, and one for the current run.
 const [SLOTS, STEP, BAR_WIDTH, BAR_HEIGHT_MIN, BAR_HEIGHT_MAX] = [21, 9, 6, 3, 26];
 const HEIGHT = BAR_HEIGHT_MAX + 12;
-const BASE = HEIGHT - 6; // below it, a dot marks each failure for those who cannot see its colour
+const BASE = HEIGHT - 6; // the bars' baseline; dots below it mark failures without using colour
 
 // The words for the rules of the findings. The first one that applies is shown.
 const PROBLEMS = {
@@ -26,7 +26,7 @@ export function jobRow(job, { title, href, isOpen }) {
     isPeriodic && actionButton("Run now", "run_now", job),
     isPeriodic && !job.is_paused && actionButton("Pause", "pause", job),
     isPeriodic && job.is_paused && actionButton("Resume", "resume", job),
-    !job.leader && actionButton("Remove", "remove", job), // a process would store it again
+    !job.leader && actionButton("Remove", "remove", job), // a running job would reappear
   ];
   const cells = [
     [title, note(job.schedule)],

@@ -13,7 +13,7 @@ import { QUEUE_HEADINGS, queueRow } from "./queue_row.js";
 import { addressOf, followInput, route } from "./route.js";
 import { lines, linkTo, section } from "./rows.js";
 
-const HIDDEN_INTERVAL_MS = 10_000; // while another view is shown, only the badge needs the replies
+const HIDDEN_INTERVAL_MS = 10_000; // poll slowly while this view is hidden, to update its badge
 
 const isShown = () => route().view === "jobs";
 

@@ -9,7 +9,7 @@ import { Poll } from "./poll.js";
 import { addressOf, addressOfKey, folderOf, route } from "./route.js";
 import { valueOf } from "./value.js";
 
-const VERSIONS = 10; // read at once
+const VERSIONS = 10; // the number of a key's versions loaded at a time
 const TITLE_LETTERS_MAX = 80;
 
 const quiet = (text) => el("p", { class: "quiet" }, text);
@@ -21,7 +21,7 @@ export class KeyDetails {
   #poll;
   #key = null;
   #shown = null; // the revision and the permission that are shown
-  #editors = new Map(); // by key; a draft survives a visit to another view
+  #editors = new Map(); // key -> editor, so that a draft survives a visit to another view
 
   /** `refresh()` is called after a change. */
   constructor(gateways, refresh) {
@@ -64,7 +64,7 @@ export class KeyDetails {
   }
 
   #create(prefix) {
-    const name = `\n${prefix}`; // no key has this text
+    const name = `\n${prefix}`; // cannot collide with the editor of an existing key
     const editor =
       this.#editors.get(name) ??
       new Editor(this.#gateways, { key: prefix }, (key) => {

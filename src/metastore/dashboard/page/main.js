@@ -26,7 +26,7 @@ import { TimeSeries } from "./time_series.js";
 
 const OVERVIEW_MS = 1000;
 const SERIES_MS = 5000;
-const REPLY_MS = 5000; // then the page continues with another gateway
+const REPLY_MS = 5000; // after this timeout, the page tries another gateway
 const TRANSFER_MS = 20_000;
 
 const gateways = new Gateways();
@@ -36,7 +36,7 @@ const nodes = new Nodes(confirmTransfer);
 const series = new TimeSeries();
 let model = null;
 let clusterName = "";
-const warnings = { cluster: "", jobs: "" }; // for the tab of the browser
+const warnings = { cluster: "", jobs: "" }; // shown in the browser tab
 
 const overviews = new Poll({
   element: $("present"),

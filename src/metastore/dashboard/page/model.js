@@ -53,7 +53,7 @@ function nodeOf(member, reply = {}, { before, leader, newest, now, members }) {
     isMissing,
     isAwaited,
     reply: shown,
-    last: misses ? previous?.last : { reply, at: now }, // its last reply to this page
+    last: misses ? previous?.last : { reply, at: now }, // the node's most recent reply
     member,
     name: nameOf(member, members),
     isLeader: id === leader,

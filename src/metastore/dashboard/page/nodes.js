@@ -38,7 +38,7 @@ export class Nodes {
       if (!row) this.#rows.set(node.id, (row = new Row(() => this.#transfer(row.node))));
       row.show(node, model, isAdmin);
       const next = body.children[model.nodes.indexOf(node)] ?? null;
-      if (next !== row.element) body.insertBefore(row.element, next); // a move ends the focus
+      if (next !== row.element) body.insertBefore(row.element, next); // moving a row loses focus
     }
   }
 }

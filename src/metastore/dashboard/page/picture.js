@@ -9,7 +9,7 @@ const calm = matchMedia("(prefers-reduced-motion: reduce)");
 
 export class Picture {
   #container;
-  #parts = new Map(); // by node id
+  #parts = new Map(); // node ID -> the node's part of the picture
   #shape = "";
   #commit = 0;
   #model = null;

@@ -4,7 +4,7 @@ import { setText } from "./dom.js";
 import { time } from "./format.js";
 import { Refused, reasonOf } from "./gateway.js";
 
-const LATE_MS = 4000; // after the time at which the next reply was due
+const LATE_MS = 4000; // a view is marked as stale if a reply is this late
 const INTERVAL_MS_MAX = 30_000;
 // The interval is a multiple of the request's duration, so a page cannot overload a large store.
 const INTERVAL_FACTOR = 10;

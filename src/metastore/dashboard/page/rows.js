@@ -3,7 +3,7 @@
 import { el, oneLine } from "./dom.js";
 import { duration, number } from "./format.js";
 
-const LINES_OPEN = 3; // of a list in a cell; the others are folded
+const LINES_OPEN = 3; // lines shown of a list in a table cell; the rest are collapsed
 
 /** Returns a titled table. `rowOf(row)` returns {cells}, and for an opened row also `details`.
  * With `isCollapsed`, the table appears only when the user selects the title. */

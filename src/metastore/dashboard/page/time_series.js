@@ -5,14 +5,14 @@ import { brief, counted, list, short, size, time } from "./format.js";
 import { addressOf, route } from "./route.js";
 import { within } from "./story.js";
 
-const SPANS = { 5: "5 min", 15: "15 min", 60: "1 hour" }; // by minutes
-const SPAN_S_MIN = 60; // just after the start of the cluster
+const SPANS = { 5: "5 min", 15: "15 min", 60: "1 hour" }; // minutes -> label
+const SPAN_S_MIN = 60; // the shortest time axis, used while the cluster is new
 const TICKS_S = [15, 30, 60, 120, 300, 600, 900, 1200, 1800];
 const TICK_PIXELS = 80;
-const START_S = 30; // the nodes of a new cluster do not start at the same moment
+const START_S = 30; // tolerance for uptimes, because nodes do not all start at once
 const EVENTS_MAX = 200;
-const EVENTS_OPEN = 8; // the older ones are collapsed
-const BRIEF_S = 0.5; // a transfer of the leadership has no leader for a moment
+const EVENTS_OPEN = 8; // the number of events shown; older ones are collapsed
+const BRIEF_S = 0.5; // a shorter time without a leader is normal in a leadership transfer
 
 const stopsWrites = ({ kind }) => ["leaderless", "stalled", "alarm"].includes(kind);
 // A higher layer covers a lower one, so a leader that was elected during an alarm cannot hide it.

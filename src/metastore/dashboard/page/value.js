@@ -3,8 +3,8 @@
 import { $, el, setText } from "./dom.js";
 import { hexDump, indentedJsonOrNull, size, textOrNull } from "./format.js";
 
-const SHOWN_MAX = 65_536; // characters or bytes; the rest is shown on request
-const WIDE_PIXELS = 600; // for 16 bytes in a line
+const SHOWN_MAX = 65_536; // characters or bytes shown at first; the rest is shown on request
+const WIDE_PIXELS = 600; // the width needed for a hex dump with 16 bytes per line
 
 export function valueOf(bytes) {
   if (!bytes.length) return el("p", { class: "quiet" }, "The value is empty.");
