@@ -22,7 +22,7 @@ try:
 except ModuleNotFoundError as error:
     raise ImportError("this module requires APScheduler 3: pip install 'apscheduler<4'") from error
 
-_RANDOM_ID = re.compile("[0-9a-f]{32}")  # of a job that was added without an ID
+_RANDOM_ID = re.compile("[0-9a-f]{32}")  # matches the IDs that APScheduler generates
 
 
 class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
@@ -103,7 +103,8 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         self._leading = runs, set()
         try:
             self._scheduler.wakeup()
-            pause_s = 1  # the scheduler adds its jobs only after it has started this job store
+            # Check again soon, because the scheduler adds its jobs after starting this store.
+            pause_s = 1
             while not runs.lost.wait(pause_s):
                 pause_s = CLOCK_CHECK_S
                 runs.check_clock(
@@ -114,7 +115,7 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
 
     def _plan_first_run(self, job: Job, runs: LastRuns, now: datetime) -> dict[str, datetime]:
         """Returns the time to store. Without it, the wait would begin again at each restart."""
-        if (usual := job.trigger.get_next_fire_time(now, now)) is None:  # a fixed date
+        if (usual := job.trigger.get_next_fire_time(now, now)) is None:  # a one-off job
             return {}
         planned = runs.times.get(_first_run_of(job))
         # If the run is later than usual, the application has given it a start date.
@@ -130,7 +131,7 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         if following is not None:
             job.next_run_time = following
             self.update_job(job)
-        elif job.next_run_time <= last:  # otherwise, a single run has got a new date
+        elif job.next_run_time <= last:  # keep a one-off job that was rescheduled for later
             self._scheduler.remove_job(job.id, self._alias)
 
 

@@ -28,8 +28,10 @@ from metastore.client.results import KeepAlive, decode_only, raise_if_refused
 from metastore.transport.protocol.operations import SharedLeaseGrant
 from metastore.transport.protocol.results import Code
 
-PERIODS = 2000  # within the time of a key. More periods mean fewer keys that are deleted at once.
-USERS_MAX = 64  # a lease belongs to one user, so each of them needs its own
+# A key's lifetime is divided into this many periods, each with its own lease. More periods mean
+# that fewer keys expire at once.
+PERIODS = 2000
+USERS_MAX = 64  # maximum number of leases per period; each user needs a separate lease
 
 T = TypeVar("T")
 
@@ -39,7 +41,8 @@ class SharedLeases:
 
     def __init__(self, store: Client) -> None:
         self._store = store
-        self._known: dict[tuple[str, float], tuple[int, int]] = {}  # the period and its lease
+        # Maps (prefix, expiry) to (period, lease ID).
+        self._known: dict[tuple[str, float], tuple[int, int]] = {}
 
     def write(self, prefix: str, expires_s: float | None, write: Callable[[int], T]) -> T:
         """Calls `write` with the ID of a lease that lasts for `expires_s`, or 0 for no limit.
@@ -53,7 +56,7 @@ class SharedLeases:
             try:
                 return write(lease)
             except RequestRefused as error:
-                if error.code != Code.NOT_FOUND:  # for example, after a restore
+                if error.code != Code.NOT_FOUND:  # the lease can be gone, as after a restore
                     raise
         ttl_s = math.ceil(expires_s) + period_s
         lease = self._find_or_grant(f"{prefix}leases/{ttl_s}/{period}/", ttl_s)
@@ -87,7 +90,7 @@ class SharedLeases:
 
     def _grant(self, ttl_s: int) -> int:
         lease = 1 + secrets.randbelow(INT64_MAX)
-        grant = SharedLeaseGrant(lease, ttl_s)  # a full store accepts it
+        grant = SharedLeaseGrant(lease, ttl_s)  # accepted even when the store is full
         raise_if_refused(self._store.batch([grant], return_errors=True)[0])
         return lease
 

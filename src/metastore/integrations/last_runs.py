@@ -21,7 +21,7 @@ from metastore.client.recipes.leader import RETRY_S, Leader, Leadership
 # Times of jobs that the leader does not have. Another version of the application may still have
 # them.
 UNKNOWN_MAX = 1000
-CLOCK_CHECK_S = 10  # between two comparisons of the clock with the last runs
+CLOCK_CHECK_S = 10  # how often the clock is compared with the recorded run times
 
 
 class LastRuns:

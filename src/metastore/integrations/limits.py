@@ -26,8 +26,8 @@ except ModuleNotFoundError as error:
 
 PREFIX = "_limits/"
 INDEX = PREFIX + "~"  # sorts after all counters
-TIMEOUT_S = 0.8  # without a quorum, a web request must not hang
-RESET_KEYS_MAX = 1_000  # in one request, because other requests wait for a delete
+TIMEOUT_S = 0.8  # short, so that web requests do not hang while the cluster has no quorum
+RESET_KEYS_MAX = 1_000  # keys deleted per request; a large delete would block other requests
 OPTIONS = (URL_OPTION, "namespace", "key_prefix", "timeout_s", "counters_max", "wrap_exceptions")
 
 
@@ -36,7 +36,7 @@ class _Requests:
 
     def __init__(self, counters_max: int) -> None:
         self._counters_max = counters_max
-        self.hit("", 1, 0)  # checks the option
+        self.hit("", 1, 0)  # validates `counters_max` without sending a request
 
     def hit(self, key: str, expiry: int, amount: int, limit: int | None = None) -> ops.Operation:
         return ops.hit(
@@ -139,7 +139,8 @@ class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
 
     def reset(self) -> int:
         """Deletes all counters, and returns their number."""
-        self._delete(INDEX, INDEX + "~")  # first, so that no new counter is left unindexed
+        # Delete the index first, so that no new counter is left unindexed.
+        self._delete(INDEX, INDEX + "~")
         return self._delete(PREFIX, INDEX)
 
     def _delete(self, start: str | bytes, end: str) -> int:
@@ -154,7 +155,8 @@ class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
             return _only(self._store.batch([operation]))
         except BatchError as error:
             cause = error.failures[0].error
-        if isinstance(cause, RequestRefused):  # expired counters must not keep the store full
+        if isinstance(cause, RequestRefused):
+            # A read removes expired counters, which could otherwise keep the store full.
             self._store.batch([self._requests.read("")], return_errors=True)
         raise cause
 

@@ -34,6 +34,6 @@ def namespace_of(namespace: str | None, alias: str, prefix: str | None) -> str:
     return namespace or prefix or ""
 
 
-@functools.cache  # once in a process, and not for each connection
+@functools.cache  # warn once per process, not for every connection
 def _warn(what: str, names: tuple[str, ...]) -> None:
     LOG.warning("ignoring %ss that do not apply to MetaStore: %s", what, ", ".join(names))

@@ -25,7 +25,7 @@ URL_OPTION = "secret_url"  # Celery, Django and others hide settings with "secre
 
 
 class SharedStore(NamedTuple):
-    client: Client  # with the namespace
+    client: Client  # already scoped to the namespace
     leases: SharedLeases
 
     def with_timeout(self, timeout_s: float) -> "SharedStore":

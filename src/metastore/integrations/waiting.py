@@ -9,7 +9,7 @@ from metastore.client.errors import OutcomeUnknown, RequestRefused, Unavailable
 from metastore.transport.protocol.results import Code
 
 RETRY_S = 1.0
-WARNING_INTERVAL_S = 30.0  # a store can stay full for hours, with many waiting tasks
+WARNING_INTERVAL_S = 30.0  # rate limit for warnings, because a store can stay full for hours
 
 T = TypeVar("T")
 

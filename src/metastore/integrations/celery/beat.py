@@ -52,7 +52,7 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]
         return float(self.max_interval)
 
     def reserve(self, entry: ScheduleEntry) -> ScheduleEntry:
-        _ = self.producer  # waits for the broker, so that the run stays due during its outage
+        _ = self.producer  # wait for the broker first, so the run stays due during an outage
         following = next(entry)
         self._runs.record({entry.name: following.last_run_at}, self.schedule)
         self.schedule[entry.name] = following
@@ -71,7 +71,8 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]
         self.app.set_current()
         self._runs = runs
         for name, entry in self.schedule.items():
-            if name in runs.times:  # a crontab reads the hour of this time
+            if name in runs.times:
+                # Convert to the app's time zone, because a crontab compares the local hour.
                 entry.last_run_at = runs.times[name].astimezone(self.app.timezone)
         # The wait for the first run of a new entry must not begin again at each hand-over.
         runs.record({name: one.last_run_at for name, one in self.schedule.items()}, self.schedule)
@@ -88,7 +89,8 @@ def replace_default_scheduler(sender: Service) -> None:
     `celery beat` chooses its scheduler before any signal, so the default one exists by now.
     """
     if type(sender.scheduler) is PersistentScheduler:
-        entries = dict(sender.scheduler.schedule)  # with their last runs under another broker
+        # Keep the last run times, which may have been recorded with another broker.
+        entries = dict(sender.scheduler.schedule)
         sender.scheduler.close()
         sender.scheduler = LeaderScheduler(sender.app, entries, sender.max_interval, lazy=True)
         sender.scheduler.logger.info(

@@ -19,7 +19,7 @@ from metastore.client.jobs.calls import reason_of
 from metastore.client.queues.retries import MalformedMessage
 from metastore.integrations.celery import internals
 
-NESTING_MARGIN = 30  # the pool pickles a task with more frames on the stack than the check
+NESTING_MARGIN = 30  # extra nesting for the pickle check, because the pool's stack is deeper
 _NOT_CAUSED_BY_MESSAGES = (OperationalError, exceptions.OperationalError, OSError, MemoryError)
 
 
@@ -33,8 +33,10 @@ def check_task(message: Any, accept: object) -> None:
     """Raises MalformedMessage if a worker's pool would fail at the message. After such a failure,
     a process of the pool would never get another task. `accept` has the allowed content types."""
     message.accept, parts, payload = accept, [message.headers], None
-    with suppress(exceptions.DecodeError, exceptions.ContentDisallowed):  # Celery reports these
-        if isinstance(payload := message.payload, dict):  # protocol 1 has all fields in the body
+    # Celery reports decoding errors itself.
+    with suppress(exceptions.DecodeError, exceptions.ContentDisallowed):
+        # Celery's message protocol 1 has all fields in the body.
+        if isinstance(payload := message.payload, dict):
             parts.append(payload)
     try:
         if isinstance(payload, list | tuple):
@@ -53,7 +55,7 @@ def check_task(message: Any, accept: object) -> None:
 def _check_call(headers: dict[str, Any], body: Sequence[object]) -> None:
     """Checks a task of protocol 2. Celery would acknowledge an invalid one without a result."""
     if "task" not in headers:
-        return  # Celery rejects it as an unknown message
+        return  # Celery itself rejects a message without a task name
     if not headers.get("id"):
         raise ValueError("the task has no id")
     kinds = (list | tuple, dict, dict | None)
@@ -72,7 +74,7 @@ def _check_fields(fields: dict[str, Any]) -> None:
     if not isinstance(fields.get("stamps") or {}, dict):
         raise ValueError("stamps must be a dict")
     if isinstance(eta := fields.get("eta"), str):
-        with suppress(ValueError):  # Celery accepts further formats, and rejects the rest
+        with suppress(ValueError):  # leave other date formats for Celery to parse or reject
             datetime.fromisoformat(eta).astimezone(UTC)  # can raise OverflowError
 
 

@@ -34,11 +34,12 @@ from metastore.integrations.celery.outages import LOG
 from metastore.integrations.celery.stores import KEYS
 from metastore.integrations.waiting import RETRY_S
 
-PART_BYTES = 512 << 10  # the revoked tasks that a new worker asks for can exceed one request
+# Large broadcasts, such as the list of revoked tasks, are split into parts of this size.
+PART_BYTES = 512 << 10
 
 
 class Binding(NamedTuple):
-    queue: str | None  # None for a listener
+    queue: str | None  # None if messages go to a live listener instead of a stored queue
     pattern: str
     expires: bool = False  # whether the queue has `x-expires`
 
@@ -55,7 +56,7 @@ def _matches(pattern: str, routing_key: str) -> bool:
     if not pattern.startswith("~"):
         return pattern == f"={routing_key}"
     words = routing_key.split(".")
-    counts = {0}  # how many words the parts so far can have matched
+    counts = {0}  # the possible numbers of words matched by the pattern so far
     for part in pattern[1:].split("."):
         if part == "#":
             counts = set(range(min(counts), len(words) + 1))
@@ -77,7 +78,7 @@ def _binding_or_none(item: KeyValue) -> Binding | None:
     return binding
 
 
-@functools.lru_cache(maxsize=1000)  # once, and not for each message
+@functools.lru_cache(maxsize=1000)  # warn once, not for every message
 def _warn_of_binding(key: bytes) -> None:
     LOG.warning("ignoring a malformed binding, which should be deleted: key=%r", key)
 
@@ -184,7 +185,7 @@ class Listener:
                 time.sleep(RETRY_S)
             except ClientClosed:
                 return
-            except Exception:  # without this thread, a worker would obey no command
+            except Exception:  # keep the thread alive, or the worker would miss control commands
                 LOG.exception("listener failed, retrying: key=%r", self._exchange.name)
                 time.sleep(RETRY_S)
 
