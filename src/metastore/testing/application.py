@@ -15,7 +15,7 @@ from metastore.client.target import parse_endpoints
 from metastore.testing.local import LocalCluster
 from metastore.testing.waiting import eventually
 
-CLOSE_S = 5.0  # for a run of a job that ignores the end of its test
+CLOSE_S = 5.0  # how long teardown waits for a job that is still running
 AnyClient = Client | aio.Client
 
 
@@ -24,9 +24,10 @@ class Application:
     test or was opened at import time."""
 
     def __init__(self) -> None:
-        self.frozen_s: float | None = None  # the time of the jobs, while a test controls it
-        self._clients: dict[AnyClient, ModuleType | None] = {}  # with the importing module
-        self._older: set[AnyClient | Dispatcher] = set()  # than the current test
+        self.frozen_s: float | None = None  # the jobs' fake time, while a test controls the clock
+        # Client -> the module whose import created it, if any.
+        self._clients: dict[AnyClient, ModuleType | None] = {}
+        self._older: set[AnyClient | Dispatcher] = set()  # objects created before the current test
         self._held: list[Dispatcher] = []
 
     def adopt(self, client: AnyClient, cluster: LocalCluster, module: ModuleType | None) -> None:
@@ -139,7 +140,7 @@ def clients_of_other_stores(cluster: LocalCluster | None) -> list[str]:
     return [
         f"{module_name}.{name}"
         for module_name, module in list(sys.modules.items())
-        if type(module) is type(sys)  # other kinds of modules can load themselves when asked
+        if type(module) is type(sys)  # skip lazy modules, which load when inspected
         for name, value in list(vars(module).items())
         if (type(value) is Client or type(value) is aio.Client)
         and not value._renewer.is_closing

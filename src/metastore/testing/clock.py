@@ -21,8 +21,8 @@ from metastore.client.queues.advancing import advance_messages, delayed_messages
 from metastore.client.queues.retries import Failure
 from metastore.testing.redirection import Redirection
 
-TICKS_MAX = 100  # of one job that `advance` visits one by one
-SILENCE_S_MAX = 60.0  # without the end of a run
+TICKS_MAX = 100  # advance() runs at most this many ticks of a job individually
+SILENCE_S_MAX = 60.0  # advance() times out if no run finishes for this long
 # After so many exceptions, the first one is raised even if work is left, as with RetryAfter(0).
 FAILURES_MAX = 100
 POLL_INTERVAL_S = 0.002
@@ -133,13 +133,15 @@ class Clock:
 
     def _set(self, now_ms: int) -> None:
         self._now_ms = now_ms
-        self._application.frozen_s = (now_ms + 0.5) / 1000  # rounding down must give `now_ms` again
+        # Add half a millisecond, so that rounding down gives `now_ms` again.
+        self._application.frozen_s = (now_ms + 0.5) / 1000
 
     def _on_call_end(self, call: Call, failure: BaseException | None) -> None:
         if failure is not None and not call.was_interrupted:
             self._failures.append(failure)
         self._runs_count += 1
-        if failure is None or not Failure.of(failure).is_postponement:  # which can repeat forever
+        # A postponement is not progress, because it can repeat forever.
+        if failure is None or not Failure.of(failure).is_postponement:
             self._progress_at = time.monotonic()
 
     @contextmanager

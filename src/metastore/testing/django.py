@@ -43,7 +43,8 @@ def _with_empty_stores(result_class: Any) -> Any:
             super().startTest(test)
 
         def stopTest(self, test: unittest.TestCase) -> None:
-            with self.__dict__.pop("_around_test", ExitStack()):  # a skipped test may have no start
+            # StartTest may not have been called for a skipped test.
+            with self.__dict__.pop("_around_test", ExitStack()):
                 super().stopTest(test)
 
     return Result
@@ -73,7 +74,7 @@ class _ParallelSuite(runner.ParallelTestSuite):  # type: ignore[misc]
 class TestRunner(runner.DiscoverRunner):  # type: ignore[misc]
     """Gives each test an empty store instead of the real one. Supports `--parallel`."""
 
-    __test__ = False  # for pytest
+    __test__ = False  # keeps pytest from collecting this class
     parallel_test_suite = _ParallelSuite
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -106,7 +107,7 @@ class SharedConnections:
 
     def __init__(self) -> None:
         self._connections = _connections_of_test()
-        self._lock = threading.RLock()  # the transactions of two runs must not mix
+        self._lock = threading.RLock()  # keeps the database transactions of two runs apart
 
     @contextmanager
     def around_function(self) -> Iterator[None]:

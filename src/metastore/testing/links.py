@@ -112,7 +112,7 @@ class Link:
                 self._openings[target] = b""
             for sock, partner in ((client, target), (target, client)):
                 sock.setblocking(False)
-                with contextlib.suppress(OSError):  # macOS refuses this after a reset
+                with contextlib.suppress(OSError):  # macOS fails here if the connection was reset
                     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 self._pairs[sock] = partner
                 self._selector.register(sock, selectors.EVENT_READ)

@@ -26,8 +26,8 @@ class NodeProcess:
 
     def __init__(self, log: Path) -> None:
         self.log_path = log
-        self._child: LoggedProcess | None = None  # until its exit code is collected
-        self._last: LoggedProcess | None = None  # the process of the last start
+        self._child: LoggedProcess | None = None  # None once the process has been reaped
+        self._last: LoggedProcess | None = None  # the most recently started process
 
     def start(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
         """Starts the process without waiting for it. Raises RuntimeError if it is already running.

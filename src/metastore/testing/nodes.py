@@ -214,7 +214,7 @@ class Nodes:
         """Returns a node's environment: this process's variables except for METASTORE_*, which are
         meant for the test."""
         variables = {k: v for k, v in os.environ.items() if not k.startswith("METASTORE_")}
-        if self._is_temporary:  # so that files of a killed gateway are deleted with the folder
+        if self._is_temporary:  # leftovers of a killed gateway are then deleted with the folder
             variables["TMPDIR"] = str(self.folder)
         return variables
 

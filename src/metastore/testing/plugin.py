@@ -49,7 +49,8 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", MARKER)
-    _redirection_of(config)  # if a conftest.py has loaded the plugin
+    # Needed if a conftest.py loaded the plugin too late for the earlier hook.
+    _redirection_of(config)
 
 
 def _redirection_of(config: pytest.Config) -> Redirection:

@@ -40,7 +40,8 @@ class _ClaimedBlocks:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._claims: deque[int] = deque()  # descriptors of UDP sockets, the oldest first
+        # Descriptors of the UDP sockets that reserve ports, oldest first.
+        self._claims: deque[int] = deque()
         self._unused: list[int] = []
 
     def next_port(self) -> int | None:

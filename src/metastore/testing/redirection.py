@@ -44,9 +44,9 @@ class Redirection:
         self._application: Application | None = None
         self._clusters: SharedClusters | None = None
         self._main: LocalCluster | None = None
-        self._probe: Client | None = None  # of the main cluster, which closes it at a reset
-        self._chosen: LocalCluster | None = None  # by the current test
-        self._may_have_faults = False  # whether a test has controlled the main cluster
+        self._probe: Client | None = None  # a client of the main cluster; closed by each reset
+        self._chosen: LocalCluster | None = None  # the cluster that the current test requested
+        self._may_have_faults = False  # whether a test could have injected faults into `_main`
         self._has_set_variables = False
 
     def begin(self) -> None:
@@ -89,9 +89,9 @@ class Redirection:
                 cluster = self._take(options)
             stack.enter_context(self._activated())
             stack.callback(setattr, self, "_chosen", None)
-            stack.callback(self.application.end_test)  # while the cluster still runs
+            stack.callback(self.application.end_test)  # runs before the cluster stops
             self._chosen = cluster
-            self.url()  # for child processes
+            self.url()  # exports the cluster's address to child processes
             yield cluster
 
     def leave_parent(self) -> None:
@@ -149,7 +149,8 @@ class Redirection:
             yield
         finally:
             redirection.active = earlier
-            if self._has_set_variables:  # other software, such as Hive, uses the same prefix
+            # Leave METASTORE_* alone unless we changed it, because Hive uses the same prefix.
+            if self._has_set_variables:
                 _replace_variables(variables)
             if earlier is self and self._main is not None:
                 self.url()

@@ -33,7 +33,9 @@ class StatusPoller:
     def settle(self) -> dict[int, StatusReply]:
         """Waits until all nodes have applied what was committed before this call. Returns statuses
         that were collected after that."""
-        self._fresh()  # the leader replies to a write before it publishes the commit index
+        # Wait for new statuses, because the leader replies to a write before it publishes the
+        # commit index.
+        self._fresh()
         self.wait_until_applied()
         return self._fresh()
 

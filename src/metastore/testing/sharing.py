@@ -11,7 +11,7 @@ from metastore import MetastoreError
 from metastore.testing.local import LocalCluster
 from metastore.testing.node_process import NodeFailed
 
-KEPT_MAX = 2  # clusters; if a test needs a third shape, the least recently used cluster is closed
+KEPT_MAX = 2  # maximum number of cached clusters; the least recently used one is closed first
 
 
 @dataclass(frozen=True)
@@ -23,7 +23,7 @@ class Shape:
 
     def __post_init__(self) -> None:
         names = ("nodes", "engine", "partitions", "etcd", "settings")
-        known = ", ".join((*names, "own"))  # the plugin handles `own`
+        known = ", ".join((*names, "own"))  # the option `own` is consumed by the pytest plugin
         for name in self.options:
             if name not in names:
                 raise ValueError(f"unknown option {name!r}; expected one of {known}")
