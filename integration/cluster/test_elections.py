@@ -11,38 +11,43 @@ from integration.support.node_processes import BOTH_ENGINES, ask_status
 from integration.support.shared_cluster import SharedCluster
 from metastore.testing import LocalCluster
 
-STOP_DEADLINE_S = 2.0  # after SIGTERM, if no snapshot is due
-# These are the production settings. The tests compare terms, so a busy machine must not cause an
-# election.
-PATIENT = {"heartbeat_ms": 100, "election_timeout_ms": 1000}
+STOP_DEADLINE_S = 2.0  # how long a node may take to exit after SIGTERM, if no snapshot is due
+# The tests compare terms, so a busy machine must not cause an election.
+PRODUCTION_TIMEOUTS = {"heartbeat_ms": 100, "election_timeout_ms": 1000}
 
 
 @pytest.fixture
 def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(settings=PATIENT) as three:
+    with LocalCluster(settings=PRODUCTION_TIMEOUTS) as three:
         yield three
 
 
-def agreed(cluster: LocalCluster, *node_ids: int) -> tuple[int, int]:
+def wait_for_agreement(cluster: LocalCluster, *node_ids: int) -> tuple[int, int]:
     """Waits until these nodes, or all nodes, report the same leader and term. Returns (leader,
     term).
     """
     asked = node_ids or tuple(cluster.node_ids)
 
-    def found() -> tuple[int, int] | None:
-        answers = cluster.statuses(*asked)
-        message = {(answer["leader_id"], answer["term"]) for answer in answers.values()}
-        is_one = len(answers) == len(asked) and len(message) == 1
-        leading = [n for n, answer in answers.items() if answer["state"] == "leader"]
-        return message.pop() if is_one and leading == [cluster.leader_or_zero()] else None
+    def agreement_or_none() -> tuple[int, int] | None:
+        statuses = cluster.statuses(*asked)
+        if len(statuses) != len(asked):
+            return None
+        leaders_and_terms = {(status["leader_id"], status["term"]) for status in statuses.values()}
+        if len(leaders_and_terms) != 1:
+            return None
+        # Followers keep naming a failed leader until their election timeout.
+        leading = [node_id for node_id, status in statuses.items() if status["state"] == "leader"]
+        if leading != [cluster.leader_or_zero()]:
+            return None
+        return leaders_and_terms.pop()
 
-    return cluster.wait_for(f"nodes {asked} agree on a leader", found)
+    return cluster.wait_for(f"nodes {asked} agree on a leader", agreement_or_none)
 
 
 @pytest.mark.smoke
 @BOTH_ENGINES
 def test_raft_status_in_cluster(shared_cluster: SharedCluster, engine: str) -> None:
-    """The integration test of the original design: every node reports the real term and leader."""
+    """Every node's status socket reports the real term and leader."""
     statuses = shared_cluster.wait_for_leader()
     fields = {"node_id", "term", "leader_id", "state", "applied", "commit"}
     assert [set(status) for status in statuses] == [fields] * 3
@@ -58,26 +63,26 @@ def test_raft_status_in_cluster(shared_cluster: SharedCluster, engine: str) -> N
 
 @pytest.mark.smoke
 def test_a_killed_leader_is_replaced_and_returns_as_a_follower() -> None:
-    with LocalCluster(5, settings=PATIENT) as cluster:
-        first = cluster.leader()
-        cluster.kill(first)
-        second_and_term = agreed(cluster, *cluster.others(first))
-        cluster.start(first)
-        assert agreed(cluster) == second_and_term
+    with LocalCluster(5, settings=PRODUCTION_TIMEOUTS) as cluster:
+        old_leader = cluster.leader()
+        cluster.kill(old_leader)
+        new_leader_and_term = wait_for_agreement(cluster, *cluster.others(old_leader))
+        cluster.start(old_leader)
+        assert wait_for_agreement(cluster) == new_leader_and_term
 
 
 @pytest.mark.long
 def test_an_isolated_leader_is_replaced_and_its_return_does_not_raise_the_term() -> None:
-    with LocalCluster(partitions=True, settings=PATIENT) as cluster:
-        first = cluster.leader()
-        cluster.isolate(first)
-        second_and_term = agreed(cluster, *cluster.others(first))
+    with LocalCluster(partitions=True, settings=PRODUCTION_TIMEOUTS) as cluster:
+        old_leader = cluster.leader()
+        cluster.isolate(old_leader)
+        new_leader_and_term = wait_for_agreement(cluster, *cluster.others(old_leader))
         cluster.wait_for(
-            "the leader without a quorum stops calling itself one",
-            lambda: cluster.status(first)["state"] != "leader",
+            "the isolated leader steps down",
+            lambda: cluster.status(old_leader)["state"] != "leader",
         )
         cluster.heal()
-        assert agreed(cluster) == second_and_term
+        assert wait_for_agreement(cluster) == new_leader_and_term
 
 
 def test_a_single_node_becomes_leader_without_waiting_for_the_election_timeout() -> None:
@@ -88,9 +93,9 @@ def test_a_single_node_becomes_leader_without_waiting_for_the_election_timeout()
 def test_a_stopped_leader_transfers_the_leadership_and_exits_within_two_seconds(
     cluster: LocalCluster,
 ) -> None:
-    first = cluster.leader()
-    cluster.signal(signal.SIGTERM, first)
-    assert cluster.wait_until_gone(first, STOP_DEADLINE_S) == 0
-    agreed(cluster, *cluster.others(first))
-    assert "transferring the leadership" in cluster.logs(first)
-    assert "node stopped" in cluster.logs(first)
+    old_leader = cluster.leader()
+    cluster.signal(signal.SIGTERM, old_leader)
+    assert cluster.wait_until_gone(old_leader, STOP_DEADLINE_S) == 0
+    wait_for_agreement(cluster, *cluster.others(old_leader))
+    assert "transferring the leadership" in cluster.logs(old_leader)
+    assert "node stopped" in cluster.logs(old_leader)
