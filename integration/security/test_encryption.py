@@ -34,7 +34,7 @@ def test_captured_network_traffic_contains_stored_data_only_without_encryption(
     cluster.give_ports(2)
     ports = {port: name for node in cluster.ports.values() for name, port in node.items()}
     key, value = (secrets.token_hex(24) for _ in range(2))
-    with capture.Capture(tmp_path, list(ports)) as eyes:
+    with capture.Capture(tmp_path, list(ports)) as packet_capture:
         cluster.start(1)
         with Client(cluster.endpoints[:1], timeout_s=20, **cluster.client_options) as client:
             use(client, key, value)
@@ -44,7 +44,7 @@ def test_captured_network_traffic_contains_stored_data_only_without_encryption(
         with cluster.client() as client:
             assert set(client.admin.status()) == {1, 2}
         assert cluster.settle()[2]["counters"]["snapshots.received"]
-        seen = eyes.stop()
+        seen = packet_capture.stop()
 
     for name in SOCKETS:
         assert any(data for port, data in seen.items() if ports[port] == name), f"no {name} traffic"

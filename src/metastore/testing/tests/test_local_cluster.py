@@ -187,22 +187,22 @@ def test_a_reset_removes_the_data_leases_and_faults_of_the_previous_test(
 
 
 def test_invalid_calls_raise_errors_that_explain_the_mistake(cluster: LocalCluster) -> None:
-    for wrong in (
-        lambda: cluster.kill(4),
-        lambda: cluster.endpoint(0),
-        lambda: cluster.partition([1, 2], [2, 3]),
-        lambda: cluster.cut(1, 1),
-        lambda: cluster.add_node(),
-        lambda: cluster.etcd_endpoints,
-    ):
-        with pytest.raises(
-            ValueError, match=r"no node|two sides|to itself|partitions=True|etcd=True"
-        ):
-            wrong()
+    with pytest.raises(ValueError, match="no node 4"):
+        cluster.kill(4)
+    with pytest.raises(ValueError, match="no node 0"):
+        cluster.endpoint(0)
+    with pytest.raises(ValueError, match="two sides"):
+        cluster.partition([1, 2], [2, 3])
+    with pytest.raises(ValueError, match="node 1 to itself"):
+        cluster.cut(1, 1)
+    with pytest.raises(ValueError, match=r"cannot add a node.*partitions=True"):
+        cluster.add_node()
+    with pytest.raises(ValueError, match="etcd=True"):
+        _ = cluster.etcd_endpoints
     cluster.kill(1)
-    for vain in (lambda: cluster.kill(1), lambda: cluster.pause(1), lambda: cluster.status(1)):
+    for method in (cluster.kill, cluster.pause, cluster.status):
         with pytest.raises(RuntimeError, match=r"node 1 is not running: it was killed by signal 9"):
-            vain()
+            method(1)
     with pytest.raises(RuntimeError, match="is already running"):
         cluster.launch(2)
     with pytest.raises(
