@@ -22,7 +22,6 @@ from metastore.transport import limits
 from metastore.transport.errors import Malformed
 
 PROTOCOL_VERSION = 1
-REQUEST_ID_MAX = (1 << 64) - 1
 INT_64_MAX = (1 << 63) - 1
 SHA256_BYTES = 32
 _HEADER_BYTES_MAX = 32  # fits a msgpack array header and three integers of maximum size
