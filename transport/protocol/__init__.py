@@ -10,4 +10,5 @@ versions                      the cluster version that each operation needs
 rules                         the constants that determine the replicated state
 envelope                      the frames that carry requests, results, watches and backups
 raft_status, detailed_status  the records that the status socket sends
+quota_source                  the limits that can determine a node's quota, as named in its status
 """

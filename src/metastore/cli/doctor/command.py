@@ -17,7 +17,7 @@ from metastore.cli.options import TrustedPath, UnlistedOption
 from metastore.cli.terminal.printing import TABLE, output_option, printable, write_document
 from metastore.client.cluster.certificates import served_ends
 from metastore.client.errors import OperationalError
-from metastore.health import rules, space
+from metastore.health import rules
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding
 from metastore.health.verdict import Verdict
 from metastore.node.services.capacity import KEY_BYTES
@@ -118,7 +118,7 @@ def _check_cluster(ctx: click.Context) -> tuple[str, list[Finding]]:
 def _check_space(ctx: click.Context, endpoint: str | None, store: StoreStatus) -> list[Finding]:
     try:
         with open_client(ctx, endpoint=endpoint) as client:
-            key_bytes = KEY_BYTES if space.is_derived(store) else 0
+            key_bytes = KEY_BYTES if store.is_quota_derived else 0
             return [*check_space(client, key_bytes, command_for_same_store(ctx))]
     except OperationalError as error:
         return [Finding(NOTE, f"cannot find out what uses the space: {error}", rule="space")]

@@ -1,0 +1,25 @@
+"""Where a node's quota comes from. Nodes and the readers of their status share these rules."""
+
+from enum import StrEnum
+
+
+class QuotaSource(StrEnum):
+    """The limit that has determined a quota. The values appear in the status and the log."""
+
+    SETTING = "setting"
+    DEFAULT = "default"  # the fixed default, used for RocksDB on a large volume
+    DISK = "disk"
+    # The tightest limit of the memory, as in `MemoryLimit.source`
+    RAM = "RAM"
+    CGROUP = "cgroup"
+    RLIMIT_DATA = "RLIMIT_DATA"
+    RLIMIT_AS = "RLIMIT_AS"
+
+
+def limits_footprint(source: str, supported_bytes: int) -> bool:
+    """Returns whether a quota also counts the memory overhead of each key and lease.
+
+    This is true for the default quota of the memory engine; with RocksDB, `supported_bytes` is 0.
+    `source` can be any string, because a later release may report a new source.
+    """
+    return source != QuotaSource.SETTING and supported_bytes > 0
