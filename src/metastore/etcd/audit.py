@@ -15,7 +15,7 @@ from metastore.transport.protocol.administration import EVENT, actions_of, short
 from metastore.transport.protocol.operations import Operation, Returning, Success
 
 PERIOD_S = 60.0
-LINES_MAX = 30  # about refusals, within a period
+LINES_MAX = 30  # maximum number of refusals logged per period
 NO_USER = "(no user)"
 
 _log = logging.getLogger("metastore.etcd")
@@ -31,7 +31,7 @@ class Refusals:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._period_ends_s = 0.0
-        self._logged: set[tuple[str, ...]] = set()  # in this period
+        self._logged: set[tuple[str, ...]] = set()  # refusals already logged in this period
         self._omitted_count = 0
 
     def log(self, error: ApiError, caller: Caller, method: str) -> None:
@@ -53,7 +53,7 @@ class Refusals:
         _log.warning("client refused", extra=fields | omitted)
 
 
-log_refusal = Refusals().log  # the limit is for the log, which the whole process shares
+log_refusal = Refusals().log  # one rate limit for the whole process, which shares one log
 
 
 async def administer(

@@ -66,11 +66,13 @@ class Refused(ApiError):
 class Caller:
     """The sender of a call, as described by the call itself and by its connection."""
 
-    token: str = field(default="", repr=False)  # from Authenticate or `metastore token create`
+    # A token issued by Authenticate or by `metastore token create`.
+    token: str = field(default="", repr=False)
     certificate_name: str = ""  # common name of a verified client certificate
-    requires_leader: bool = False  # `hasleader`: the stream ends when the node has no leader
-    address: str = ""  # for logs
-    has_certificate: bool = False  # a verified one, even if it names no user
+    # Set by etcd's `hasleader` metadata, which ends a stream when the node has no leader.
+    requires_leader: bool = False
+    address: str = ""  # the client's address, used in logs
+    has_certificate: bool = False  # whether a client certificate was verified, even a nameless one
 
     def with_metadata(self, token: str, requires_leader: bool) -> "Caller":
         """Returns the caller of one call on the connection that this caller describes."""
@@ -121,7 +123,7 @@ class UserIdentity(NamedTuple):
     user: str
     auth_revision: int
     token_key: str = ""
-    flags: int = 0  # of the UserHeader
+    flags: int = 0  # passed to the node in the request's UserHeader
 
     @property
     def header(self) -> Operation:

@@ -28,7 +28,7 @@ class FollowedWatch:
         self._on_update = on_update
         self._batches: deque[EventBatch] = deque()
         self._error: errors.MetastoreError | None = None
-        self._read_count = 0  # batches that were taken, but whose credit was not returned yet
+        self._read_count = 0  # consumed batches whose flow-control credit has not been returned yet
         bridge.follow(stream, self._take_in)
 
     @property

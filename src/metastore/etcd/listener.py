@@ -24,22 +24,22 @@ from metastore.etcd.calls import Caller
 from metastore.etcd.http2.frames import PREFACE
 from metastore.transport.addresses import TLS_SCHEMES, check_socket_path, socket_path_or_none
 
-BACKLOG = 1024  # connections that wait to be accepted
+BACKLOG = 1024  # maximum number of connections waiting to be accepted
 # For the headers of the first HTTP/1.1 request, or the preface of HTTP/2. The TLS handshake has the
 # same time in addition.
 FIRST_BYTES_S = 20.0
-CLOSE_S = 1.0  # for the connections to end
-LEFT_POLL_S = 2.0  # between two checks whether a client has left while its connection is not read
-KEEPALIVE_IDLE_S = 30  # of TCP, to detect clients that disappeared without closing the connection
+CLOSE_S = 1.0  # how long a shutdown waits for connections to close
+LEFT_POLL_S = 2.0  # how often to check for a disconnect while reading is paused
+KEEPALIVE_IDLE_S = 30  # idle time before TCP keepalive probes, which detect vanished clients
 KEEPALIVE_COUNT = 4
 # Without a TCP acknowledgement of sent data, until the client counts as disappeared.
 UNACKNOWLEDGED_S = KEEPALIVE_IDLE_S * (KEEPALIVE_COUNT + 1)
-UNACKNOWLEDGED_POLL_S = 30.0  # between two checks of all connections
+UNACKNOWLEDGED_POLL_S = 30.0  # how often connections are checked for unacknowledged data
 
-DESCRIPTORS_KEPT = 128  # for all other files of the process
+DESCRIPTORS_KEPT = 128  # file descriptors reserved for everything but client connections
 
-PREFACE_ENOUGH = PREFACE[:16]  # its first line; the gRPC server checks the rest
-REQUEST_LINE_BYTES = 4096  # the HTTP server checks a longer one
+PREFACE_ENOUGH = PREFACE[:16]  # the HTTP/2 preface's first line; the gRPC server checks the rest
+REQUEST_LINE_BYTES = 4096  # protocol detection reads at most this much of the request line
 _METHOD_STARTS = {bytes((letter,)) for letter in range(ord("A"), ord("Z") + 1)}
 
 _log = logging.getLogger("metastore.etcd.listener")
@@ -58,7 +58,7 @@ class AcceptedConnection(asyncio.Protocol):
     def __init__(self, listener: "Listener", tls: Tls | None) -> None:
         self._listener = listener
         self._tls = tls
-        self._data: bytes | None = b""  # None once the server is known
+        self._data: bytes | None = b""  # the first bytes; None once the protocol is detected
         self._deadline: asyncio.TimerHandle | None = None
         self._transport: Any = None
         self._is_secured = tls is None
@@ -76,7 +76,7 @@ class AcceptedConnection(asyncio.Protocol):
         if self._tls is None:
             self._start_deadline()
         else:
-            transport.pause_reading()  # the first bytes belong to the handshake
+            transport.pause_reading()  # leave the first bytes for the TLS handshake
             self._listener.spawn(self._secure(self._tls))
 
     def data_received(self, data: bytes) -> None:
@@ -116,7 +116,7 @@ class AcceptedConnection(asyncio.Protocol):
             secured = await loop.start_tls(
                 plain, self, tls.context(), server_side=True, ssl_handshake_timeout=FIRST_BYTES_S
             )
-        except OSError as error:  # also from ssl: a client without a certificate, or without TLS
+        except OSError as error:  # includes SSLError, as for a client without TLS or a certificate
             _log.debug("TLS handshake failed", extra={"reason": str(error)})
         finally:
             if secured is None:
@@ -139,7 +139,7 @@ class AcceptedConnection(asyncio.Protocol):
         self._data = None
         listener = self._listener
         if is_http2 and listener.make_grpc_protocol is not None:
-            self.end_deadline()  # the gRPC server has its own
+            self.end_deadline()  # the gRPC server has its own timeout
             on_lost = partial(listener.ended, self)
             protocol = listener.make_grpc_protocol(
                 self._peer(), on_lost, listener.make_http_protocol
@@ -175,7 +175,8 @@ class _HttpSide(asyncio.Protocol):
         self._connection = connection
         self._transport: Any = None
         self._timer: asyncio.TimerHandle | None = None
-        self._last_bytes: bytes | None = b""  # None after the headers of the first request
+        # Used to find the end of the first request's headers, and None after that.
+        self._last_bytes: bytes | None = b""
 
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
@@ -254,7 +255,7 @@ class Listener:
         self.make_http_protocol = make_http_protocol
         self.make_grpc_protocol = make_grpc_protocol
         self.connections_max = connections_max
-        self.refused_count = 0  # connections above the limit
+        self.refused_count = 0  # connections that arrived after the limit was reached
         self._listen = listen
         self._tls = None if tls is None else Tls(tls)
         self._servers: list[asyncio.Server] = []
@@ -319,7 +320,8 @@ class Listener:
         """
         if len(self._connections) >= self.connections_max:
             self.refused_count += 1
-            if self.refused_count & (self.refused_count - 1) == 0:  # the 1st, 2nd, 4th, 8th ...
+            # Log only at powers of two: the 1st, 2nd, 4th, 8th time and so on.
+            if self.refused_count & (self.refused_count - 1) == 0:
                 _log.warning(
                     "connection refused: connection limit reached",
                     extra={"connections_max": self.connections_max, "refused": self.refused_count},

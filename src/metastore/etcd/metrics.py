@@ -44,7 +44,7 @@ class Metrics:
         self._methods: dict[tuple[str, str], MethodCounts] = {}
         self.received_bytes = 0
         self.sent_bytes = 0
-        self.health_counts = {True: 0, False: 0}  # by whether the check has passed
+        self.health_counts = {True: 0, False: 0}  # numbers of passed and failed health checks
 
     def of(self, method: Method) -> MethodCounts:
         name = method.service, method.name
@@ -75,7 +75,8 @@ class Metrics:
                 for code, count in one.handled_counts.items()
             ),
         )
-        used = (one for one in methods if one.started_count)  # each one needs 20 lines
+        # Skip unused methods, because each histogram adds 20 lines.
+        used = (one for one in methods if one.started_count)
         series = ((one.labels, one.durations.counts, one.durations.total) for one in used)
         yield histogram("grpc_server_handling_seconds", DURATION_BOUNDS_S, series)
         yield metric("etcd_network_client_grpc_received_bytes_total", ((), self.received_bytes))

@@ -48,17 +48,17 @@ from metastore.transport.protocol.results import Failure, Ok, Result, StoreOk
 from metastore.transport.protocol.schema import range_
 
 REQUEST_TIMEOUT_S = 7.0  # as in etcd: 5 s plus twice the election timeout
-DELETE_TIMEOUT_S = 600.0  # for a request that can delete many keys, while there is a leader
-STALE_ATTEMPTS_MAX = 8  # of one call, while users and roles keep changing
+DELETE_TIMEOUT_S = 600.0  # timeout for requests that can delete many keys, while there is a leader
+STALE_ATTEMPTS_MAX = 8  # maximum attempts per call while users and roles keep changing
 # The seconds before the first log line about an unreachable node. Normally a node recovers faster.
 FIRST_REPORT_S = 5.0
 LISTED_S = 5.0  # the time limit of `wait_until_listed`, as in etcd
 LISTED_POLL_S = 0.05
 CATCH_UP_S = 1.0  # the time limit of `current_status`
 CATCH_UP_POLL_S = 0.02
-RENEWALS_TOGETHER_MAX = 1000  # keep-alives in one request
-SHARED_MAX = 100  # users whose idle SharedRequests are kept
-POLL_INTERVAL_S = 1.0  # between two checks whether the own node is back
+RENEWALS_TOGETHER_MAX = 1000  # maximum number of keep-alives batched into one request
+SHARED_MAX = 100  # limit on the number of idle SharedRequests that are cached
+POLL_INTERVAL_S = 1.0  # how often to check whether the local node is reachable again
 _log = logging.getLogger("metastore.etcd")
 _PROBE = range_(b"\0")  # a read of one key, which normally does not exist
 _OUTDATED = (Reason.AUTH_OLD_REVISION, Reason.UNKNOWN_TOKEN)
@@ -84,9 +84,10 @@ class NodeClient:
         self.status_address = status_address
         self.term = 0  # the highest term in any reply
         self._revision = 0  # the highest revision in any reply
-        self._compact_revision = 0  # of the last compaction through this gateway
+        self._compact_revision = 0  # the revision of the last compaction through this gateway
         self._local_reads = LocalReads(self._send)
-        self._last_store: tuple[int, TimelineId | None] = (0, None)  # that sent the replies
+        # The cluster ID and timeline at the last reply.
+        self._last_store: tuple[int, TimelineId | None] = (0, None)
         # Set once, before the first call. If it is None, callers are not checked.
         self.access: Access | None = None
         self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
@@ -98,7 +99,7 @@ class NodeClient:
         self._status_requests: set[asyncio.Future[dict[str, dict[str, Any]]]] = set()
         self._header_values: tuple[int, ...] = ()  # the values in _header
         self._header: Any = None  # a ResponseHeader for all responses, without the revision
-        self._next_look_at = 0.0  # clock.now() of the next check for the own node
+        self._next_look_at = 0.0  # when to probe the local node next, in clock.now() time
         # By user, read level, and operation, so that a keep-alive never queues behind puts.
         self._shared: dict[tuple[UserIdentity, ReadLevel, type], SharedRequests] = {}
 
@@ -235,10 +236,10 @@ class NodeClient:
             failure = last
             if failure.reason not in _OUTDATED:
                 break
-            if attempt:  # the node that replied has newer users and roles than the own node
+            if attempt:  # a local refresh did not help, so the local node's auth data is stale
                 level = lookup_level = ReadLevel.LINEARIZABLE
             await self.access.refresh(lookup_level)
-        if failure.code == Status.PERMISSION_DENIED:  # clients of etcd compare the text
+        if failure.code == Status.PERMISSION_DENIED:  # etcd clients match the exact message
             raise Refused(Status.PERMISSION_DENIED, Reason.PERMISSION_DENIED.message, identity.user)
         if failure.reason is Reason.USER_EMPTY and not identity.user:
             raise Refused(Status(failure.code), failure.message)
@@ -401,7 +402,7 @@ class NodeClient:
     def ask_progress(self, watches: Iterable[FollowedWatch]) -> None:
         """Requests one progress report from each watch. The report arrives after all events that
         the node has already sent."""
-        with suppress(errors.MetastoreError):  # the watches report the error
+        with suppress(errors.MetastoreError):  # each watch reports the failure to its own reader
             self._bridge.ask_progress(*(watch.stream for watch in watches))
 
     def close_watches(self, watches: Iterable[FollowedWatch]) -> None:
@@ -440,7 +441,7 @@ class NodeClient:
             raise translated(call.error)
         # A node that is behind may reply with an older term. The stored term never decreases.
         if self._discovery.store != self._last_store:
-            if self._last_store[0]:  # this is another timeline, perhaps with lower numbers
+            if self._last_store[0]:  # the store was replaced, so revisions and terms may be lower
                 self._revision = self._compact_revision = self.term = self._local_reads.index = 0
             self._last_store = self._discovery.store
         if call.term > self.term:
@@ -448,7 +449,8 @@ class NodeClient:
         self._local_reads.on_reply(call)
         if isinstance(last := operations[-1], Compact) and isinstance(call.results[-1], Ok):
             self._compact_revision = max(self._compact_revision, last.revision)
-        for result in reversed(call.results):  # the last one can be an error of another call
+        # Find the last success, because a batch of calls can end with an error.
+        for result in reversed(call.results):
             if isinstance(result, StoreOk):
                 self._revision = max(self._revision, result.revision)
                 break

@@ -14,7 +14,7 @@ from metastore.etcd.failures import TIMED_OUT
 from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel, TimelineId
 from metastore.transport.protocol.operations import Operation
 
-LEADER_WAIT_S = 3.0  # for the leader to serve a read in place of an own node that is behind
+LEADER_WAIT_S = 3.0  # timeout for reading from the leader when the local node is lagging
 
 Send = Callable[[Sequence[Operation], ReadLevel, float | None], Awaitable[PendingRequest]]
 
@@ -29,7 +29,7 @@ class OwnNode(Discovery):
     def __init__(self, address: str, *, is_pinned: bool = False) -> None:
         super().__init__((address,), is_pinned)
         self.own_address = address
-        self.own_id = 0  # 0: never reached; keeps its value while the node is not reachable
+        self.own_id = 0  # the local node's last known ID; 0 if it was never reached
         self.is_reached = False
 
     @property

@@ -21,9 +21,9 @@ from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Operation, Returning, Success
 from metastore.transport.protocol.results import Ok, Result
 
-TOGETHER_MAX = 128  # operations in one request
-REQUESTS_MAX = 2  # running at the same time; with more, each would only be smaller
-WAIT_S = 7.0  # for an operation to be sent; without a leader, the queue hardly moves
+TOGETHER_MAX = 128  # maximum number of operations batched into one request
+REQUESTS_MAX = 2  # maximum number of requests in flight; more would only shrink the batches
+WAIT_S = 7.0  # how long an operation may wait to be sent, as when there is no leader
 
 _log = logging.getLogger("metastore.etcd")
 
@@ -59,7 +59,8 @@ class SharedRequests:
         self._together_max = together_max
         self._waiting: list[QueuedOperation] = []
         self._requests: set[asyncio.Task[None]] = set()
-        self._repeated: set[asyncio.Task[None]] = set()  # operations that are sent again alone
+        # Tasks that retry an operation individually.
+        self._repeated: set[asyncio.Task[None]] = set()
         self._is_due = False
 
     @property
@@ -112,11 +113,11 @@ class SharedRequests:
         try:
             results = await self._ask([waiting.operation for waiting in batch])
         except Exception as error:
-            if not _is_refusal(error):  # the node may have carried out the writes
+            if not _is_refusal(error):  # the writes may have been applied, so do not retry
                 for waiting in batch:
                     _pass(waiting, error)
                 return
-        if len(results) != len(batch):  # refused as a whole
+        if len(results) != len(batch):  # the node refused the whole batch
             results = [Reason.NOT_POSSIBLE.failure] * len(batch)
         for waiting, result in zip(batch, results, strict=True):
             if isinstance(result, Ok):

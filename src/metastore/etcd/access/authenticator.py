@@ -92,7 +92,7 @@ class _Bearer:
     """A token that was decoded before."""
 
     claims: Claims
-    ends_s: float  # on the monotonic clock
+    ends_s: float  # when the token expires, on the monotonic clock
 
 
 class Authenticator:
@@ -245,7 +245,7 @@ class Authenticator:
         name = bearer.claims.user
         found = await self.known_users.ask(name, level)
         if level != ReadLevel.LINEARIZABLE:
-            return self._remembered_or_none(token)  # the cache may be newer than the own node
+            return self._remembered_or_none(token)  # the cache may be newer than the local node
         # A newer reply may have cleared the cache in the meantime, so the cache may lack the user.
         user = KnownUser(self.known_users.identity_in(found.state, name), found.password_revision)
         return self._identity_or_none(token, found.state, user)

@@ -18,7 +18,7 @@ from metastore.transport.protocol.auth_ops import ROOT, UserFlag
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.failures import Reason
 
-POLL_INTERVAL_S = 0.5  # between two checks of the streams that send nothing
+POLL_INTERVAL_S = 0.5  # how often the permissions of idle streams are rechecked
 # The code is UNAVAILABLE, so clients open the stream again, and keep the watches that are allowed.
 RIGHTS_CHANGED = "metastore: the permissions of this token have changed; reopen the stream"
 _LOGIN = "/etcdserverpb.Auth/Authenticate"
@@ -26,7 +26,7 @@ _LOGIN = "/etcdserverpb.Auth/Authenticate"
 _KV = "etcdserverpb.KV"
 # These methods are not operations of their caller, so the guard checks the login.
 _NEED_LOGIN = ("Status", "MemberList", "MoveLeader", "Downgrade")
-STATUS_WAIT_S = 0.5  # for the current auth state, before Status uses the cached state
+STATUS_WAIT_S = 0.5  # Status waits this long for fresh auth state, then uses the cached state
 
 
 @dataclass(eq=False, slots=True)
@@ -75,7 +75,7 @@ class Guard:
         """Returns the caller, or raises ApiError if auth is enabled and the caller has not logged
         in. While auth is disabled, a login token is dropped unchecked, as in etcd."""
         access = self._authenticator
-        if method.name == "Status":  # must also describe a node that serves no reads
+        if method.name == "Status":  # Status must work even if the node cannot serve reads
             with suppress(ApiError, TimeoutError):
                 await asyncio.wait_for(access.refresh(ReadLevel.LOCAL), STATUS_WAIT_S)
         else:
@@ -129,7 +129,8 @@ class Guard:
         checked_revision = 0
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
-            with suppress(ApiError):  # no node replies, so no stream can send a response
+            # Skipping the check is safe: without a node, no stream sends data.
+            with suppress(ApiError):
                 if not self._streams:
                     continue
                 found = await self._authenticator.known_users.ask(level=ReadLevel.LOCAL)

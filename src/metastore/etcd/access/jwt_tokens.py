@@ -25,7 +25,7 @@ from metastore.etcd.access.tokens import (
 )
 from metastore.etcd.calls import ApiError, Status
 
-VERIFY_ONLY = "auth: token signing attempted with verify-only key"  # the text of etcd
+VERIFY_ONLY = "auth: token signing attempted with verify-only key"  # etcd's error message
 
 _HMAC, _RSA, _EC, _ED = "HMAC", "RSA", "EC", "Ed25519"
 _FAMILIES = {

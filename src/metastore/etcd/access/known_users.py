@@ -21,7 +21,7 @@ USERS_MAX = 10_000
 _Question = tuple[str, ReadLevel]  # (name of the user, read level)
 
 TOKENS_MAX = 20_000
-REREAD_S = 1.0  # between two reads of the secret file
+REREAD_S = 1.0  # how often the secret file is reread
 
 
 class AuthState(NamedTuple):
@@ -55,10 +55,10 @@ class KnownUsers:
         self.state: AuthState | None = None
         self.nobody = UserIdentity("", 0)
         self._link = link
-        self._users: OrderedDict[str, KnownUser] = OrderedDict()  # in the current state
+        self._users: OrderedDict[str, KnownUser] = OrderedDict()  # cached users, valid for `state`
         self._sent_count = 0  # number of requests so far
         self._stored_number = 0  # number of the newest request whose reply was stored
-        self._waiting: dict[_Question, asyncio.Task[Credentials]] = {}  # not sent yet
+        self._waiting: dict[_Question, asyncio.Task[Credentials]] = {}  # lookups not sent yet
         self._under_way: dict[_Question, asyncio.Task[Credentials]] = {}
 
     def find(self, name: str) -> KnownUser | None:
@@ -189,7 +189,8 @@ class ClusterTokens:
         key = token.keys.public
         question = TokenGet(key)
         rows = (await self._link.ask_as_gateway(question, level=level)).tokens
-        if not rows and level != ReadLevel.LINEARIZABLE:  # the own node may lack a new token
+        # A new token may not have been replicated to the local node yet.
+        if not rows and level != ReadLevel.LINEARIZABLE:
             rows = (await self._link.ask_as_gateway(question)).tokens
         if not rows:
             return None

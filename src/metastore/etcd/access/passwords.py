@@ -20,7 +20,7 @@ from metastore.etcd.failures import TOO_MANY
 # longer passwords.
 BYTES_USED = 72
 AT_ONCE_MAX = 2
-WAITING_MAX = 256  # about as many as can be finished before their callers time out
+WAITING_MAX = 256  # limit on queued bcrypt jobs; about as many as finish before callers time out
 
 Result = TypeVar("Result")
 

@@ -20,7 +20,7 @@ from metastore.base.etcd_options import TOKEN_TTL_S
 
 SIGNATURE_BYTES = 32
 RANDOM_BYTES = 8
-TOKEN_CHARACTERS_MAX = 8192  # more than a token with the longest user name needs
+TOKEN_CHARACTERS_MAX = 8192  # enough for a token with the longest allowed user name
 # Ensures that no other data that may be signed with this secret are valid as a token.
 _PURPOSE = b"metastore simple token 1\0"
 

@@ -21,11 +21,11 @@ from metastore.etcd.http2.frames import WINDOW_DEFAULT
 from metastore.etcd.metrics import Metrics
 
 FAILED = "etcdserver: internal gateway error; see the gateway's log"
-NO_MESSAGE = "EOF"  # the text of etcd for a call that ends before its only message
+NO_MESSAGE = "EOF"  # etcd's error if a call ends without its request message
 TOO_LATE = "context deadline exceeded"
 UNFINISHED = "metastore: timed out waiting for the rest of the request; send it again"
 
-MESSAGES_AT_ONCE = 32  # of one stream, before other calls run
+MESSAGES_AT_ONCE = 32  # a stream yields to other calls after this many messages
 
 _log = logging.getLogger("metastore.etcd.grpc")
 
@@ -87,7 +87,7 @@ class Call:
         self.is_stream = head.method.is_stream
         self.requires_leader = head.caller.requires_leader
         self.held_bytes = 0
-        self._has_headers = False  # sent
+        self._has_headers = False  # whether the response headers have been sent
         self._is_over = False
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -164,7 +164,7 @@ class Call:
         try:
             await serve(request)
         except asyncio.CancelledError:
-            if not self._is_over:  # not cancelled by this call: the process stops
+            if not self._is_over:  # cancelled from outside, because the process is stopping
                 raise
         except Exception as error:
             self._on_exception(error)
@@ -183,7 +183,7 @@ class UnaryCall(Call):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._has_request = False
-        self._reader: MessageReader | None = None  # only if the message arrives in parts
+        self._reader: MessageReader | None = None  # created only if the message arrives in parts
 
     def receive(self, data: bytes, is_complete: bool) -> None:
         if self._is_over or self._has_request:
@@ -256,8 +256,8 @@ class StreamCall(Call):
         super().__init__(*arguments)
         self._method = self._head.method
         self._reader = MessageReader(self._head.encoding, self._bytes_max)
-        self._messages: deque[bytes] = deque()  # not read by the service yet
-        self._is_complete = False  # the request
+        self._messages: deque[bytes] = deque()  # received, but not yet read by the service
+        self._is_complete = False  # whether the client has finished sending
         self._arrived: asyncio.Future[None] | None = None  # done when a message has arrived
         self._flushed: asyncio.Future[None] | None = None  # done when all data has been sent
         if self._method.takes_stream:
@@ -305,7 +305,7 @@ class StreamCall(Call):
                 await self._write(reply.SerializeToString())
                 count += 1
                 if count % MESSAGES_AT_ONCE == 0:
-                    await asyncio.sleep(0)  # one stream must not stop all others
+                    await asyncio.sleep(0)  # yield, so that one stream cannot starve the others
         headers = b"" if self._has_headers else heads.HEADERS
         self._connection.send(self._id, headers=headers, trailers=heads.OK)
         self._end(Status.OK)
@@ -328,7 +328,7 @@ class StreamCall(Call):
             while self._messages:
                 count += 1
                 if count % MESSAGES_AT_ONCE == 0:
-                    await asyncio.sleep(0)  # one stream must not stop all others
+                    await asyncio.sleep(0)  # yield, so that one stream cannot starve the others
                 try:
                     request = decoded(self._method, self._messages.popleft(), self._bytes_max)
                 except ApiError as fault:

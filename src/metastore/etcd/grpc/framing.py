@@ -53,7 +53,7 @@ class MessageReader:
     def __init__(self, encoding: bytes, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._encoding = encoding
-        self._parts: list[bytes] = []  # of an incomplete message
+        self._parts: list[bytes] = []  # the chunks of a partly received message
         self._size = 0
         self._needed = 0
 

@@ -34,7 +34,7 @@ from metastore.etcd.metrics import Metrics
 
 WRITE_BYTES = 64 << 10
 
-STOP_S = 2.0  # after the grace, for statuses to reach their clients
+STOP_S = 2.0  # extra time after the grace period for final statuses to reach the clients
 
 _log = logging.getLogger("metastore.etcd.grpc")
 
@@ -68,7 +68,7 @@ class GrpcConnection(asyncio.Protocol):
         self._check: asyncio.TimerHandle | None = None
         self._throttle: asyncio.TimerHandle | None = None
         self._will_write = False
-        self._unwritten_bytes = 0  # of messages
+        self._unwritten_bytes = 0  # message bytes buffered since the last socket write
         self._is_shutting_down = False
         self._writable = asyncio.Event()
         self._writable.set()
@@ -100,7 +100,7 @@ class GrpcConnection(asyncio.Protocol):
         if self._http.has_output or self._is_shutting_down:
             self._write_soon()
         if self._throttle is None and (throttle_s := self._http.throttle_s_or_none) is not None:
-            self._transport.pause_reading()  # so that a flood waits at the client
+            self._transport.pause_reading()  # apply backpressure to a flooding client
             self._throttle = self._loop.call_later(throttle_s, self._end_throttle)
 
     def _end_throttle(self) -> None:

@@ -97,7 +97,7 @@ class Reflection:
                     name
                 ).full_name
                 return
-            else:  # no message of the gateway has extensions
+            else:  # the other queries concern protobuf extensions, which the gateway does not use
                 raise KeyError(kind)
         except KeyError:
             response.error_response.error_code = Status.NOT_FOUND

@@ -17,7 +17,7 @@ from metastore.etcd.http2.frames import WINDOW_DEFAULT, Http2Error
 from metastore.etcd.http2.requests import FORBIDDEN_FIELDS, RequestHead
 from metastore.etcd.http2.sending import NO_TRAILERS
 
-_NOT_PASSED_ON = (b"content-length", b"te")  # the body is passed on in chunks
+_NOT_PASSED_ON = (b"content-length", b"te")  # dropped, because the body is forwarded in chunks
 _WITHOUT_BODY = (b"204", b"304")
 
 
@@ -37,7 +37,7 @@ class WebConnection(CallConnection, Protocol):
 class WebRequest(asyncio.Transport):
     """Acts as a call toward the HTTP/2 connection, and as a transport toward the HTTP server."""
 
-    is_stream = requires_leader = False  # the HTTP server applies these rules itself
+    is_stream = requires_leader = False  # the HTTP server handles streams and leader loss itself
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class WebRequest(asyncio.Transport):
         super().__init__()
         self.held_bytes = 0
         running.begin(self)
-        self.peer = connection.peer  # the HTTP server reads it from `get_protocol()`
+        self.peer = connection.peer  # the HTTP server reads this through `get_protocol()`
         self._connection = connection
         self._id = stream_id
         self._running = running
@@ -128,7 +128,7 @@ class WebRequest(asyncio.Transport):
             self._pause = asyncio.ensure_future(resume_later())
 
     def close(self) -> None:
-        self.abort()  # a complete response has already ended the stream
+        self.abort()  # has no effect if a complete response has already ended the stream
 
     def abort(self) -> None:
         self._abort(Http2Error.INTERNAL_ERROR)
@@ -178,7 +178,7 @@ class ResponseReader:
         self._unread = b""
         self._has_head = False
         self._is_chunked = False
-        self._missing_bytes = 0  # of the body, or of the current chunk
+        self._missing_bytes = 0  # bytes still expected in the body, or in the current chunk
 
     def take(self, data: bytes) -> tuple[list[list[Field]], bytes]:
         """Returns the fields of each new head, and the new part of the body. An interim response,

@@ -12,7 +12,7 @@ Field: TypeAlias = tuple[bytes, bytes]
 """(name, value)"""
 
 TABLE_BYTES_DEFAULT = 4096
-EMPTY_TABLE = b"\x20"  # begins a block whose encoder sets the size of the table to 0
+EMPTY_TABLE = b"\x20"  # the HPACK instruction that sets the dynamic table's size to 0
 # A block may begin with two table size updates (RFC 7541, 4.2). hpack accepts any number of them,
 # and they do not count toward its size limit.
 _THREE_SIZE_UPDATES = re.compile(rb"(?:[\x20-\x3e]|\x3f[\x80-\xff]*+[\x00-\x7f]){3}")

@@ -19,7 +19,7 @@ from metastore.etcd.http2.frames import (
 )
 
 _WHOLE_TRAILERS = FrameFlag.END_HEADERS | FrameFlag.END_STREAM
-NO_TRAILERS = b"\x80"  # ends a response like trailers do; no valid block has these bytes
+NO_TRAILERS = b"\x80"  # sentinel that ends a response without trailers; never valid HPACK
 
 
 class Stream:
@@ -55,7 +55,7 @@ class Stream:
         self.send_window = send_window
         self.unsent: deque[bytes] | None = None
         self.trailers = b""
-        self._sent_bytes = 0  # bytes of the first piece of `unsent` that were sent
+        self._sent_bytes = 0  # how much of `unsent[0]` has already been sent
 
     def keep(self, data: bytes) -> None:
         """Adds data to `unsent`."""
@@ -86,10 +86,10 @@ class Sending:
 
     def __init__(self, streams: dict[int, Stream], on_flushed: Callable[[int], None]) -> None:
         self.output: list[bytes] = []
-        self.window = WINDOW_DEFAULT  # of the whole connection
-        self.window_of_new = WINDOW_DEFAULT  # of new streams
+        self.window = WINDOW_DEFAULT  # the connection's flow-control window
+        self.window_of_new = WINDOW_DEFAULT  # the initial flow-control window of new streams
         self.frame_bytes_max = FRAME_BYTES_DEFAULT
-        self.table_update = b""  # for the next block, if the client has reduced its table
+        self.table_update = b""  # an HPACK table size update to prepend to the next header block
         self._streams = streams
         self._on_flushed = on_flushed
         self._queue: deque[Stream] = deque()
@@ -165,7 +165,7 @@ class Sending:
             if stream.id not in self._streams:
                 continue
             size = min(stream.send_window, self.window, self.frame_bytes_max)
-            if size <= 0:  # the client has reduced its window since
+            if size <= 0:  # the client reduced the window after this stream was queued
                 continue
             data = stream.take(size)
             stream.send_window -= len(data)

@@ -23,9 +23,9 @@ from metastore.transport.protocol.results import RangeOk, Row
 
 PAGE_KEYS_FIRST = 1000
 PAGE_KEYS_MAX = 4000
-PAGE_BYTES = 1 << 20  # the target; the size of the next keys is estimated from the previous ones
+PAGE_BYTES = 1 << 20  # target page size; the key count is estimated from the previous page
 KV_OVERHEAD_BYTES = 32
-ATTEMPTS_MAX = 3  # if compactions pass the revision that is being read
+ATTEMPTS_MAX = 3  # maximum attempts at a read whose revision keeps being compacted
 
 Ask = Callable[[Range], Awaitable[RangeOk]]
 

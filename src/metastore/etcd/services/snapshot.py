@@ -25,14 +25,14 @@ from metastore.etcd.protocol.messages import rpc
 from metastore.transport.protocol.schema import range_
 
 COMMAND = ("-P", "-m", "metastore.cli.main", "convert")
-OUTPUT_BYTES_MAX = 4096  # of the command's error output
+OUTPUT_BYTES_MAX = 4096  # how much of the converter's stderr is included in an error
 
-VERSION = "3.5.0"  # of the storage format of the file
+VERSION = "3.5.0"  # the etcd storage version of the snapshot file
 BLOB_BYTES = 256 << 10
 HASH_BYTES = 32
-AT_ONCE_MAX = 2  # snapshots of one gateway; a node also makes only two backups at a time
-LEADER_S = 2.0  # without a reply in this time, the cluster counts as one without a leader
-BACKUP_TIMEOUT_S = 60.0  # for the node to make its backup
+AT_ONCE_MAX = 2  # limit on concurrent snapshots; a node also makes only two backups at a time
+LEADER_S = 2.0  # assume that there is no leader if no reply arrives in this time
+BACKUP_TIMEOUT_S = 60.0  # time allowed for the node to create its backup
 
 
 async def convert(backup: Path, target: Path) -> None:
@@ -51,7 +51,7 @@ async def convert(backup: Path, target: Path) -> None:
         _, error_output = await process.communicate()
     except BaseException:
         if process.returncode is None:
-            process.kill()  # no cleanup is needed, because the folder of its files will be removed
+            process.kill()  # SIGKILL is safe, because the temporary folder is removed anyway
         await asyncio.shield(process.wait())
         raise
     if process.returncode:

@@ -33,11 +33,12 @@ from metastore.transport.protocol.schema import compare, delete_range, filtered_
 # etcd limits the size that a request has in its log. There it has an envelope of 18 bytes, or up to
 # three bytes less, because one of the ids in the envelope can be shorter.
 ENVELOPE_BYTES = 18
-SMALL_BYTES = 128  # more than a put or a delete needs besides its key and value, with the envelope
+SMALL_BYTES = 128  # upper bound on the encoded size of a put or delete, without key and value
 
 _ORDER_MAX, _TARGET_MAX = max(SortOrder), max(SortTarget)
 _RESULT_MAX, _COMPARED_MAX = max(CompareResult), max(CompareTarget)
-_OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")  # by target
+# The field of etcd's Compare message that holds the operand, indexed by CompareTarget.
+_OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")
 _NO_VERSION = -1  # no key ever has this version
 
 
@@ -154,7 +155,7 @@ def _to_part(part: rpc.RequestOp, limits: RequestLimits) -> TxnStep:
         return to_delete_range(part.request_delete_range, limits)
     if kind == "request_txn":
         return to_txn(part.request_txn, limits)
-    raise _refusal(Reason.KEY_NOT_FOUND.message)  # etcd's text for an empty operation
+    raise _refusal(Reason.KEY_NOT_FOUND.message)  # etcd's error for an empty operation
 
 
 def _to_compare(comparison: rpc.Compare) -> Compare:
@@ -177,7 +178,7 @@ def _undefined_comparison(result: int, target: int, key: bytes, range_end: bytes
     comparison is always true, and an unknown target is equal to any value."""
     version = CompareTarget.VERSION
     if 0 <= target <= _COMPARED_MAX:
-        if target == CompareTarget.VALUE:  # the value of a missing key is never compared
+        if target == CompareTarget.VALUE:  # a value comparison always fails for a missing key
             return compare(version, CompareResult.GREATER, key, 0, range_end)
         holds = True
     else:

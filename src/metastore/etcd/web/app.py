@@ -199,14 +199,14 @@ class WebApp:
         except ApiError as error:
             log_refusal(error, caller_of(request), "/metrics")
             return refusal(error)
-        if verb == "OPTIONS":  # a browser asks whether a web page may send a request
+        if verb == "OPTIONS":  # a CORS preflight request
             return web.Response(headers=HEADERS)
         call = self._calls.get(path)
         if call is not None:
             if verb == "POST" and request.headers.get("Expect", "").lower() == "100-continue":
                 await request.writer.write(CONTINUE)
             return await call(request)
-        if path == "/metrics":  # with any HTTP method, as in Prometheus' own handler
+        if path == "/metrics":  # any HTTP method is accepted, as in Prometheus' own handler
             return await self._metrics_page(request)
         page = self._pages.get(path)
         if page is not None:
@@ -225,7 +225,8 @@ def _clean_url_or_none(request: web.BaseRequest) -> str | None:
     """Returns the URL without `//` and `..` if its path has them. etcd redirects to it, so an
     endpoint with a slash at its end works."""
     path, mark, query = request.raw_path.partition("?")
-    if not path.startswith("/") or "\\" in path:  # browsers take "/\host" for another server
+    # Avoid an open redirect, because browsers treat "/\host" as another server.
+    if not path.startswith("/") or "\\" in path:
         return None
     clean = "/" + posixpath.normpath(path).lstrip("/")
     if path.endswith("/") and clean != "/":

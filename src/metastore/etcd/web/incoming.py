@@ -85,7 +85,7 @@ class Incoming:
     async def _values(self) -> AsyncIterator[Any]:
         stream = JsonStream()
         decoder = codecs.getincrementaldecoder("utf-8")("replace")
-        deadline = None  # only while a message is unfinished
+        deadline = None  # set only while a message is partly received
         while piece := await _next_piece(self._request, deadline, self._read):
             for value in stream.add(decoder.decode(piece)):
                 deadline = None
@@ -119,7 +119,8 @@ async def _read_json(request: web.BaseRequest, hold: Callable[[int], None], byte
                 raise _too_large(size, bytes_max)
             hold(size)
             pieces.append(piece)
-        return first_value(b"".join(pieces).decode(errors="replace"))  # as Go decodes it
+        # Replace invalid UTF-8, as Go's JSON decoder does.
+        return first_value(b"".join(pieces).decode(errors="replace"))
     except (JsonInvalid, RequestPayloadError) as error:
         raise BadRequest(Status.INVALID_ARGUMENT, str(error)) from None
 

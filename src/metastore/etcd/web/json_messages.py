@@ -18,15 +18,15 @@ from typing import Any, NamedTuple
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
-UNFINISHED = "unexpected EOF"  # etcd's
+UNFINISHED = "unexpected EOF"  # etcd's error message for truncated JSON
 
 _WHITE = " \t\r\n"
 _NOT_WHITE = re.compile(r"[^ \t\r\n]")
 _MARKS = re.compile(r'["\\{}\[\]]')  # the characters that determine where a value ends
 _NULL = "null"
-_STARTS = frozenset('{["-0123456789tfn')  # the first characters of all kinds of values
+_STARTS = frozenset('{["-0123456789tfn')  # the characters that can start a JSON value
 
-DEPTH_MAX = 100  # for messages within messages, as in protobuf itself
+DEPTH_MAX = 100  # maximum nesting depth of messages, as in protobuf itself
 
 _INTEGER = re.compile(r"[ \t\r\n]*(-?(?:0|[1-9][0-9]*))[ \t\r\n]*")
 _SURROGATE = re.compile("[\ud800-\udfff]")
@@ -90,8 +90,8 @@ class JsonStream:
     character is read only once, however small the pieces are."""
 
     def __init__(self) -> None:
-        self._pieces: list[str] = []  # of an incomplete value
-        self._depth = 0  # number of open brackets in this value
+        self._pieces: list[str] = []  # the chunks of a partly received JSON value
+        self._depth = 0  # number of open brackets in the current value
         self._is_in_text = False
         self._is_escaped = False  # the last character of the last piece was a backslash
         self.size = 0  # characters in _pieces
@@ -180,9 +180,9 @@ class _Input(NamedTuple):
     """A field of a message that is read from JSON."""
 
     name: str
-    json_name: str  # lowerCamelCase; used if both names are present, as in etcd
+    json_name: str  # lowerCamelCase; wins over `name` if the JSON has both, as in etcd
     is_repeated: bool
-    read: Read | None  # None for a message
+    read: Read | None  # parses a scalar; None if the field is a nested message
 
 
 class _Output(NamedTuple):
@@ -303,7 +303,7 @@ def _enum_writer(enum: Any) -> Write:
 
 def _integer_reader(kind: str, lowest: int, highest: int) -> Read:
     def read(value: Any) -> int:
-        if type(value) is str:  # a number, with or without quotes
+        if type(value) is str:  # integers are accepted with or without quotes
             matched = _INTEGER.fullmatch(value)
             if matched is None:
                 raise JsonInvalid(f"json: cannot unmarshal {value!r} into Go value of type {kind}")

@@ -45,7 +45,7 @@ class Outgoing:
         before it continues. Waits while the client does not read."""
         self._metrics.sent_bytes += message.ByteSize()
         await self._send_line(json_bytes({"result": to_json(message)}) + b"\n")
-        await asyncio.sleep(0)  # a service with many messages at hand must not stop all others
+        await asyncio.sleep(0)  # yield, so that a busy stream cannot starve the others
 
     async def finish(self) -> web.StreamResponse:
         """Ends a stream, even if it had no messages."""

@@ -14,10 +14,10 @@ from metastore.transport.protocol.envelope import WatchEvent
 
 # For responses that belong to no watch: refusals, and progress of the whole stream.
 INVALID_WATCH_ID = -1
-FRAGMENT_BYTES_MAX = 2 << 20  # of a response, if the watch requested fragments; as in etcd
-_EVENT_HEAD_BYTES = 6  # tag and length of one event, at most
-_RESPONSE_HEAD_BYTES = 128  # everything except the events, at most
-_OBJECTS_BYTES = 400  # for each event: its tuples, its numbers, and the headers of its strings
+FRAGMENT_BYTES_MAX = 2 << 20  # maximum response size if a watch requests fragments, as in etcd
+_EVENT_HEAD_BYTES = 6  # maximum size of an event's protobuf tag and length
+_RESPONSE_HEAD_BYTES = 128  # maximum size of a response without its events
+_OBJECTS_BYTES = 400  # estimated memory overhead of one event's Python objects
 
 EMPTY_RANGE = "mvcc: watcher range is empty"
 DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"

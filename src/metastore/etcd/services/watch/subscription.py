@@ -23,17 +23,18 @@ from metastore.etcd.services.watch import messages
 from metastore.etcd.services.watch.messages import FRAGMENT_BYTES_MAX, EventEncoder
 from metastore.transport.protocol.envelope import WatchEvent, WatchFlag
 
-NEVER_COMPACTED = -1  # the compacted revision of a new etcd
-OPENING_S_MAX = 7.0  # for a node to accept a watch
-ENCODED_AT_ONCE = 5_000  # events; the gateway serves no other call while it encodes them
-SLICE_BYTES = 64 << 10  # of a response with more events
+NEVER_COMPACTED = -1  # etcd's compact revision before the first compaction
+OPENING_S_MAX = 7.0  # time allowed for a node to accept a watch
+ENCODED_AT_ONCE = 5_000  # maximum number of events encoded without yielding to other calls
+SLICE_BYTES = 64 << 10  # responses above ENCODED_AT_ONCE events are encoded in slices of this size
 # The limit for the readers of all streams. Above it, the watches of slow readers are closed on the
 # node.
 HELD_BYTES_MAX = 64 << 20
-FILTERS = {0: WatchFlag.NO_PUT, 1: WatchFlag.NO_DELETE}  # WatchCreateRequest.FilterType
+# Keyed by etcd's WatchCreateRequest.FilterType.
+FILTERS = {0: WatchFlag.NO_PUT, 1: WatchFlag.NO_DELETE}
 
-ASKED_MAX = 32  # progress reports that one stream requests at the same time
-ASK_AGAIN_S = 0.1  # pause before the next request to a node that has not reached the revision
+ASKED_MAX = 32  # maximum number of concurrent progress requests per stream
+ASK_AGAIN_S = 0.1  # delay before asking a lagging node for its progress again
 
 # One response, or the responses of a large batch, which are encoded as they are sent.
 Piece: TypeAlias = rpc.WatchResponse | AsyncIterator[rpc.WatchResponse]
@@ -59,7 +60,7 @@ class WatchResources:
     held: BufferedBytes = field(default_factory=BufferedBytes)
     held_bytes_max: int = HELD_BYTES_MAX
     encoder: EventEncoder = field(default_factory=EventEncoder)
-    notice_s: float = PROGRESS_MS / 1000  # between two progress notifications
+    notice_s: float = PROGRESS_MS / 1000  # interval between progress notifications
     opening_s_max: float = OPENING_S_MAX
 
 
@@ -69,7 +70,7 @@ class WatchSpec:
 
     key: bytes
     range_end: bytes
-    start_revision: int  # 0: from now on
+    start_revision: int  # 0 means "start at the next change"
     flags: int
     in_fragments: bool
     wants_notices: bool
@@ -115,17 +116,17 @@ class Subscription:
         self.spec = spec
         self.next_revision = spec.start_revision  # 0: not known yet
         self.created_revision = 0  # 0: no node has accepted the watch yet
-        self.sent_revision = 0  # up to which the client has got events
+        self.sent_revision = 0  # the client has been sent events up to this revision
         self.is_announced = False  # the client got the `created` response
         self.has_ended = False
         self.refusal = ""  # the reason if the watch was never created
         self.asked_at = asyncio.get_running_loop().time()
         self.is_quiet = True  # no events since the last check
-        self.is_notice_due = False  # the next progress report is for the client
+        self.is_notice_due = False  # whether to forward the next progress report to the client
         self._link = link
         self._known_revision = link.revision
         self._held = held
-        self._sizes: deque[int] = deque()  # of the waiting batches, in bytes
+        self._sizes: deque[int] = deque()  # the size of each buffered batch, in bytes
         # The first batch of a closed watch on the node; taken before all others.
         self._kept_batch: EventBatch | None = None
         self._report_update = on_update
@@ -344,8 +345,8 @@ class StreamProgress:
         self._reports = reports
         self._announced = announced
         self._respond = respond
-        self._next_round_count = 0  # requests for the next round
-        self._round_count = 0  # requests of the current round; 0: no round is running
+        self._next_round_count = 0  # progress requests that the next round will answer
+        self._round_count = 0  # progress requests that this round answers; 0 between rounds
         self._revision = 0  # the revision that all watchers must reach
         self._behind: set[Subscription] = set()
 
@@ -383,7 +384,8 @@ class StreamProgress:
 
     def _begin(self) -> None:
         self._round_count, self._next_round_count = self._next_round_count, 0
-        self._wait_for(self._link.revision)  # no client of this gateway can have seen a newer one
+        # No client of this gateway can have seen a newer revision.
+        self._wait_for(self._link.revision)
 
     def _wait_for(self, revision: int) -> None:
         self._revision = revision
