@@ -39,7 +39,8 @@ CALLS = [
     (lambda client: client.watch("a", "b", prefix=True), "prefix and range_end are mutually"),
     (lambda client: client.lock("a", lease=5), r"lease must be the result of client.lease\(\)"),
     (lambda client: client.election("a", lease=5), "lease must be the result of"),
-    (lambda client: client.scan("a", revision=1.5), "revision must be"),
+    (lambda client: client.scan("a", "b", revision=1.5), "revision must be"),
+    (lambda client: client.scan("parcels/"), "pass prefix=True or a range_end"),
     (lambda client: client.scan("a", "b", prefix=True), "prefix and range_end are mutually"),
 ]
 UNCHECKED: Any = "no"  # not a bool, but true in an `if`

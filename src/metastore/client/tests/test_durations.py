@@ -48,7 +48,7 @@ async def make_requests(client: Any) -> None:
     assert await done(client.get_json("a", timeout_s=LONG)) == 1
     assert await done(client.get_text("a", timeout_s=LONG)) == "1"
     assert len(await done(client.range("a", timeout_s=LONG))) == 1
-    assert len(await listed(client.scan("a", timeout_s=LONG))) == 1
+    assert len(await listed(client.scan("a", prefix=True, timeout_s=LONG))) == 1
     await done(client.txn([], [ops.get("a")], timeout_s=LONG))
     await done(client.batch([ops.get("a")], timeout_s=LONG))
     await done(client.delete("a", timeout_s=LONG))
