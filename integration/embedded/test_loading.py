@@ -195,7 +195,7 @@ def test_repeated_kills_are_counted_across_processes(programs: Programs) -> None
         with pytest.raises(metastore.NodeStopped, match=r"killed repeatedly.*out of memory"):
             programs.open()
         assert progress.count_starts(programs.folder) == starts_count
-    assert "lack of memory" in (programs.folder / files.LOG).read_text()
+    assert "killed while loading" in (programs.folder / files.LOG).read_text()
     gate.unlink()
     assert programs.open().get_text("key") == "value"
     assert not progress.count_starts(programs.folder)

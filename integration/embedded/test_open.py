@@ -431,7 +431,7 @@ def test_ctrl_c_ends_the_wait_for_a_job_at_the_exit(programs: Programs) -> None:
         store.every(0.1, lambda: (has_begun.set(), threading.Event().wait()), name="endless")
         has_begun.wait()
     """)
-    assert "Ctrl-C to skip" in next_line(program)
+    assert "for runs to finish" in next_line(program)
     program.send_signal(signal.SIGINT)
     assert program.communicate(timeout=20) == ("", None)
 

@@ -133,7 +133,10 @@ class Host:
         )
         if killed_count := self._progress.killed_count:
             log_lines.configure(settings.log_level, settings.log_format)
-            text = "earlier starts were killed while loading, probably for lack of memory: count=%d"
+            text = (
+                "earlier starts were killed while loading; unless their container or service was "
+                "stopped, check its memory limit: count=%d"
+            )
             LOG.warning(text, killed_count)
         run_node(settings, {}, self._on_open, self._local, self._on_turn)
 

@@ -161,7 +161,7 @@ def finish(stopped: Iterable[Dispatcher], timeout_s: float | None) -> Iterator[f
         ]:
             if time.monotonic() - started_at >= QUIET_S and not has_warned:
                 has_warned = True
-                text = "waiting up to %g s for runs to finish (Ctrl-C to skip): names=%r"
+                text = "waiting up to %g s for runs to finish: names=%r"
                 LOG.warning(text, limit_s, [one.name for one in awaited])
             yield POLL_INTERVAL_S
     finally:

@@ -41,6 +41,7 @@ def test_messages_that_all_fail_are_a_finding_from_a_minute_on_until_a_success(
     assert failing(client) == []
     work(simulated, queue, 35, lambda _: True)
     (text,) = failing(client)
+    assert "has had at least" in text
     assert text.endswith("(no route to host)")
     work(simulated, filled(client, "good"), 1, lambda _: False)
     assert failing(client) == []
