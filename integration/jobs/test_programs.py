@@ -19,9 +19,11 @@ from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
 HEAD = """
-import multiprocessing, os, sys, threading, time
+import multiprocessing, os, sys, threading, time, warnings
 from metastore import Client
 
+# Since Python 3.12, fork() warns in a process with threads.
+warnings.filterwarnings("ignore", ".* use of fork", DeprecationWarning)
 store = Client(timeout_s=30)
 
 def note(tick):
