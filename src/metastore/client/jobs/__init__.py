@@ -9,8 +9,8 @@ handles     starts and stops dispatchers, also at interpreter exit
 calls       one call of a function, in a thread or in an event loop
 function    the name of a function; tick has its argument
 schedule    intervals and cron expressions
-servers     defers the start of jobs in the master of a server: `defer_jobs` and `start_jobs`
-frameworks  detects such masters, reloaders and Django; django_connections serves the latter
+servers     keeps jobs out of a server's master and a pool's workers: `defer_jobs` and `start_jobs`
+frameworks  detects such processes, reloaders and Django; django_connections serves the latter
 
 See docs/decisions/0026-jobs.md for the design.
 """

@@ -24,6 +24,7 @@ from metastore.client.jobs.handles import AsyncHandle, BaseHandle, Handle
 from metastore.client.jobs.record import Election, StoredRecord, result_of, wall_ms
 from metastore.client.jobs.runner import RunnerWatch
 from metastore.client.jobs.schedule import Schedule, to_datetime, to_schedule
+from metastore.client.jobs.servers import declare_again
 from metastore.client.jobs.tick import make_tick
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.recipes.backend import Backend, HasBackend
@@ -378,6 +379,7 @@ def _start(kind: type[BasePeriodicJob], new: Scheduler) -> BasePeriodicJob:
         if new.function.replaces(old.function):
             old.stop()
         elif is_same_client and (old.function.given, old.settings) == (given, new.settings):
+            declare_again(old)
             return job
         elif is_same_client or not new.function.has_origin(old.function.origin):
             raise _name_in_use(old)

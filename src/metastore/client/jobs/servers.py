@@ -2,6 +2,11 @@
 
 A server's master process must not run jobs, because it outlives each reload, and a fork would copy
 any locks that a job's threads hold. frameworks.py detects the well-known servers.
+
+A process pool's worker skips the jobs of a module that it imports for a task. Otherwise, a consumer
+that uses a pool would turn each worker into another consumer with another pool. The imports that
+`multiprocessing` repeats while it starts a child only cause a warning, because it is not yet known
+whether the child is a pool's worker or a server's. `defer_jobs` and `start_jobs` override both.
 """
 
 import atexit
@@ -14,6 +19,15 @@ from metastore.client.jobs import frameworks
 from metastore.client.jobs.dispatcher import LOG, Dispatcher, dispatchers
 
 UNSTARTED_S = 60.0  # warn if no process has started a declared job after this long
+SKIPPED_WARNING = (
+    "jobs and consumers that a task imports do not start in a process pool's worker; declare them "
+    "in a module that the tasks do not import, or call metastore.start_jobs() in the worker to run "
+    "them there"
+)
+REIMPORTED_WARNING = (
+    "multiprocessing has imported jobs or consumers again, so they also run in this child process; "
+    'declare them under `if __name__ == "__main__":`, or in the startup hook of your server'
+)
 
 
 class _Deferred:
@@ -27,7 +41,9 @@ class _Deferred:
 
     def add(self, dispatcher: Dispatcher) -> None:
         self.waiting.append(dispatcher)
-        if len(self.waiting) == 1:
+        # A child that repeats its parent's imports cannot see whether the parent has started them.
+        is_repeated = frameworks.is_pool_import() or frameworks.is_child_starting()
+        if len(self.waiting) == 1 and not is_repeated:
             self._watched_by = os.getpid()
             atexit.register(self._warn)
             timer = threading.Timer(UNSTARTED_S, self._warn)
@@ -43,6 +59,11 @@ class _Deferred:
 
 
 _deferred: _Deferred | None = None
+_skipped: list[Dispatcher] = []  # the jobs that a pool's worker has imported, but not started
+
+# These hold process IDs, because the children of a fork server inherit them.
+_start_jobs_called_by = 0
+_warned_by: dict[str, int] = {}
 
 
 def defer_jobs() -> None:
@@ -61,8 +82,14 @@ def start_jobs() -> None:
 
     Call this in each worker after the fork. Jobs that the process declares later start immediately.
     Calling it again has no effect.
+
+    In a process pool's worker, this also starts the jobs and consumers of the modules that its
+    tasks import, whether it is called before or after the import.
     """
-    global _deferred
+    global _deferred, _start_jobs_called_by
+    _start_jobs_called_by = os.getpid()
+    while _skipped:
+        _skipped.pop(0).start()
     deferred, _deferred = _deferred, None
     if deferred is not None:
         deferred.has_started[0] = 1
@@ -79,10 +106,31 @@ def start_or_defer(dispatcher: Dispatcher) -> None:
     frameworks.call_before_reloading(_stop_without_waiting)
     if _deferred is None and frameworks.call_in_workers(start_jobs):
         defer_jobs()
-    if _deferred is None:
-        dispatcher.start()
-    else:
+
+    if _deferred is not None:
         _deferred.add(dispatcher)
+    elif _start_jobs_called_by == os.getpid():
+        dispatcher.start()
+    elif frameworks.is_pool_import():
+        _warn_once(SKIPPED_WARNING, dispatcher)
+        _skipped.append(dispatcher)
+    else:
+        if frameworks.is_child_starting():
+            _warn_once(REIMPORTED_WARNING, dispatcher)
+        dispatcher.start()
+
+
+def declare_again(dispatcher: Dispatcher) -> None:
+    """Starts a job that was skipped during an import, if a task now declares it explicitly."""
+    if dispatcher in _skipped:
+        _skipped.remove(dispatcher)
+        start_or_defer(dispatcher)
+
+
+def _warn_once(text: str, dispatcher: Dispatcher) -> None:
+    if _warned_by.get(text) != os.getpid():
+        _warned_by[text] = os.getpid()
+        LOG.warning("%s: name=%r", text, dispatcher.name)
 
 
 def _stop_without_waiting() -> None:
