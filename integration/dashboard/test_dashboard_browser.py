@@ -421,6 +421,23 @@ def test_dead_letters_are_requeued_at_once_and_discarded_after_a_confirmation(
         shows(page, "queues", "", f"{PROCESS}3 at a time", "^0", "^1$", "^0$", "^0$", "^Pause$")
 
 
+def test_a_failing_queue_groups_equal_errors(one_node: LocalCluster, open_page: Open) -> None:
+    with one_node.client() as client:
+        texts = client.namespace("sms/").queue("texts", max_attempts=3, retry_delay_s=0)
+        ids = [texts.put(str(number)) for number in range(8)]
+        while message := texts.take(0):
+            message.fail("HTTP 400" if message.id == ids[3] else "HTTP 503")
+        page = open_page(one_node.etcd_endpoints[0], "jobs?prefix=sms/")
+        page.get_by_role("link", name="has 8 dead letters").click()
+        failures = page.locator(".failure:visible")
+        api.expect(failures).to_have_count(2)
+        api.expect(failures).to_contain_text(["503 3 times, last in attempt 3", "400 3 times"])
+        page.get_by_text("6 more with the same error").click()
+        page.get_by_role("link", name=f"ID {ids[-1]}").click()
+        api.expect(failures).to_contain_text(["503 attempt 3", "503 attempt 2", "503 attempt 1"])
+        client.delete("sms/", prefix=True)
+
+
 @pytest.mark.parametrize("width", [1280, 390])
 def test_a_queue_is_paused_and_its_messages_are_found_retried_and_cancelled(
     one_node: LocalCluster, open_page: Open, width: int
