@@ -1,16 +1,18 @@
-"""The asyncio example of the queues guide, against an HTTP API that limits and refuses calls."""
+"""The examples of the queues guide that call an HTTP API and avoid duplicate messages."""
 
 import asyncio
 import os
 import sys
 from collections import Counter
+from typing import Any
 
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from integration import ROOT
+from integration.documentation.test_guides import blocks
 from integration.support.opened_folders import Programs
-from metastore import Client
+from metastore import Client, DoNotRetry
 
 
 class Api:
@@ -51,3 +53,29 @@ def test_the_example_limits_retries_gives_up_and_cancels(programs: Programs) -> 
     ]
     assert api.calls == {"ann": 1, "bob": 2, "eve": 1, "joe": 1, "kim": 1, "nobody": 1}
     assert api.taken_count == 3
+
+
+def test_the_recipe_sends_an_item_again_only_when_its_message_is_gone(programs: Programs) -> None:
+    def send_all() -> None:
+        for item in ("done", "dead", "delayed", "taken", "ready"):
+            names["put_unless_queued"](item)
+
+    def ready() -> list[str]:
+        return [message.text for message in queue.messages("ready")]
+
+    store = programs.open()
+    queue = store.queue("parcels", retry_delay_s=900)
+    (recipe,) = (text for _, text in blocks("queues.md", "python") if "put_unless_queued" in text)
+    names: dict[str, Any] = {"store": store}
+    exec(recipe, names)
+
+    send_all()
+    queue.take().done()
+    queue.take().fail(DoNotRetry())
+    queue.take().fail("HTTP 503")
+    with queue.take():
+        send_all()
+        assert ready() == ["ready", "done"]
+        queue.purge()
+        send_all()
+        assert ready() == ["done", "delayed", "ready"]
