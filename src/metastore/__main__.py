@@ -1,6 +1,19 @@
-"""Runs `python -m metastore`, which is equivalent to the `metastore` command."""
+"""The entry point of the `metastore` command and of `python -m metastore`."""
 
-from metastore.cli.main import main
+import os
+import signal
+
+
+def main() -> None:
+    if os.getpid() == 1:
+        # The kernel drops a SIGTERM for a container's first process unless it has a handler. This
+        # handler imitates the default action until a command such as `serve` installs its own.
+        signal.signal(signal.SIGTERM, lambda number, _frame: os._exit(128 + number))
+    # Imported after the handler is installed, because imports take most of the start time.
+    from metastore.cli.main import main as run_command
+
+    run_command()
+
 
 if __name__ == "__main__":
     main()
