@@ -5,9 +5,8 @@ name: metastore
 
 x-image: &image
   image: metastore
-  build:
-    context: ..
-    dockerfile: deploy/Containerfile
+  # An image with this name in a public registry could be anyone's.
+  pull_policy: never
 
 x-node: &node
   <<: *image
@@ -22,6 +21,7 @@ x-node: &node
   depends_on:
     secret: {condition: service_completed_successfully}
   restart: on-failure
+  stop_grace_period: 30s
   healthcheck:
     test: [CMD, metastore, ready]
     interval: 10s
@@ -34,6 +34,10 @@ services:
   # Creates the secret on the first start. Keeping it in a volume makes the image's user its owner.
   secret:
     <<: *image
+    # Only this service builds the image, because concurrent builds of one tag can fail.
+    build:
+      context: ..
+      dockerfile: deploy/Containerfile
     entrypoint: [sh, -c, "test -e /etc/metastore/secret || metastore secret create /etc/metastore/secret"]
     volumes: ["secret:/etc/metastore"]
   node1:

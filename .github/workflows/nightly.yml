@@ -23,6 +23,19 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run --long
 
+  compose:
+    name: The guide's Docker Compose commands
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+      - run: docker compose --file deploy/compose.yaml up --build --detach --wait
+      - run: docker compose --file deploy/compose.yaml exec node1 metastore status
+      - run: docker compose --file deploy/compose.yaml exec node1 metastore token create web --write web/
+      - run: docker compose --file deploy/compose.yaml down
+      - if: failure()
+        run: docker compose --file deploy/compose.yaml logs
+
   audit:
     name: Known vulnerabilities of the dependencies
     runs-on: ubuntu-latest

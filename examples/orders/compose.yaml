@@ -7,6 +7,7 @@ x-application: &application
     dockerfile: examples/orders/Containerfile
   init: true  # reaps nodes that have exited
   restart: unless-stopped
+  stop_grace_period: 30s
   volumes:
     - store:/app/data
 

@@ -5,9 +5,11 @@ engine.
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
+import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -18,6 +20,7 @@ import kubernetes_validate
 import pytest
 import yaml
 
+from integration.support import shared_volumes
 from integration.support.containers import ROOT, Container, Image, build, instructions
 from integration.support.hardware import machines
 from integration.support.hardware.machines import Machine
@@ -66,6 +69,55 @@ def test_the_compose_file_follows_its_schema() -> None:
     check = [sys.executable, "-m", "check_jsonschema", "--builtin-schema", "vendor.compose-spec"]
     done = subprocess.run([*check, str(COMPOSE)], capture_output=True, text=True)
     assert done.returncode == 0, done.stdout
+
+
+def test_one_service_builds_the_image_and_none_pulls_it() -> None:
+    services = yaml.safe_load(COMPOSE.read_text())["services"]
+    assert [name for name, service in services.items() if "build" in service] == ["secret"]
+    assert {service.get("pull_policy") for service in services.values()} == {"never"}
+
+
+@pytest.mark.parametrize("folder", ["deploy", "examples/orders"])
+def test_long_running_services_get_time_to_stop(folder: str) -> None:
+    services = yaml.safe_load((ROOT / folder / "compose.yaml").read_text())["services"]
+    long_running = [service for service in services.values() if "restart" in service]
+    assert {service.get("stop_grace_period") for service in long_running} == {"30s"}
+
+
+def test_the_nightly_workflow_runs_the_compose_commands_of_the_page() -> None:
+    workflow = yaml.safe_load((ROOT / ".github" / "workflows" / "nightly.yml").read_text())
+    commands = [step["run"] for step in workflow["jobs"]["compose"]["steps"] if "run" in step]
+    documented = re.findall("^docker compose .*", PAGE.read_text("utf-8"), re.MULTILINE)
+    assert documented
+    assert commands[: len(documented)] == documented
+
+
+def test_as_pid_1_the_command_exits_on_a_sigterm_during_its_imports() -> None:
+    if reason := shared_volumes.why_not():
+        pytest.skip(reason)
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
+    program = f"""
+import pkgutil, signal, sys
+
+def terminate_during_import(event, arguments):
+    if event == "import" and arguments[0] == "click":
+        signal.raise_signal(signal.SIGTERM)
+
+sys.addaudithook(terminate_during_import)
+pkgutil.resolve_name({project["scripts"]["metastore"]!r})()
+"""
+    command = ["unshare", "--pid", "--fork", sys.executable, "-c", program, "serve", "--help"]
+    assert subprocess.run(command).returncode == 128 + signal.SIGTERM
+
+
+@pytest.mark.long
+def test_another_user_can_enter_the_directory_of_the_secret_but_not_the_data(image: Image) -> None:
+    def can_enter(path: str) -> bool:
+        command = ["test", "-x", image.text(path)]
+        return subprocess.run(command, user=1234, group=1234, extra_groups=[]).returncode == 0
+
+    assert can_enter("/etc/metastore")
+    assert not can_enter("/var/lib/metastore")
 
 
 def test_the_manifests_follow_the_schemas_of_kubernetes() -> None:
