@@ -302,9 +302,9 @@ def _check_version(draft: Draft, member: MemberRecord) -> None:
 def _check_bootstrap(membership: Membership, node_id: int, bootstrap: BootstrapId) -> None:
     """Refuses a node whose log comes from another bootstrap of the cluster.
 
-    The bootstrap is checked before the data directory. If the node belongs to another cluster of
-    the same name, the member list of this cluster says nothing about the node's data. But `recover`
-    gives the cluster a new bootstrap, too. The members that it removes must stop."""
+    The bootstrap is checked first. If the node belongs to another cluster of the same name, this
+    cluster's member list says nothing about the node's data or its removal. But `recover` gives the
+    cluster a new bootstrap, too. The members that it removes must stop."""
     is_removed = node_id in membership.removed
     fits = membership.bootstrap.fits(bootstrap)
     if not fits and membership.recovered_from:
@@ -313,7 +313,7 @@ def _check_bootstrap(membership: Membership, node_id: int, bootstrap: BootstrapI
             raise ChangeDenied(Reason.REMOVED.message, Reason.REMOVED, *last_entry)
         if is_removed:  # the removal predates an earlier recovery, so the logs cannot be compared
             raise ChangeDenied(Reason.REMOVED.message, Reason.REMOVED, 0, 0)
-    if not is_removed and not fits:
+    if not fits:
         raise denied(
             Reason.OTHER_BOOTSTRAP,
             "it was first started without the other members, or with a "

@@ -5,7 +5,7 @@ import pytest
 from msgspec.structs import replace
 
 from metastore.node.member_record import Membership, first_membership
-from metastore.node.tests.membership.member_plans import planned, refusal
+from metastore.node.tests.membership.member_plans import REMOVED_5, planned, refusal
 from metastore.node.tests.membership.member_records import (
     bootstrapped,
     directory,
@@ -82,12 +82,19 @@ def test_a_log_of_another_bootstrap_is_refused_with_the_command_that_repairs_it(
     )
 
 
-def test_a_refusal_names_the_removal_first_then_another_bootstrap_then_lost_data() -> None:
-    cluster = three()
-    cluster = cluster.changed(cluster.configuration, removed=[4], index=cluster.index + 1)
-    assert refusal(cluster, join(4, bootstrap=cluster.bootstrap)).startswith(Reason.REMOVED.message)
-    stranger = join(2, bootstrap=BootstrapId(5, 6), directory_id=directory(2) + 1)
-    assert refusal(cluster, stranger).startswith(Reason.OTHER_BOOTSTRAP.message)
-    # `recover` gives the cluster another bootstrap. The members that it removes must learn of it.
-    given_up = join(4, bootstrap=BootstrapId(5, 6), directory_id=directory(4))
-    assert refusal(cluster, given_up).startswith(Reason.REMOVED.message)
+def test_a_removed_member_is_told_of_its_removal() -> None:
+    request = join(5, bootstrap=REMOVED_5.bootstrap)
+    assert refusal(REMOVED_5, request).startswith(Reason.REMOVED.message)
+
+
+@pytest.mark.parametrize("node_id", [2, 5], ids=["listed", "removed"])
+def test_a_node_of_another_cluster_is_not_judged_by_this_member_list(node_id: int) -> None:
+    request = join(node_id, bootstrap=BootstrapId(5, 6), directory_id=directory(node_id) + 1)
+    assert refusal(REMOVED_5, request).startswith(Reason.OTHER_BOOTSTRAP.message)
+
+
+@pytest.mark.parametrize("origin", [8, 7], ids=["last recovery", "earlier recovery"])
+def test_a_member_that_a_recovery_removed_is_told_of_its_removal(origin: int) -> None:
+    recovered = replace(REMOVED_5, recovered_from=(8, 100, 3))
+    request = join(5, bootstrap=BootstrapId(origin, 6))
+    assert refusal(recovered, request).startswith(Reason.REMOVED.message)
