@@ -7,14 +7,13 @@ an incomplete file. This module starts no processes.
 """
 
 import json
-import os
 import secrets
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from metastore.base import file_locks
-from metastore.base.private_files import keep_mode
+from metastore.base.atomic_files import atomic_write
 from metastore.base.trusted_paths import open_path, read_bytes
 from metastore.transport.addresses import NodeAddress, parse_node_address
 from metastore.transport.free_ports import HOST, PORTS_PER_NODE, bind_error_or_none
@@ -136,19 +135,15 @@ def read(directory: Path) -> ClusterLayout | None:
 
 
 def write(directory: Path, layout: ClusterLayout) -> None:
-    path = directory / "cluster.json"
-    temporary = path.with_name(f".cluster.json.{os.getpid()}")
+    """Replaces cluster.json atomically and durably. Raises OSError."""
     document = asdict(layout)
     for node in document["nodes"]:
         if not node["etcd"]:
             del node["etcd"]
     if not layout.secret_file:
         del document["secret_file"]
-    with open(temporary, "w", opener=open_path) as file:
-        keep_mode(file.fileno(), path)
-        json.dump(document, file, indent=2)
-        file.write("\n")
-    temporary.rename(path)
+    with atomic_write(directory / "cluster.json") as file:
+        file.write(f"{json.dumps(document, indent=2)}\n".encode())
 
 
 def update(directory: Path, pids: Mapping[int, int], removed_id: int = 0) -> ClusterLayout:

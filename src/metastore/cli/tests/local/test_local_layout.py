@@ -1,6 +1,7 @@
 """The layout of a local cluster: ports, folders, cluster.json, and folders of existing clusters."""
 
 import json
+import os
 import socket
 from collections.abc import Callable
 from pathlib import Path
@@ -8,6 +9,7 @@ from pathlib import Path
 import pytest
 from click.testing import Result
 
+from metastore.base import system
 from metastore.cli.local import folders, layout
 from metastore.cli.local.layout import LayoutFailed
 from metastore.testing.ports import PORT_LOW
@@ -29,7 +31,21 @@ def test_cluster_json_contains_the_documented_fields(tmp_path: Path) -> None:
     assert node.keys() >= {"node_id", "pid", "address", "status", "log", "data_dir"}
     host, port = node["address"].split(":")
     assert (host, node["status"]) == ("127.0.0.1", f"tcp://127.0.0.1:{int(port) + 2}")
-    assert not list(tmp_path.glob(".cluster.json*")), "the temporary file was left behind"
+    assert os.listdir(tmp_path) == ["cluster.json"]
+
+
+def test_cluster_json_is_synced_before_its_rename_and_its_directory_afterwards(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "cluster.json"
+    syncs = []
+
+    def record_sync(descriptor: int) -> None:
+        syncs.append((os.fstat(descriptor).st_ino, path.exists()))
+
+    monkeypatch.setattr(system, "sync_file", record_sync)
+    folders.prepare(tmp_path, 1, "memory", None)
+    assert syncs == [(path.stat().st_ino, False), (tmp_path.stat().st_ino, True)]
 
 
 def test_ports_stay_below_those_of_tests_and_of_outgoing_connections() -> None:
