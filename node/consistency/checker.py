@@ -5,6 +5,10 @@ computes the digest of its state as of the same entry. Each node then sends its 
 leader. This message may be lost, so a replica that does not report is not judged. The leader also
 proposes the results through the log, repeatedly until the state contains them. The leader treats
 itself like any other replica.
+
+A replica skips a ComputeDigest while it starts or computes an earlier digest, and sends CaughtUp
+afterwards. For a waiting client, the leader repeats the comparison once every running replica has
+sent either its digest or CaughtUp, because a busy replica would skip the repetition.
 """
 
 import math
@@ -83,7 +87,7 @@ class ConsistencyChecker:
         self._proposed_tick = 0  # tick of the last ComputeDigest that this node proposed
         self._comparison: ReplicaComparison | None = None  # the latest comparison; leader only
         self._is_settled = True  # True if `_comparison` needs no more replies
-        self._was_skipped = False  # True if a restarted replica may have skipped `_comparison`
+        self._skipped_by: set[int] = set()  # replicas that may have skipped `_comparison`
         self._own_digest_ticks: int | None = None  # how long this node's own digest took
         self._is_requested = False
         self._waiters: list[Waiter] = []  # clients that wait for the current comparison
@@ -158,6 +162,8 @@ class ConsistencyChecker:
     def on_digest(self, digest: Digest) -> None:
         """Sends a digest of this node's own state to the leader."""
         self._counts["digests"] += 1
+        if self._store.has_skipped_check:
+            self._send_to_leader(CaughtUp(wants_check=False))
         applied = digest.applied
         if applied.term != self._core.term:
             return  # an earlier leader proposed this ComputeDigest
@@ -186,7 +192,8 @@ class ConsistencyChecker:
             if comparison is not None and not comparison.has_all([sender]):
                 # The sender may have skipped this ComputeDigest, so clients get a new comparison.
                 self._next_waiters += self._waiters
-                self._waiters, self._was_skipped = [], True
+                self._waiters = []
+                self._skipped_by.add(sender)
             return
         answer = ReplicaDigest(message.format, message.value)
         if (
@@ -199,10 +206,7 @@ class ConsistencyChecker:
     def _is_due(self) -> bool:
         comparison = self._comparison
         if not self._is_settled and comparison is not None:
-            # A new request does not wait for replicas that are down, unless their answers must
-            # decide the current comparison.
-            is_busy = comparison.is_split or not comparison.has_all(self._members.presence.alive())
-            return bool(self._next_waiters) and (self._was_skipped or not is_busy)
+            return bool(self._next_waiters) and self._may_replace(comparison)
         if self._next_waiters:
             return True
         elapsed_ticks = self._tick - max(self._last_digest_tick, self._proposed_tick)
@@ -212,13 +216,22 @@ class ConsistencyChecker:
             return True
         return 0 < self._interval_ticks <= elapsed_ticks
 
+    def _may_replace(self, comparison: ReplicaComparison) -> bool:
+        """Returns whether a client's request may replace the unsettled comparison."""
+        # A request does not wait for replicas that are down, unless their digests must decide the
+        # comparison. If a replica has skipped it, the next comparison can decide instead.
+        if comparison.is_split and not self._skipped_by:
+            return False
+        return comparison.has_all(self._members.presence.alive() - self._skipped_by)
+
     def _begin(self) -> None:
         if not self._proposals.propose([ComputeDigest()]):
             return
         core = self._core
         replicas, voters = replicas_of(self._members.membership)
         self._comparison = ReplicaComparison(core.last_index, core.term, replicas, voters)
-        self._is_settled = self._was_skipped = self._is_requested = False
+        self._is_settled = self._is_requested = False
+        self._skipped_by = set()
         self._proposed_tick, self._own_digest_ticks = self._tick, None
         self._quarantined_once = set()
         self._waiters, self._next_waiters = self._next_waiters, []

@@ -1,11 +1,14 @@
 """Comparisons of the replicas: when the leader starts one, and what the results cause."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from threading import Event
 
 import pytest
 from msgspec.structs import replace
 
 from metastore.base.decoding import unpack
+from metastore.engines.snapshots import digests
+from metastore.engines.snapshots.background import BackgroundWork
 from metastore.engines.snapshots.digests import UNREADABLE
 from metastore.node.codec import CaughtUp, DigestReport
 from metastore.node.consistency.checker import REQUESTED_INTERVAL_MS, TIMEOUT_MS, WAITING_MAX
@@ -498,6 +501,53 @@ def test_a_client_does_not_wait_for_a_node_that_has_skipped_the_check(one: Check
         one.hears(peer, report)
     one.tick()
     assert one.rows() == [(1, "agrees"), (2, "agrees"), (3, "agrees")]
+
+
+@pytest.fixture
+def digests_may_finish(monkeypatch: pytest.MonkeyPatch) -> Iterator[Event]:
+    """Keeps every digest running until the event is set."""
+    event = Event()
+    monkeypatch.setattr(digests, "PARTS_AT_ONCE", 1)
+    monkeypatch.setattr(BackgroundWork, "pause", lambda self, seconds: event.wait())
+    yield event
+    event.set()
+
+
+def test_a_skipped_check_is_repeated_only_after_the_other_replicas_have_finished_it(
+    one: Checked, digests_may_finish: Event
+) -> None:
+    one.hear(2, 3)
+    one.checking.request((CLIENT, 1))
+    one.tick()
+    skipped = one.node.core.last_index
+    one.hears(3, CaughtUp(wants_check=False))
+    one.tick()
+    assert one.node.core.last_index == skipped, "busy replicas would ignore a second check"
+    digests_may_finish.set()
+    one.hears(2, one.agreeing(one.own()))
+    one.tick()
+    report = one.agreeing(one.own())
+    for peer in (2, 3):
+        one.hears(peer, report)
+    one.tick()
+    assert one.rows() == [(1, "agrees"), (2, "agrees"), (3, "agrees")]
+
+
+def test_a_follower_that_was_too_busy_for_a_check_tells_the_leader_when_it_is_done(
+    follower: Checked, digests_may_finish: Event
+) -> None:
+    follower.tick()
+    follower.reported.clear()
+    follow(follower, CHECK)
+    follow(follower, CHECK)
+    digests_may_finish.set()
+    follower.own()
+    assert (2, CaughtUp(wants_check=False)) in follower.reported
+
+    follower.reported.clear()
+    follow(follower, CHECK)
+    follower.own()
+    assert [type(message) for _, message in follower.reported] == [DigestReport]
 
 
 def test_a_client_does_not_wait_for_a_periodic_check_that_a_node_has_skipped(one: Checked) -> None:
