@@ -7,6 +7,7 @@ so that no test or harness has to register its processes.
 
 import os
 import shlex
+import signal
 import subprocess
 import weakref
 from collections.abc import Generator, Iterator
@@ -92,6 +93,18 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, Any]:
         sections = [(title, _tail(output)) for title, output in _outputs(item) if output.strip()]
         report.sections += sections[-SECTIONS_MAX:]
     return report
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_testnodedown(node: Any, error: object) -> None:
+    """Reports the signal that killed a worker, which pytest-xdist does not show."""
+    if not error:
+        return
+    with suppress(subprocess.TimeoutExpired):
+        code = node.gateway._io.popen.wait(timeout=5)  # execnet has no public access to the process
+        if code < 0:
+            line = f"[{node.gateway.id}] killed by signal {-code} ({signal.strsignal(-code)})"
+            node.config.pluginmanager.get_plugin("terminalreporter").write_line(line, red=True)
 
 
 def _outputs(item: pytest.Item) -> Iterator[tuple[str, str | bytes]]:

@@ -27,11 +27,21 @@ def test_failing(tmp_path):
 """
 
 
-def test_a_failure_shows_the_stderr_of_children_and_the_logs_of_nodes(tmp_path: Path) -> None:
-    (tmp_path / "test_children.py").write_text(FAILING_TEST)
+def report_of(folder: Path, tests: str, *options: str) -> str:
+    (folder / "test_children.py").write_text(tests)
     plugins = ["-p", "integration.support.failure_reports", "-p", "no:cacheprovider"]
-    command = [sys.executable, "-m", "pytest", *plugins, str(tmp_path / "test_children.py")]
-    report = subprocess.run(command, cwd=ROOT, capture_output=True, text=True).stdout
+    command = [sys.executable, "-m", "pytest", *plugins, *options, str(folder / "test_children.py")]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True).stdout
+
+
+def test_a_failure_shows_the_stderr_of_children_and_the_logs_of_nodes(tmp_path: Path) -> None:
+    report = report_of(tmp_path, FAILING_TEST)
     assert "1 failed, 1 passed" in report
     assert {"COLLECTED", "PIPED", "REDIRECTED", "LOGGED"} <= set(report.split())
     assert "UNRELATED" not in report
+
+
+def test_the_signal_that_killed_a_worker_is_shown(tmp_path: Path) -> None:
+    tests = "import signal\ndef test_killed(): signal.raise_signal(signal.SIGTERM)"
+    report = report_of(tmp_path, tests, "-n", "1", "--max-worker-restart", "0")
+    assert "[gw0] killed by signal 15" in report
