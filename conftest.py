@@ -14,7 +14,7 @@ from metastore.base import system
 # Removed from the environment, because some tests start a pytest of their own.
 EXPECTED_SKIPS = os.environ.pop("METASTORE_EXPECTED_SKIPS", "")
 HAS_ROCKSDB = find_spec("rocksdict") is not None
-pytest_plugins = ["integration.support.failure_reports"]
+pytest_plugins = ["integration.support.failure_reports", "integration.support.stale_pids"]
 collect_ignore = [
     "src/metastore/engines",  # this and the next two are links to folders at the top
     "src/metastore/node",

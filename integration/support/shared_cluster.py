@@ -21,6 +21,7 @@ from typing import Any
 from xprocess import ProcessStarter, XProcess
 
 from integration import ROOT
+from integration.support.stale_pids import LAUNCHER, data_directory, remove_stale_pid_file
 from metastore import ALL_KEYS, Client, ops
 from metastore.cli.local import layout, processes, status
 from metastore.testing.waiting import eventually
@@ -92,16 +93,11 @@ class ClusterStarter(ProcessStarter):
 
     @property
     def args(self) -> list[str]:
-        launcher = str(ROOT / "scripts" / "launch_local_cluster.py")
         folder = str(data_directory(self.control_dir))
-        return [sys.executable, launcher, "--engine", self.engine, "--data-dir", folder]
+        return [sys.executable, str(LAUNCHER), "--engine", self.engine, "--data-dir", folder]
 
     def startup_check(self) -> bool:
         return SharedCluster(data_directory(self.control_dir)).has_leader()
-
-
-def data_directory(control_directory: Any) -> Path:
-    return Path(str(control_directory)) / "cluster"
 
 
 @contextmanager
@@ -109,7 +105,9 @@ def taken(xprocess: XProcess, engine: str) -> Iterator[SharedCluster]:
     """Gives one test exclusive use of the empty cluster. Other tests, also in other processes, wait
     until the block ends.
     """
-    control_directory = Path(str(xprocess.getinfo(NAME.format(engine=engine)).controldir))
+    # `xprocess.getinfo` would read the pid file while the holder of the lock replaces it.
+    control_directory = Path(xprocess.rootdir, NAME.format(engine=engine))
+    control_directory.mkdir(exist_ok=True)
     with (control_directory / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         cluster = _running(xprocess, engine, control_directory)
@@ -123,12 +121,14 @@ def _running(xprocess: XProcess, engine: str, control_directory: Path) -> Shared
     stamp = control_directory / "code"
     code = _product_code()
     is_same = stamp.exists() and stamp.read_text() == code
+    remove_stale_pid_file(control_directory)
     xprocess.ensure(name, starter, restart=not is_same)
     stamp.write_text(code)
     cluster = SharedCluster(data_directory(control_directory))
     try:
         cluster.wait_for_leader()
     except TimeoutError:
+        remove_stale_pid_file(control_directory)
         xprocess.ensure(name, starter, restart=True)
         cluster = SharedCluster(data_directory(control_directory))
     return cluster

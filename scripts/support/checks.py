@@ -86,7 +86,7 @@ def tests(marks: str, *arguments: str) -> Step:
 
 def end_shared_cluster() -> None:
     """Ends the processes that tests keep running for the next run (pytest-xprocess)."""
-    command = _module("pytest", "--xkill", "--noconftest")
+    command = _module("pytest", "--xkill", "--noconftest", "-p", "integration.support.stale_pids")
     subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
 
 
