@@ -6,8 +6,9 @@
     python3 scripts/launch_local_cluster.py --stop [--data-dir DIR]
     python3 scripts/launch_local_cluster.py --start NODE_ID [--data-dir DIR]
 
-Requires only Python 3.11 with venv. The script creates the .venv environment, and then runs
-`metastore local` with the same options. See `.venv/bin/metastore local --help` for details.
+Requires only Python 3.11 with venv. The script creates an environment in .venv, or in build/venv if
+you have your own .venv. It then runs that environment's `metastore local` with the same options.
+Add --help to that command for details.
 """
 
 import sys

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Installs the test dependencies into .venv, and runs the static checks and the tests.
+"""Installs the test dependencies into a virtual environment, and runs the checks and the tests.
 
     python3 scripts/run_tests.py           static checks, in-process tests, a few simulator seeds
                                            and smoke tests with real processes; about 4 minutes

@@ -1,9 +1,12 @@
-"""Creates or updates the virtual environment of the scripts in .venv, and runs the script there.
+"""Creates or updates the virtual environment of the scripts, and runs the script there.
+
+The scripts never change an environment that they did not create. They mark theirs with a stamp
+file. It is in .venv, or in build/venv if .venv belongs to the user.
 
 Every script that needs packages of the project calls `enter()` before it imports one of them. This
 module may import only the standard library, and it requires only Python 3.11 with venv. If the
-variable METASTORE_PYTHON contains the path of an interpreter, the script runs there, and .venv is
-not used. This interpreter must be able to import the project.
+variable METASTORE_PYTHON contains the path of an interpreter, the script runs there, and nothing is
+installed. This interpreter must be able to import the project.
 """
 
 import sys
@@ -22,6 +25,7 @@ import hashlib
 import json
 import os
 import re
+import shutil
 import subprocess
 import time
 import tomllib
@@ -31,7 +35,8 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
-VENV = ROOT / ".venv"
+FOLDERS = (".venv", "build/venv")  # in order of preference
+STAMP = "metastore-stamp.json"
 LOCK = "requirements-dev.txt"  # the exact versions of the dependency group "dev"
 OVERRIDE = "METASTORE_PYTHON"
 _ENTERED = "METASTORE_PYTHON_ENTERED"  # set if the interpreter of METASTORE_PYTHON already runs
@@ -68,45 +73,83 @@ def _chosen_interpreter(extras: Sequence[str]) -> Path | None:
             raise PreparationFailed(f"{OVERRIDE}={override} is no executable; unset or correct it")
         os.environ[_ENTERED] = override
         return Path(override)
-    prepare(extras)
-    return None if Path(sys.prefix).resolve() == VENV.resolve() else VENV / "bin" / "python"
+    folder = _chosen_folder()
+    if Path(sys.prefix).resolve() == folder.resolve() and _is_current(folder, extras):
+        return None
+    return prepare(extras) / "bin" / "python"
 
 
-def prepare(extras: Sequence[str]) -> None:
-    """Creates or updates .venv. If .venv is up to date, only reads the stamp file and compares it
-    with the project."""
-    if _is_current(extras):
-        return
-    with _locked():
-        if _is_current(extras):  # another process updated .venv during the wait
-            return
-        stamp = _read_stamp()
-        fresh = stamp.get("base") != _base()
-        all_extras = sorted(set(extras) | set(() if fresh else stamp.get("extras", ())))
-        started = time.monotonic()
-        _print_progress("Preparing .venv (installs the packages) ... ")
-        try:
-            if fresh:  # otherwise the stamp stays, so that a failure leaves .venv usable
-                _stamp_path().unlink(missing_ok=True)
-                _create()
-            _install(all_extras)
-            _write_stamp(all_extras)
-        except PreparationFailed:
-            _print_progress("failed\n")
-            raise
-        _print_progress(f"done in {time.monotonic() - started:.0f} s\n")
+def prepare(extras: Sequence[str]) -> Path:
+    """Creates or updates the environment if necessary, and returns its folder. Raises
+    PreparationFailed."""
+    folder = _chosen_folder()
+    if not _is_current(folder, extras):
+        with _locked():
+            if not _is_current(folder, extras):  # another process may have updated it meanwhile
+                _update(folder, extras)
+    return folder
 
 
-def _create() -> None:
+def _chosen_folder() -> Path:
+    for name in FOLDERS:
+        if _may_change(ROOT / name):
+            return ROOT / name
+    raise PreparationFailed(
+        f"{' and '.join(FOLDERS)} exist, but these scripts did not create them; move one of them "
+        f"away, or set {OVERRIDE} to an interpreter that can import the project"
+    )
+
+
+def _may_change(folder: Path) -> bool:
+    """Returns whether the folder is missing, is empty, or was created by the scripts."""
+    if folder.is_symlink():  # a stamp behind the link may belong to another checkout
+        return False
+    try:
+        names = os.listdir(folder)
+    except FileNotFoundError:
+        return True
+    except (NotADirectoryError, PermissionError):
+        return False
+    return not names or STAMP in names
+
+
+def _update(folder: Path, extras: Sequence[str]) -> None:
+    started = time.monotonic()
+    _print_progress(f"Preparing {folder.relative_to(ROOT)} (installs the packages) ... ")
+    try:
+        if not _is_usable(folder):
+            _create(folder)
+        all_extras = sorted({*extras, *_read_stamp(folder).get("extras", ())})
+        _install(folder, all_extras)
+    except PreparationFailed:
+        _print_progress("failed\n")
+        raise
+    stamp = {"base": _base(folder), "dependencies": _dependencies(), "extras": all_extras}
+    _write_stamp(folder, stamp)
+    _print_progress(f"done in {time.monotonic() - started:.0f} s\n")
+
+
+def _create(folder: Path) -> None:
+    """Creates an environment without packages. The stamp is the first file and is never deleted, so
+    that the next run recognizes the folder after an interruption."""
+    python = os.path.realpath(sys.executable)  # sys.executable can be a link inside the folder
+    folder.mkdir(exist_ok=True)
+    (folder / STAMP).touch()
+    _write_stamp(folder, {})
+    for path in folder.iterdir():
+        if path.is_dir() and not path.is_symlink():
+            shutil.rmtree(path)
+        elif path.name != STAMP:
+            path.unlink()
     _run(
-        [sys.executable, "-m", "venv", "--clear", str(VENV)],
+        [python, "-m", "venv", str(folder)],
         "the virtual environment could not be made",
         "Python needs its venv module (on Debian and Ubuntu: apt install python3-venv)",
     )
 
 
-def _install(extras: Sequence[str]) -> None:
-    pip = [str(VENV / "bin" / "python"), "-m", "pip", "--disable-pip-version-check", "install"]
+def _install(folder: Path, extras: Sequence[str]) -> None:
+    pip = [str(folder / "bin" / "python"), "-m", "pip", "--disable-pip-version-check", "install"]
     advice = "check the network or the package index that pip is configured for, and run this again"
     if "dev" in extras:
         _run([*pip, "-q", "--no-deps", "-r", LOCK], "pip could not install the tools", advice)
@@ -133,22 +176,32 @@ def _run(command: Sequence[str], problem: str, advice: str) -> None:
         raise PreparationFailed(f"{problem}:\n{tail}\n{advice}")
 
 
-def _is_current(extras: Sequence[str]) -> bool:
-    stamp = _read_stamp()
+def _is_current(folder: Path, extras: Sequence[str]) -> bool:
+    stamp = _read_stamp(folder)
     installed = set(stamp.get("extras", ()))
     if "dev" in installed:
         installed.add("test")  # the group "dev" includes it
     return (
-        stamp.get("base") == _base()
+        _is_usable(folder)
         and stamp.get("dependencies") == _dependencies()
         and set(extras) <= installed
     )
 
 
-def _base() -> str:
-    """Returns the path of the checkout and the version of Python. If either changes, a new
-    environment is necessary."""
-    return f"{ROOT} {sys.version_info.major}.{sys.version_info.minor}"
+def _is_usable(folder: Path) -> bool:
+    """Returns whether the environment works without a rebuild. The Python that runs this script
+    does not matter, because a rebuild would break a cluster that runs from the environment."""
+    has_interpreter = os.access(folder / "bin" / "python", os.X_OK)
+    return has_interpreter and _read_stamp(folder).get("base") == _base(folder)
+
+
+def _base(folder: Path) -> str:
+    """Returns what the installed packages are tied to: the path of the checkout, and the version of
+    the environment's interpreter, which a system upgrade can change."""
+    program = "import sys; print(*sys.version_info[:2], sep='.')"
+    command = [str(folder / "bin" / "python"), "-I", "-S", "-c", program]
+    version = subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+    return f"{ROOT} {version}"
 
 
 def _dependencies() -> str:
@@ -156,33 +209,24 @@ def _dependencies() -> str:
     return hashlib.sha256(contents).hexdigest()
 
 
-def _stamp_path() -> Path:
-    return VENV / "metastore-stamp.json"
-
-
-def _read_stamp() -> dict[str, Any]:
+def _read_stamp(folder: Path) -> dict[str, Any]:
     try:
-        stamp = json.loads(_stamp_path().read_text())
+        stamp = json.loads((folder / STAMP).read_text())
     except (OSError, ValueError):
         return {}
     return stamp if isinstance(stamp, dict) else {}
 
 
-def _write_stamp(extras: Sequence[str]) -> None:
-    stamp = {
-        "base": _base(),
-        "dependencies": _dependencies(),
-        "extras": list(extras),
-    }
-    temporary = _stamp_path().with_suffix(".new")
+def _write_stamp(folder: Path, stamp: dict[str, Any]) -> None:
+    temporary = folder / f"{STAMP}.new"
     temporary.write_text(json.dumps(stamp))
-    temporary.rename(_stamp_path())
+    temporary.rename(folder / STAMP)
 
 
 @contextmanager
 def _locked() -> Iterator[None]:
-    """Lets only one process at a time prepare .venv. The lock file is in another folder, because
-    `venv --clear` deletes the contents of .venv."""
+    """Lets only one process at a time prepare the environment. The lock file is outside the
+    environment, because a rebuild deletes its contents."""
     (ROOT / "build").mkdir(exist_ok=True)
     with (ROOT / "build" / ".environment-lock").open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)

@@ -1,22 +1,139 @@
-"""A failed installation does not cost a working .venv."""
+"""The scripts change only their own environment, and rebuild it only if it cannot work."""
 
+import json
+import shutil
+import sys
+import venv
+from collections.abc import Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
 from scripts.support import environment
+from scripts.support.environment import STAMP, PreparationFailed, prepare
 
 
-@pytest.mark.parametrize("error", [environment.PreparationFailed, KeyboardInterrupt])
+@pytest.fixture(autouse=True)
+def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A checkout without an environment."""
+    root = tmp_path / "a checkout"
+    root.mkdir()
+    (root / "pyproject.toml").touch()
+    (root / environment.LOCK).touch()
+    monkeypatch.setattr(environment, "ROOT", root)
+    return root
+
+
+@pytest.fixture(autouse=True)
+def pip(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """Replaces pip, which is slow and needs a network. The environments are real."""
+    pip = Mock()
+    run = environment._run
+
+    def run_without_pip(command: Sequence[str], *messages: str) -> None:
+        if "pip" in command:
+            pip(python=Path(command[0]))
+        else:
+            run([*command, "--without-pip"], *messages)
+
+    monkeypatch.setattr(environment, "_run", run_without_pip)
+    return pip
+
+
+def add_package(folder: Path) -> Path:
+    package = next(folder.glob("lib/*/site-packages")) / "package"
+    package.touch()
+    return package
+
+
+def modification_times(folder: Path) -> dict[Path, int]:
+    return {path: path.lstat().st_mtime_ns for path in (folder, *folder.rglob("*"))}
+
+
+def test_an_environment_that_the_user_made_stays_unchanged(root: Path, pip: Mock) -> None:
+    venv.create(root / ".venv", symlinks=True)
+    before = modification_times(root / ".venv")
+    assert prepare([]) == root / "build/venv"
+    assert prepare([]) == root / "build/venv"
+    pip.assert_called_once_with(python=root / "build/venv/bin/python")
+    assert modification_times(root / ".venv") == before
+
+
+def test_a_link_to_the_environment_of_another_checkout_is_not_followed(root: Path) -> None:
+    elsewhere = prepare([]).rename(root.parent / "elsewhere")
+    (root / ".venv").symlink_to(elsewhere)
+    assert prepare([]) == root / "build/venv"
+
+
+def test_the_scripts_refuse_to_run_if_the_user_made_both_environments(root: Path) -> None:
+    venv.create(root / ".venv", symlinks=True)
+    venv.create(root / "build/venv", symlinks=True)
+    with pytest.raises(PreparationFailed, match="METASTORE_PYTHON"):
+        prepare([])
+
+
+def test_a_stamp_identifies_an_environment_of_the_scripts(root: Path) -> None:
+    venv.create(root / ".venv", symlinks=True)
+    package = add_package(root / ".venv")
+    stamp = {"base": f"{root} 3.{sys.version_info.minor}", "dependencies": "", "extras": []}
+    (root / ".venv" / STAMP).write_text(json.dumps(stamp))
+    assert prepare([]) == root / ".venv"
+    assert package.exists()
+
+
+def test_an_interrupted_first_installation_is_repeated_in_place(root: Path, pip: Mock) -> None:
+    pip.side_effect = [KeyboardInterrupt, None]
+    with pytest.raises(KeyboardInterrupt):
+        prepare([])
+    assert prepare([]) == root / ".venv"
+    assert pip.call_count == 2
+
+
+@pytest.mark.parametrize("error", [PreparationFailed, KeyboardInterrupt])
 def test_the_environment_survives_a_failed_installation(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: type[BaseException]
+    pip: Mock, error: type[BaseException]
 ) -> None:
-    monkeypatch.setattr(environment, "VENV", tmp_path)
-    monkeypatch.setattr(environment, "_create", create := Mock())
-    monkeypatch.setattr(environment, "_install", install := Mock(side_effect=[None, error, None]))
-    environment.prepare([])
+    package = add_package(prepare([]))
+    pip.side_effect = error
     with pytest.raises(error):
-        environment.prepare(["docs"])
-    environment.prepare([])
-    assert (create.call_count, install.call_count) == (1, 2)
+        prepare(["docs"])
+    prepare([])
+    assert package.exists()
+
+
+def test_another_python_does_not_rebuild_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    package = add_package(prepare([]))
+    newer = vars(sys) | {"version_info": SimpleNamespace(major=3, minor=99)}
+    monkeypatch.setattr(environment, "sys", SimpleNamespace(**newer))
+    prepare([])
+    assert package.exists()
+
+
+def test_changed_dependencies_are_installed_without_a_rebuild(root: Path, pip: Mock) -> None:
+    package = add_package(prepare([]))
+    (root / environment.LOCK).write_text("click==9")
+    prepare([])
+    assert pip.call_count == 2
+    assert package.exists()
+
+
+def test_the_environment_of_a_copied_checkout_is_rebuilt_even_by_its_own_interpreter(
+    root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    package = add_package(prepare([]))
+    copy = shutil.copytree(root, root.parent / "copy", symlinks=True)
+    monkeypatch.setattr(environment, "ROOT", copy)
+    monkeypatch.setattr(sys, "executable", str(copy / ".venv/bin/python"))
+    assert prepare([]) == copy / ".venv"
+    assert not (copy / package.relative_to(root)).exists()
+    assert package.exists()
+
+
+def test_an_environment_whose_interpreter_is_missing_is_rebuilt(root: Path) -> None:
+    python = prepare([]) / "bin/python"
+    python.unlink()
+    python.symlink_to(root / "uninstalled")
+    prepare([])
+    assert python.exists()
