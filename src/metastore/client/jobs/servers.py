@@ -71,7 +71,8 @@ def defer_jobs() -> None:
 
     Call this before `every` and `consume` in a master process that forks its workers. It is not
     needed with gunicorn or uWSGI. A warning is logged if no process has started the jobs after a
-    minute, or when the process exits.
+    minute, or when the process exits. A child of `multiprocessing` that imports the module again
+    does not warn.
     """
     global _deferred
     _deferred = _deferred or _Deferred()
@@ -84,7 +85,8 @@ def start_jobs() -> None:
     Calling it again has no effect.
 
     In a process pool's worker, this also starts the jobs and consumers of the modules that its
-    tasks import, whether it is called before or after the import.
+    tasks import, whether it is called before or after the import. A later `defer_jobs` defers new
+    jobs again.
     """
     global _deferred, _start_jobs_called_by
     _start_jobs_called_by = os.getpid()
