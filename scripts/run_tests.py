@@ -2,8 +2,8 @@
 """Installs the test dependencies into a virtual environment, and runs the checks and the tests.
 
     python3 scripts/run_tests.py           static checks, in-process tests, a few simulator seeds
-                                           and smoke tests with real processes; about 4 minutes
-    python3 scripts/run_tests.py --all     everything that CI runs; about 15 minutes
+                                           and smoke tests with real processes; 4 to 8 minutes
+    python3 scripts/run_tests.py --all     everything that CI runs; 15 to 30 minutes
     python3 scripts/run_tests.py --long    also the long tests, coverage, mutations and 2,000 seeds
 
 The times are for two CPUs. Any other arguments are passed to pytest; without a tier option, they
