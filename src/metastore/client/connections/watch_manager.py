@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 
 from metastore.client.connections.connection import Connection, PendingRequest, refusal_error
 from metastore.client.connections.pool import ConnectionPool
-from metastore.client.connections.watch_state import EventBatch, WatchState
+from metastore.client.connections.watch_state import EventBatch, Reconnected, WatchState
 from metastore.client.errors import Compacted, InvalidRequest, MetastoreError, Unavailable
 from metastore.client.log import SafeLogger
 from metastore.transport.protocol import envelope
@@ -177,11 +177,15 @@ class WatchManager:
     def _on_watched(self, connection: Connection, stream: WatchState, frame: Watched) -> None:
         self._beginning.pop(stream, None)
         self._moving.pop(stream, None)
-        stream.on_watched(frame)
-        # The previous node may have left a request unanswered. After a move, the reply also shows
-        # that the watch has caught up.
-        if stream.wants_progress or stream.is_catching_up:
-            connection.queue_notice(envelope.ProgressRequest(frame.request_id).encode())
+        if stream.is_created and stream.ends_on_reconnect:
+            self._cancel(stream)
+            self._fail(stream, Reconnected(stream.next_revision - 1))
+        else:
+            stream.on_watched(frame)
+            # The previous node may have left a request unanswered. After a move, the reply also
+            # shows that the watch has caught up.
+            if stream.wants_progress or stream.is_catching_up:
+                connection.queue_notice(envelope.ProgressRequest(frame.request_id).encode())
         if self._is_outage_logged and not self._moving:
             self._is_outage_logged = False
             # A warning, so that every log with the start of the outage also contains its end.

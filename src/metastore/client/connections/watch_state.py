@@ -24,6 +24,21 @@ class EventBatch(NamedTuple):
     events: Sequence[WatchEvent]
 
 
+class Reconnected(MetastoreError):
+    """Ends a watch that has `ends_on_reconnect`. Applications never see this error.
+
+    An older copy of a store has the same identity as the original, so the client cannot tell that
+    it has reconnected to one. A watch that resumed there would wait for a future revision.
+
+    Attributes:
+        revision: The watch has delivered all changes up to this revision.
+    """
+
+    def __init__(self, revision: int) -> None:
+        super().__init__("the watch has reconnected; read the current state and watch again")
+        self.revision = revision
+
+
 class WatchState:
     """The state of one watch. While no node serves the watch, `endpoint` is "" and `stale_reason`
     is the reason."""
@@ -40,6 +55,7 @@ class WatchState:
         self.is_created = False  # a node has accepted the watch at least once
         self.is_answered = False  # the current node has accepted the watch
         self.is_outdated = False  # the watch's revisions belong to a cluster that was replaced
+        self.ends_on_reconnect = False  # the watch raises Reconnected instead of resuming
         self.is_closed = False
         # Raised once the batches that have already arrived are consumed.
         self.error: MetastoreError | None = None

@@ -120,6 +120,10 @@ class RunnerWatch:
         self._background.calls_count -= 1
         self._driver.drop_stream(self._stream)
 
+    def end_on_reconnect(self) -> None:
+        """Makes the watch raise Reconnected instead of resuming on a new connection."""
+        self._stream.ends_on_reconnect = True
+
     def take(self) -> Event | None:
         """Returns the next event that has arrived. Raises the error that has ended the watch."""
         error = self._stream.error  # read the error first, so that no earlier event is missed

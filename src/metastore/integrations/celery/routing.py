@@ -25,10 +25,11 @@ from metastore.client import ops
 from metastore.client.admission import exempt
 from metastore.client.arguments import to_queue_prefix
 from metastore.client.client import Client
+from metastore.client.connections.watch_state import Reconnected
 from metastore.client.errors import ClientClosed, Compacted, InvalidRequest, OperationalError
 from metastore.client.recipes.registry import Registration
 from metastore.client.results import KeyValue, raise_if_refused
-from metastore.client.watch import Watch
+from metastore.client.watch import Feed, Watch
 from metastore.integrations.celery import expiring
 from metastore.integrations.celery.outages import LOG
 from metastore.integrations.celery.stores import KEYS
@@ -177,6 +178,8 @@ class Listener:
         while self._thread is not None:
             try:
                 self._listen(on_message)
+            except Reconnected as error:
+                self._revision = error.revision
             except Compacted as error:
                 LOG.warning("listener missed messages: key=%r", self._exchange.name)
                 self._revision = error.revision
@@ -190,8 +193,13 @@ class Listener:
                 time.sleep(RETRY_S)
 
     def _listen(self, on_message: Callable[[bytes], object]) -> None:
-        store, prefix, first = self._exchange.store, self._exchange.broadcasts, self._revision + 1
+        store = self._exchange.store
+        prefix = self._exchange.broadcasts
+        # The store's revision is lower only if it has returned with an earlier state.
+        self._revision = min(self._revision, store.range(prefix).revision)
+        first = self._revision + 1
         with store.watch(prefix, prefix=True, start_revision=first, filters="delete") as watch:
+            Feed(watch).end_on_reconnect()
             with self._lock:
                 if self._thread is None:
                     return
