@@ -8,12 +8,24 @@ import kombu
 import pytest
 
 import metastore.integrations.celery  # noqa: F401
+from integration.frameworks.test_celery import application
 from integration.support.older_copies import make_older_copy, return_to_copy
+from integration.support.opened_folders import Programs
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
 WAIT_S = 30
 OWN = kombu.Queue("own", kombu.Exchange("news", "fanout"), exclusive=True)
+TASK_QUEUES = """
+from kombu import Exchange, Queue
+from kombu.common import Broadcast
+
+app.conf.task_queues = [
+    Queue("expiring", Exchange("shop"), "expiring", auto_delete=True, expires=600),
+    Queue("exclusive", Exchange("shop"), "exclusive", exclusive=True),
+    Broadcast("everyone"),
+]
+"""
 
 
 @pytest.fixture(scope="module")
@@ -56,3 +68,20 @@ def test_a_listener_continues_after_an_older_copy_has_replaced_the_store(
             return None
 
         assert eventually("the listener receives again", echo, WAIT_S) == "after"
+
+
+def test_a_worker_runs_the_tasks_of_its_temporary_queues(programs: Programs) -> None:
+    with application(programs.root) as (app, workers):
+        with (programs.root / "tasks.py").open("a") as module:
+            module.write(TASK_QUEUES)
+        workers.wait_for_log(workers.start("-P", "solo", "--without-mingle"))
+        for route in (
+            {"queue": "expiring"},
+            {"queue": "exclusive"},
+            {"exchange": "shop", "routing_key": "expiring"},
+            {"exchange": "everyone", "routing_key": "any"},
+        ):
+            assert app.send_task("add", (1, 2), **route).get(WAIT_S) == 3
+        # The queues for broadcasts, commands and events leave nothing in the store.
+        stored = {queue.name for queue in programs.open().activity().queues}
+        assert stored == {"expiring", "exclusive"}

@@ -37,6 +37,7 @@ from metastore.integrations.waiting import RETRY_S
 
 # Large broadcasts, such as the list of revoked tasks, are split into parts of this size.
 PART_BYTES = 512 << 10
+MATCH_ALL = "~#"  # the pattern of a binding to a fanout exchange
 
 
 class Binding(NamedTuple):
@@ -49,7 +50,7 @@ def pattern_of(exchange_type: str, routing_key: str) -> str:
     """Returns "~" and a routing key with the wildcards of AMQP, or "=" and an exact routing key.
     A stored regular expression could be forged to keep every sender busy forever."""
     if exchange_type == "fanout":
-        return "~#"
+        return MATCH_ALL
     return ("~" if exchange_type == "topic" else "=") + routing_key
 
 
