@@ -41,6 +41,17 @@ def connection(cluster: LocalCluster) -> Iterator[kombu.Connection]:
         yield made
 
 
+def test_a_binding_that_is_added_during_consumption_delivers(connection: kombu.Connection) -> None:
+    with connection.SimpleBuffer(OWN) as listener, connection.channel() as other_channel:
+        listener.put("first")
+        assert listener.get(timeout=WAIT_S).payload == "first"
+        for name, channel in {"same": listener.channel, "other": other_channel}.items():
+            producer = kombu.Producer(channel, kombu.Exchange(name, "topic"))
+            OWN(channel).bind_to(name, "key")
+            producer.publish(name, routing_key="key")
+            assert listener.get(timeout=WAIT_S).payload == name
+
+
 def test_a_listener_gets_each_message_once_across_a_restart(
     cluster: LocalCluster, connection: kombu.Connection
 ) -> None:
