@@ -136,6 +136,9 @@ class Watch(BaseWatch, AsyncOnly):
             self._stream.rewind(self._untaken_revision)
             self._is_begun = self._is_open = False  # the next read begins the watch again
 
+    def _has_updates(self) -> bool:
+        return bool(self._batches) or super()._has_updates()
+
     def _take_batch(self) -> EventBatch | None:
         return self._batches.popleft() if self._batches and not self._is_closed else None
 
