@@ -49,7 +49,7 @@ jobs:
   lowest:
     name: Lowest allowed dependencies
     runs-on: ubuntu-latest
-    timeout-minutes: 20
+    timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
