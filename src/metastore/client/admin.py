@@ -103,10 +103,10 @@ class BaseAdmin(ProcessBound):
 
         replies = await ask()
         if any(map(is_from_wrong_node, replies.values())):
-            # The member list may be outdated: a node that has lost its disk returns with a new ID.
+            # The member list may be outdated: a replaced node can have a new ID. Refresh the list
+            # even if a silent member has used up the time, so that the next call is right.
             known = dict(discovery.members)
-            refresh_s = min(REFRESH_S, left_s())
-            await self._backend.probe_nodes(lambda: discovery.members != known, refresh_s)
+            await self._backend.probe_nodes(lambda: discovery.members != known, REFRESH_S)
             if discovery.members != known and left_s():
                 replies = await ask()
         return {node_id: decode_status(node_id, reply) for node_id, reply in replies.items()}

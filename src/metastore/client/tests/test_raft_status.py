@@ -131,6 +131,16 @@ def test_a_member_is_unreachable_while_another_node_has_its_address(make_cluster
         eventually("the client finds the new address", lambda: not client.admin.status()[2].error)
 
 
+def test_a_hanging_node_does_not_prevent_finding_a_moved_member(hanging: Any) -> None:
+    moved = FakeNode(hanging, 3)
+    hanging.nodes.append(moved)
+    new_address, moved.status_address = moved.status_address, hanging[2].status_address
+    with Client(hanging[1].address) as client:
+        client.admin.known_nodes()
+        moved.status_address = new_address
+        eventually("node 3 is found", lambda: not client.admin.status(timeout_s=0.3)[3].error)
+
+
 def test_a_starting_node_without_an_id_counts_as_the_member_at_its_address(cluster: Any) -> None:
     starting = cluster[1]._status_answer() | {"node_id": 0}
     cluster[1]._status_answer = lambda: starting
