@@ -68,6 +68,7 @@ LINUX_HELPERS = {
     "integration/fuzzing/worker.py": "uses getrusage where there is no /proc",
     "integration/kube/control_planes.py": "is for tests marked `linux`",
     "integration/support/hardware/capture.py": "`why_not` skips its tests",
+    "integration/support/hardware/disk_images.py": "is for tests marked `linux`",
     "integration/support/hardware/small_disks.py": "refuses without `unshare`",
     "integration/support/memory_limits.py": "is for tests marked `linux`",
     "integration/systems/like_macos/sitecustomize.py": "hides what Linux has",
