@@ -73,7 +73,7 @@ LINUX_HELPERS = {
     "integration/support/memory_limits.py": "is for tests marked `linux`",
     "integration/systems/like_macos/sitecustomize.py": "hides what Linux has",
     "node/tests/data_directories.py": "make_unreadable is for tests marked `linux`",
-    "scripts/benchmark/report.py": "reads /proc/cpuinfo only if it exists",
+    "scripts/benchmark/report.py": "reads /proc and /sys only if they exist",
 }
 
 
