@@ -151,7 +151,9 @@ class FaultyFiles(Files):
         self._faults.step("sync", lambda: self._sync(descriptor))
 
     def _sync(self, descriptor: int) -> None:
-        size_bytes = os.fstat(descriptor).st_size
+        # The size includes the log's padding, and the position can lie behind a truncated end.
+        position = os.lseek(descriptor, 0, os.SEEK_CUR)
+        size_bytes = min(position, os.fstat(descriptor).st_size)
         Files.sync(self, descriptor)
         self._faults.note_synced(self._paths[descriptor], size_bytes)
 

@@ -69,7 +69,7 @@ class SimulatedDisk:
 
     def read_file(self, path: Path) -> bytes:
         """Returns the content of a file. Raises OSError if there is no such file."""
-        return bytes(self._tree.file(path).data)
+        return self._tree.file(path).read()
 
     def write_file(self, path: Path, data: bytes) -> None:
         """Writes a file and syncs its content and its name. Raises OSError if the disk fails."""

@@ -6,6 +6,9 @@ A file has the bytes that programs see, and the bytes that are durable:
                                    ^ _synced
     _cut_off  durable bytes from _synced on that an unsynced truncation has removed
 
+Extending a file adds padding: zeros behind `data`, which later writes replace. The padded size and
+the data reach the disk independently, so that writes can be torn or reordered inside the padding.
+
 A loss of power can undo any directory change that was not synced, while other changes survive, in
 any order. A rename is one change and never loses the file that it moves. File descriptors are
 numbers, and none is used twice.
@@ -110,7 +113,7 @@ PAGE_BYTES = (512, 4096)  # possible units in bytes that a disk writes completel
 
 
 class SimulatedFile:
-    __slots__ = ("_cut_off", "_is_rewritten", "_missing", "_starts", "_synced", "data")
+    __slots__ = ("_cut_off", "_is_rewritten", "_missing", "_padded", "_starts", "_synced", "data")
 
     def __init__(self) -> None:
         self.data = bytearray()
@@ -121,6 +124,15 @@ class SimulatedFile:
         # these bytes, but no later sync writes them.
         self._missing = (0, 0)
         self._is_rewritten = False
+        # The padded sizes since the last sync, from the durable to the current; 0 means no padding.
+        self._padded = [0]
+
+    def read(self) -> bytes:
+        return bytes(self.data).ljust(self._padded[-1], b"\0")
+
+    def seek_end(self) -> None:
+        """Lets the next write begin behind the padding."""
+        self.data = self.data.ljust(self._padded[-1], b"\0")
 
     def append(self, data: bytes) -> None:
         if self._missing[1] == len(self.data):  # this append writes the last, shared page again
@@ -129,6 +141,13 @@ class SimulatedFile:
         self.data += data
 
     def truncate(self, size_bytes: int) -> None:
+        if size_bytes > len(self.data):
+            self._padded.append(size_bytes)
+        else:
+            self._padded.append(0)
+            self._cut_data(size_bytes)
+
+    def _cut_data(self, size_bytes: int) -> None:
         if size_bytes < self._synced:
             self._cut_off = bytes(self.data[size_bytes : self._synced]) + self._cut_off
             self._synced = size_bytes
@@ -144,6 +163,7 @@ class SimulatedFile:
         self._is_rewritten = start <= self._missing[0]
 
     def sync(self) -> None:
+        del self._padded[:-1]
         self._synced = len(self.data)
         self._cut_off = b""
         if self._is_rewritten:
@@ -170,19 +190,22 @@ class SimulatedFile:
     def lose_unsynced(self) -> None:
         """Drops all bytes that were not synced. A failed sync does the same if the kernel drops the
         pages that it could not write."""
+        del self._padded[1:]
         self._become(self.durable)
 
     def lose_power(self, rng: random.Random) -> None:
         """Simulates a loss of power for the unsynced bytes. Either none survive, or all up to some
         byte, or any of the pages. In the last case the file has a length that it had at some
-        moment."""
+        moment. Any of the padded sizes survives."""
+        if any(self._padded):
+            self._padded = [rng.choice(self._padded)]
         if self._synced == len(self.data) and not self._cut_off and not self._missing[1]:
             return
         fate = rng.random()
         if fate < 0.25 or self._missing[1]:
             self.lose_unsynced()
         elif fate < 0.5 and not self._cut_off:
-            self.truncate(rng.randint(self._synced, len(self.data)))
+            self._cut_data(rng.randint(self._synced, len(self.data)))
         else:
             self._become(self._mixture(rng))
         self.sync()
@@ -456,7 +479,7 @@ class SimulatedFiles(Files):
         return type(self._tree.node_or_none(path)) is Directory
 
     def open_read(self, path: Path) -> BinaryIO:
-        return io.BytesIO(bytes(self._tree.file(path).data))
+        return io.BytesIO(self._tree.file(path).read())
 
     # Files
 
@@ -473,7 +496,9 @@ class SimulatedFiles(Files):
         return self._descriptor(file)
 
     def open_append(self, path: Path) -> int:
-        return self._descriptor(self._tree.file(path))
+        file = self._tree.file(path)
+        file.seek_end()
+        return self._descriptor(file)
 
     def write(self, descriptor: int, data: bytes) -> None:
         faults = self._faults

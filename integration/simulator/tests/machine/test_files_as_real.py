@@ -24,6 +24,22 @@ def test_simulated_files_do_what_real_ones_do(seed: int, tmp_path: Path) -> None
     assert shown(real, tmp_path) == shown(simulated, HERE)
 
 
+def test_a_power_loss_can_lose_tear_or_reorder_a_write_into_padding() -> None:
+    outcomes = set()
+    for seed in range(100):
+        disk = SimulatedDisk(random.Random(seed))
+        disk.write_file(HERE, b"")
+        descriptor = disk.files.open_append(HERE)
+        disk.files.truncate(descriptor, 4096)
+        disk.files.sync(descriptor)
+        disk.files.write(descriptor, b"x" * 1024)
+        disk.lose_power()
+        data = disk.read_file(HERE)
+        assert len(data) == 4096
+        outcomes.add(bytes([data[0], data[1023]]))
+    assert outcomes == {b"\0\0", b"x\0", b"\0x", b"xx"}
+
+
 Act = Callable[[Files, Path], object]
 
 
@@ -44,16 +60,23 @@ def drawn_act(rng: random.Random, names: list[str]) -> Act:
         files.close(descriptor)
 
     def truncate(files: Files, root: Path) -> None:
+        descriptor = files.open_append(root / name)
+        files.truncate(descriptor, size)
+        files.close(descriptor)
+
+    def write_into_padding(files: Files, root: Path) -> None:
         with files.open_read(root / name) as file:
             now = len(file.read())
         descriptor = files.open_append(root / name)
-        files.truncate(descriptor, min(now, size))
+        files.truncate(descriptor, now + size)
+        files.write(descriptor, data)
         files.close(descriptor)
 
     acts: list[Act] = [
         create,
         append,
         truncate,
+        write_into_padding,
         lambda files, root: files.rename(root / name, root / other),
         lambda files, root: files.remove(root / name),
         lambda files, root: files.remove_tree(root / "folder" / "deep"),
