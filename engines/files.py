@@ -81,7 +81,11 @@ class Files:
         return with_descriptor(os.open, path, flags, data_file_mode())
 
     def open_append(self, path: Path) -> int:
-        return with_descriptor(os.open, path, os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
+        """Returns a descriptor that is positioned at the current end of the file."""
+        # With O_APPEND, writes would go behind the log's padding instead of into it.
+        descriptor = with_descriptor(os.open, path, os.O_WRONLY | os.O_CLOEXEC)
+        os.lseek(descriptor, 0, os.SEEK_END)
+        return descriptor
 
     def open_read(self, path: Path) -> BinaryIO:
         return with_descriptor(open, path, "rb", buffering=_READ_BYTES)
@@ -114,6 +118,7 @@ class Files:
         system.sync_data(descriptor)
 
     def truncate(self, descriptor: int, size_bytes: int) -> None:
+        """Shortens the file, or extends it with zeros. The descriptor keeps its position."""
         os.ftruncate(descriptor, size_bytes)
 
     def close(self, descriptor: int) -> None:

@@ -36,6 +36,7 @@ from metastore.engines.memory.segments import (
     decode_snapshot,
     encode_record,
     encode_segment_start,
+    is_padding,
     is_torn,
     records,
 )
@@ -244,18 +245,20 @@ def _read_segment(
         end, synced = record.end, record.synced
     if end < len(data) or end == 0:
         # A segment with its final name has a complete start. Each segment is synced before the next
-        # one is created, so only the newest one can have a torn tail.
+        # one is created, so only the newest one can have a torn tail or padding.
         if end == 0 or not is_last or not is_torn(data, end, sequence):
             after = f"after entry {replay.last_index}"
             raise StorageDamaged(f"{path}: byte {end}: damaged record {after}")
-        warnings.append(f"truncated a torn record of {len(data) - end} bytes at {path}: byte {end}")
+        if not is_padding(data, end):
+            torn_bytes = len(data) - end
+            warnings.append(f"truncated a torn record of {torn_bytes} bytes at {path}: byte {end}")
     if is_last:
         _settle(path, data, synced, end, files)
     return Segment(path, sequence, end, replay.highest_index)
 
 
 def _settle(path: Path, data: bytes, synced: int, end: int, files: Files) -> None:
-    """Cuts off the torn tail and syncs the segment. The sync is necessary even without a torn tail.
+    """Cuts off a torn tail or padding, and syncs the segment. The sync is always necessary.
     The data may be in the page cache only, because an earlier process was killed before its sync,
     or because its sync failed. `synced` is the number of bytes that are durable according to the
     records. The bytes after `synced` are written again before the sync."""

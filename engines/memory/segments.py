@@ -31,6 +31,9 @@ RECORD_BYTES_MAX = 256 << 20  # maximum size of one record's payload
 MAGIC = b"\xa9MSL"
 SEGMENT_MAGIC = b"metastore-log\x00"
 SECTOR_BYTES = 512  # a disk writes each sector as a whole
+# The step in which the newest segment grows. It is small because a copy of a running node's log
+# has a gap if the copy reads padding, and then records that were written behind that padding.
+BLOCK_BYTES = 4096
 
 _HEADER = struct.Struct("<4sIBQI")
 _CHECKED = struct.Struct("<QQIBQ")  # checksummed fields: sequence, position, length, kind, synced
@@ -165,6 +168,16 @@ def records(data: bytes, sequence: int) -> Iterator[SegmentRecord]:
     while (record := record_or_none(data, start, sequence)) is not None:
         yield record
         start = record.end
+
+
+def padded_size(end: int) -> int:
+    """Returns the size in bytes of a padded segment whose records end at `end`."""
+    return end + -end % BLOCK_BYTES
+
+
+def is_padding(data: bytes, start: int) -> bool:
+    """Returns whether only zeros follow `start`, exactly up to the end of its block."""
+    return len(data) == padded_size(start) and not any(data[start:])
 
 
 def is_torn(data: bytes, start: int, sequence: int) -> bool:

@@ -13,6 +13,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from metastore.engines.contract import LogRecord, SnapshotMeta
 from metastore.engines.durable_log import DurableLog
+from metastore.engines.memory.segments import records
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.log import RocksLog
 from metastore.engines.rocksdb.opening import open_database
@@ -107,7 +108,9 @@ class MemoryLogIsAList(LogIsAList):
         return WriteAheadLog(Path(self.directory.name), segment_bytes_max=250)
 
     def wanted_size_bytes(self) -> int:
-        return sum(path.stat().st_size for path in Path(self.directory.name).glob("*.segment"))
+        *older, newest = sorted(Path(self.directory.name).glob("*.segment"))
+        *_, last_record = records(newest.read_bytes(), int(newest.stem.removeprefix("log-")))
+        return sum(path.stat().st_size for path in older) + last_record.end
 
 
 class RocksLogIsAList(LogIsAList):

@@ -415,7 +415,7 @@ def test_a_repair_cut_short_by_another_power_loss_is_repeated(
         log.sync()
         log.append([entry(2)], None, None)
         (segment,) = (path for path in disk.paths() if path.suffix == ".segment")
-        disk.write_file(segment, disk.read_file(segment)[:-3])
+        disk.write_file(segment, disk.read_file(segment)[: log.size_bytes() - 3])
         disk.kill()
         disk.cut_power_after(cut_at)
         cut = power_cuts(lambda: open_log(disk))

@@ -132,7 +132,7 @@ def test_a_lost_page_with_only_the_first_bytes_of_a_record_is_detected(
     first = LogRecord(1, 1, 0, b"x" * (page_end - sliver - log.size_bytes() - empty))
     log.append([first], None, None)
     log.sync()
-    assert segment.stat().st_size == page_end - sliver
+    assert log.size_bytes() == page_end - sliver
     log.append([LogRecord(1, 2, 0, b"y" * 100), LogRecord(1, 3, 0, b"z")], None, None)
     if is_synced:
         log.sync()

@@ -8,6 +8,7 @@ import psutil
 import pytest
 
 from metastore.engines.contract import LogRecord, SnapshotMeta
+from metastore.engines.memory.segments import padded_size
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.storage.identity import (
     DataDirectoryLocked,
@@ -259,6 +260,16 @@ def test_an_incomplete_record_at_the_end_of_the_log_causes_a_warning_and_is_kept
     assert not damages(path)
     assert fingerprint(path) == before
     assert not [file for file in psutil.Process().open_files() if file.path.startswith(str(path))]
+
+
+def test_the_padding_of_a_killed_node_is_not_reported(tmp_path: Path) -> None:
+    path = make_directory(tmp_path / "data", "memory")
+    without_padding = findings(path)
+    segment = segment_of(path)
+    os.truncate(segment, padded_size(segment.stat().st_size))
+    before = fingerprint(path)
+    assert findings(path) == without_padding
+    assert fingerprint(path) == before
 
 
 def test_missing_committed_entries_at_the_end_of_the_log_are_reported(tmp_path: Path) -> None:
