@@ -99,6 +99,13 @@ class Files:
         while rest:
             rest = rest[os.write(descriptor, rest) :]
 
+    def pad(self, descriptor: int, start: int, end: int) -> None:
+        """Extends a file of `start` bytes with zeros to `end` bytes. The descriptor keeps its
+        position, so that later writes replace the zeros."""
+        # On XFS, extending a file with ftruncate would wait for the disk, outside of any sync.
+        while start < end:
+            start += os.pwrite(descriptor, bytes(end - start), start)
+
     def rewrite(self, path: Path, start: int, data: bytes) -> None:
         """Writes `data` again at byte `start`, where the file already contains the same data.
 
@@ -118,7 +125,6 @@ class Files:
         system.sync_data(descriptor)
 
     def truncate(self, descriptor: int, size_bytes: int) -> None:
-        """Shortens the file, or extends it with zeros. The descriptor keeps its position."""
         os.ftruncate(descriptor, size_bytes)
 
     def close(self, descriptor: int) -> None:

@@ -7,6 +7,7 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -51,6 +52,14 @@ def test_a_real_file_grows_in_whole_blocks_and_keeps_all_entries(tmp_path: Path)
         assert list(log.recover().entries) == entries
 
 
+def test_an_append_avoids_ftruncate_which_waits_for_the_disk_on_xfs(tmp_path: Path) -> None:
+    with closing(WriteAheadLog(tmp_path)) as log:
+        log.recover()
+        with patch("os.ftruncate") as ftruncate:
+            log.append([entry(1, BLOCK_BYTES)], None, None)
+    ftruncate.assert_not_called()
+
+
 @pytest.mark.parametrize("bytes_left", [1, 0, -1])
 def test_a_closed_segment_never_has_the_size_of_a_padded_copy(disk: Any, bytes_left: int) -> None:
     log = padded_log(disk)
@@ -83,7 +92,7 @@ def test_a_log_closes_even_if_its_padding_cannot_be_removed(disk: Any) -> None:
 
 def test_a_log_that_cannot_add_padding_stops(disk: Any) -> None:
     log = padded_log(disk)
-    disk.fail_next("truncate", OSError(errno.ENOSPC, "ENOSPC"))
+    disk.fail_next("pad", OSError(errno.ENOSPC, "ENOSPC"))
     with pytest.raises(StorageFailed, match="ENOSPC"):
         log.append([entry(2, BLOCK_BYTES)], None, None)
     with pytest.raises(StorageFailed, match="ENOSPC"):

@@ -512,6 +512,10 @@ class SimulatedFiles(Files):
         if fitting < len(data):
             raise disk_full()
 
+    def pad(self, descriptor: int, start: int, end: int) -> None:
+        self._faults.before("pad")
+        self._open[descriptor].truncate(end)
+
     def rewrite(self, path: Path, start: int, data: bytes) -> None:
         self._faults.before("write")
         self._tree.file(path).rewrite(start, data)

@@ -91,6 +91,9 @@ class ReadingFiles(Files):
     def write(self, descriptor: int, data: bytes) -> None:
         raise WouldWrite("this file system is read-only")
 
+    def pad(self, descriptor: int, start: int, end: int) -> None:
+        raise WouldWrite("this file system is read-only")
+
     def rewrite(self, path: Path, start: int, data: bytes) -> None:
         pass
 

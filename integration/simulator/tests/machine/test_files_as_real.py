@@ -30,7 +30,7 @@ def test_a_power_loss_can_lose_tear_or_reorder_a_write_into_padding() -> None:
         disk = SimulatedDisk(random.Random(seed))
         disk.write_file(HERE, b"")
         descriptor = disk.files.open_append(HERE)
-        disk.files.truncate(descriptor, 4096)
+        disk.files.pad(descriptor, 0, 4096)
         disk.files.sync(descriptor)
         disk.files.write(descriptor, b"x" * 1024)
         disk.lose_power()
@@ -68,7 +68,7 @@ def drawn_act(rng: random.Random, names: list[str]) -> Act:
         with files.open_read(root / name) as file:
             now = len(file.read())
         descriptor = files.open_append(root / name)
-        files.truncate(descriptor, now + size)
+        files.pad(descriptor, now, now + size)
         files.write(descriptor, data)
         files.close(descriptor)
 
