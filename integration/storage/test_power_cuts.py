@@ -1,4 +1,4 @@
-"""Power cuts on ext4, XFS and btrfs (A3, A6, A10, A15).
+"""Power cuts on ext4, XFS and btrfs (A3, A6, A15).
 
 After each cut, the store must start without repair, have every acknowledged write and message, and
 hand out a higher fencing token. `pytest -rP` lists the file system and the step of each cut.

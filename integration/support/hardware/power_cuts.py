@@ -27,7 +27,7 @@ REPETITIONS = (1, 3, 30, 100)
 
 class Moment(Enum):
     """The steps at which the power is cut. A run uses only one kind, because the journal commits
-    of the second kind would hide a missing sync of a directory."""
+    of the second kind could hide a missing sync."""
 
     BEFORE_SYNC = auto()  # finds what was acknowledged before it was durable
     AFTER_NAME_CHANGE = auto()  # finds names that became durable before their data
