@@ -171,7 +171,8 @@ class Admin(BaseAdmin):
         """Returns the status of every member by node ID. Works without a Raft leader.
 
         If a node does not reply in time, or another node replies at its address, its status has
-        `error` set.
+        `error` set. In the latter case, the call can exceed `timeout_s` by 0.2 seconds to refresh
+        the member list.
 
         Raises:
             Unavailable: The client has no member list yet, and no node replied.
