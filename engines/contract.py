@@ -64,7 +64,7 @@ class RecoveredLog(Struct, frozen=True):
     snapshot: SnapshotMeta = SnapshotMeta()
     entries: Sequence[LogRecord] = ()
     warnings: Sequence[str] = ()  # e.g. "cut a torn record of 17 bytes at FILE:OFFSET"
-    durable_commit_index: int = 0  # the commit index on disk; can be higher than the last entry
+    durable_commit_index: int = 0  # the commit index on disk; can exceed the last entry's index
     has_obsolete_files: bool = False  # True if the log directory was copied over an older copy
 
 

@@ -21,7 +21,7 @@ ENTRY_MEMORY_BYTES = 220  # the Python objects that hold the entry during startu
 # Snapshots. Writing includes the verification.
 LOAD_RECORD_NS = 2_500
 LOAD_BYTE_NS = 1
-WRITE_NS = 20_000_000  # the fixed cost of creating, syncing and removing files
+WRITE_NS = 20_000_000  # the fixed cost of creating, syncing and removing snapshot files
 WRITE_RECORD_NS = 6_000
 WRITE_BYTE_NS = 3
 

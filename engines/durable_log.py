@@ -36,7 +36,7 @@ class DurableLog(ABC):
         """Repairs the effects of a crash, and returns the content, which is then durable. Must be
         called once, before other methods. Raises StorageDamaged if the log is damaged."""
 
-    def remove_obsolete(self) -> None:  # noqa: B027 - RocksDB removes its own files
+    def remove_obsolete(self) -> None:  # noqa: B027 - optional; RocksDB needs no override
         """Removes the files that `recover` did not need. The caller must first have checked that
         the store has the snapshot at which the log begins. Raises StorageFailed."""
 

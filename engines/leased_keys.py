@@ -61,7 +61,7 @@ def read_keys(rows: LeasedRows, lease: int, start: bytes, limit: int) -> list[by
 
 def delete_rows(rows: LeasedRows, lease: int, keys: Sequence[bytes]) -> None:
     prefix = leased_row(lease)
-    if len(keys) > CACHED_KEYS_MAX:  # so many keys are probably one step of a large delete
+    if len(keys) > CACHED_KEYS_MAX:  # this many keys probably belong to a large delete
         rows.look_for_gap(prefix + keys[0])
         rows.set_all(dict.fromkeys(prefix + key for key in keys))
     else:
@@ -79,7 +79,9 @@ def first_rows(rows: LeasedRows) -> Iterator[MetaRow]:
         last, _ = page[-1]
         prefix = last[:KEY_OFFSET]
         if len(page) >= many and page[-many][0].startswith(prefix):
-            start, limit = prefix_end(prefix), many  # the next lease is probably large too
+            # Skip this lease's other keys. Keep the page small, because the next lease probably has
+            # many keys too.
+            start, limit = prefix_end(prefix), many
         else:
             start, limit = last + b"\0", LOADED_AT_ONCE
 

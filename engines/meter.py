@@ -26,7 +26,9 @@ DELETED_AT_ONCE = 500  # keys deleted between pauses: about 2 ms in memory, 10 m
 DELETE_PACE = 32 << 10  # the work that deleting one key counts towards the next pause
 LOOKUP_PACE = 4 << 10
 OPERATION_PACE = 3 << 10  # low enough that the largest batch of plain puts needs no pause
-SEARCH_PACE = 192 << 10  # high, because RocksDB loads the next value even for an empty range
+# The work that a seek counts towards the next pause. It is high because RocksDB loads the next
+# value even for an empty range.
+SEARCH_PACE = 192 << 10
 
 
 class BudgetExceeded(Exception):

@@ -48,7 +48,7 @@ class Cursor(NamedTuple):
     revision: int
     position: bytes
     skipped: int
-    freed: tuple[bytes, ...]  # sorted in key order
+    freed: tuple[bytes, ...]  # index keys that may be unclaimed again, in key order
 
     @property
     def changes_max(self) -> int:
@@ -121,7 +121,7 @@ class Search:
         self._kind = kind
         # A hash, because a queue's prefix can have thousands of bytes.
         self._name = CURSOR_ROW + blake2b(queue + kind, digest_size=16).digest()
-        self._position, self._skipped = kind, 0  # the same meaning as the fields of Cursor
+        self._position, self._skipped = kind, 0  # see Cursor.position and Cursor.skipped
         self._freed: list[bytes] = []
         self._page: list[KeyValue] = []  # the next records from `_position` on, in reverse order
         self._page_keys = 1  # the first index key is often all that a claim needs

@@ -19,7 +19,9 @@ class Timeline(NamedTuple):
     lineage: Unsigned = 0  # identifies the original cluster; restores and recoveries keep it
     began_us: Unsigned = 0  # when the timeline began, as Unix time
     is_pending: bool = False  # True after a restore, until a leader proposes NewTimeline
-    keeps_revision: bool = False  # True if the revision must not jump, as with an `etcdutl` restore
+    # True if the new timeline continues at the current revision, as after an `etcdutl` restore.
+    # Otherwise the revision jumps ahead.
+    keeps_revision: bool = False
 
     def begin(self, wall_ms: int, revision: int) -> tuple["Timeline", int]:
         """Returns the timeline that starts at this time, and its first revision."""

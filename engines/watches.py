@@ -30,7 +30,7 @@ Range: TypeAlias = tuple[bytes, bytes]
 
 FRAME_BYTES: Final = 1 << 20  # a frame is filled with whole revisions up to this size
 TOGETHER_MAX: Final = 1_024  # maximum number of watches that share one read of the history
-COMPARISONS_MAX: Final = 100_000  # limits comparisons of events with watched ranges per call
+COMPARISONS_MAX: Final = 100_000  # maximum comparisons of events with watched ranges per call
 CUT_EVENTS_MAX: Final = 20_000  # maximum events packed into frames per call, over all watches
 PREFIX_BYTES_MAX: Final = 256  # limits the number of prefixes that are looked up for one key
 EVENT_BYTES: Final = 8 << 10  # reading this many bytes of the history costs as much as one event

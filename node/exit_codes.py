@@ -33,7 +33,7 @@ from metastore.transport.errors import (
 
 
 class NodeExitCode(IntEnum):
-    OK = 0  # the node stopped in an orderly way after a request
+    OK = 0  # the node was asked to stop, and shut down cleanly
     CONFIGURATION = 2  # a setting is unknown, unusable or contradicts another
     STORAGE = 3  # a write or sync failed, damage was found, or a later release wrote the data
     INVARIANT = 4  # an impossible state, caused by a bug; keep the data directory for the report

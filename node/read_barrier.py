@@ -21,7 +21,7 @@ OPEN_TICKETS_MAX = 256
 class Ticket(Struct):
     """A ticket shared by all callers that entered the barrier between two read index requests."""
 
-    first_request: int  # the first read index request whose reply is valid for this ticket
+    first_request: int  # the number of the earliest read index request that can serve this ticket
     read_index: int | None = None
 
 

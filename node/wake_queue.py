@@ -33,7 +33,7 @@ class WakeQueue(Generic[T]):
         try:
             if writer >= 0:
                 os.write(writer, WAKE_UP)
-        except (BlockingIOError, BrokenPipeError):  # already woken, or closed meanwhile
+        except (BlockingIOError, BrokenPipeError):  # a wake-up is pending, or the queue is closed
             pass
 
     def drain(self) -> list[T]:

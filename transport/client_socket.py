@@ -50,7 +50,7 @@ _ASSIGNED_ID_BYTES = 5
 # requested only once per this number of bytes of a connection.
 TRACKED_BYTES = 1 << 20
 REVIEW_EVERY_S = 0.01  # how often unsent bytes are recounted while they exceed the limit
-CONNECTIONS_MAX = 10_000  # limits the size of the per-connection byte counts in UnsentReplies
+CONNECTIONS_MAX = 10_000  # UnsentReplies keeps byte counts for at most this many connections
 
 
 class Delivery(Enum):
@@ -241,7 +241,7 @@ class UnsentReplies:
         if total < TRACKED_BYTES:
             send_frames(socket, frames)
             if len(self._untracked) >= CONNECTIONS_MAX:
-                self._untracked.clear()  # most of these clients are gone
+                self._untracked.clear()  # bounds memory; most of these clients have probably left
             self._untracked[identity] = total
             return
         for frame in frames[:-1]:

@@ -87,7 +87,7 @@ class ConnectionGuard:
         self._unfinished = {key: at for key, at in self._unfinished.items() if at[1] >= oldest}
         order = list(self._unfinished)[:: -1 if random.random() < _OLDEST_SHARE else 1]
         counts: Counter[str] = Counter()
-        ranks: dict[int, int] = {}  # descriptor -> position among its address's connections
+        ranks: dict[int, int] = {}  # descriptor -> rank among connections from the same address
         for descriptor in order:
             address, _ = self._unfinished[descriptor]
             ranks[descriptor] = counts[address] = counts[address] + 1

@@ -21,7 +21,8 @@ PEER_DRAIN_BYTES_MAX = 16 << 20  # maximum total size of the messages that one d
 VERDICT_QUEUE_MAX = 16  # the queue length for refusals that a node sends back to a peer
 
 # Clients. The limits of a request are settings of each node, see RequestLimits.
-SETTING_BYTES_MIN, SETTING_BYTES_MAX = 1 << 10, 10 << 20  # etcd recommends at most 10 MiB
+# The allowed range of the setting request_bytes_max. etcd recommends at most 10 MiB.
+SETTING_BYTES_MIN, SETTING_BYTES_MAX = 1 << 10, 10 << 20
 SETTING_OPERATIONS_MAX = 16_384
 # The comparisons and operations in all transactions of one request, five per top-level operation.
 # The size of a request alone would allow 300,000, which would block every node for seconds.
@@ -32,7 +33,7 @@ REQUEST_BYTES_MAX = SETTING_BYTES_MAX + REQUEST_HEADROOM_BYTES
 CLIENT_FRAME_OVERHEAD_BYTES = 64
 CLIENT_FRAME_BYTES_MAX = REQUEST_BYTES_MAX + CLIENT_FRAME_OVERHEAD_BYTES
 REPLY_FRAME_BYTES_MAX = 64 << 20  # the largest reply to a client; larger ranges are read in pages
-REPLY_KEYS_MAX = 100_000  # this many keys can be read before a client or follower times out
+REPLY_KEYS_MAX = 100_000  # maximum keys per reply; reading more could time out clients or followers
 # Smaller replies are not counted as unsent bytes, because a connection's queue holds at most 2 MiB
 # of them.
 COUNTED_REPLY_BYTES = 16 << 10

@@ -88,7 +88,7 @@ class SocketThread:
                 self._finish()
                 for socket in () if self._leaves_open else self._sockets:
                     close_router(socket)
-        except BaseException as error:  # without a report, the node would seem to be healthy
+        except BaseException as error:  # report the thread's death, or the node would look healthy
             self._died(error)
 
     def _serve_until_closed(self, poller: zmq.Poller) -> None:

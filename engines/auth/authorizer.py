@@ -162,7 +162,8 @@ class UserRights:
             return "write any key, which is required to use a lease"
         lease = self.leases.get(lease_id)
         if lease is None:
-            return ""  # the operation will fail, unless the same request grants the lease
+            # Allowed: the operation fails later anyway, unless the same request grants the lease.
+            return ""
         # Without an owner, the keys decide, because they are deleted with the lease.
         needs_keys = lease.owner is None
         if self.owns(lease.owner) and (not needs_keys or self._covers_lease(self.writes, lease_id)):

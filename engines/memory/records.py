@@ -128,7 +128,8 @@ class MemoryRecords:
         compacted: int = 0,
     ) -> None:
         self._live: dict[bytes, KeyValue] = {}
-        self._past: dict[bytes, list[KeyValue]] = {}  # old versions and tombstones, ascending
+        # Key -> old versions and tombstones, oldest first.
+        self._past: dict[bytes, list[KeyValue]] = {}
         self._changes: list[KeyValue] = []  # sorted by revision; valid from index `_first` on
         self._first = 0
         # The number of changes, from `_first` on, that compaction has processed but must keep.

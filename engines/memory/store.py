@@ -59,7 +59,8 @@ class _Prepared(NamedTuple):
 
     meta: SnapshotMeta
     received: Path
-    loaded: Loaded | None  # None if there is not enough memory to load a second state
+    # None if the received state does not fit in memory beside the current one.
+    loaded: Loaded | None
 
 
 def empty_state() -> Loaded:

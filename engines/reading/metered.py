@@ -36,7 +36,9 @@ from metastore.transport.protocol import rules
 # The key count of an old revision is the newest count without the keys that were added since. If
 # there are more than a few changes, visiting a few keys is faster.
 FEW_CHANGES = 1_000
-FEW_KEYS = 2_000  # equals the largest page size that a client's scan requests
+# The most keys to visit for a direct count at an old revision. This equals the largest page size
+# that a client's scan requests.
+FEW_KEYS = 2_000
 FREE_COUNTS = 8  # this many key counts in a read-only request are exempt from its budget
 # Keys visited per step of a read at an old revision; most of them may be deleted keys.
 VISITED_AT_ONCE = 1_000

@@ -21,7 +21,9 @@ Read: TypeAlias = Callable[[bytes, bytes | None, int], list[tuple[bytes, bytes]]
 
 RANGES_MAX = 16
 REVISIONS_MAX = 256
-BOUNDS_BYTES_MAX = 1024  # counts at old revisions are not cached for ranges with longer bounds
+# A range's count at an old revision is not cached if its start and end keys together are longer
+# than this.
+BOUNDS_BYTES_MAX = 1024
 
 
 class _Count(Struct, eq=False):

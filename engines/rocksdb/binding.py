@@ -33,7 +33,7 @@ WRITE_BUFFER_BYTES = 16 << 20  # RocksDB flushes a column family's buffer at thi
 CHECKPOINT_BUFFERS_BYTES = 8 << 20  # cache and write buffer sizes for reading a checkpoint once
 # Limits for RocksDB's use of memory, processor and disk. The values suit small keys and values that
 # are read by key or in short ranges. Most of the processor time and memory remains for the node.
-WRITE_BUFFERS_MAX = 4  # all column families together may use this many write buffers of memory
+WRITE_BUFFERS_MAX = 4  # the memory limit for all column families, counted in write buffers
 # Deleted data stays until its file is compacted, so a small disk needs small files and levels. With
 # the default write buffer, these multiples give RocksDB's default sizes.
 BUFFERS_PER_FILE, BUFFERS_PER_BASE_LEVEL = 4, 16

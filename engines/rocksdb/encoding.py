@@ -38,7 +38,9 @@ With the last three fields, compaction does not have to read versions. `older_re
 revision of the version before the change, 0 if there is none, or UNKNOWN. `older_bytes` is the size
 of that version, as record_bytes counts it."""
 position_of: Callable[[Change], ChangePosition] = itemgetter(0, 1)
-UNKNOWN = -1  # marks a change loaded from a snapshot, whose last three fields have no meaning
+# The `older_revision` of a change that was loaded from a snapshot. The last three fields of such a
+# change have no meaning.
+UNKNOWN = -1
 
 
 class StoreMeta(NamedTuple):

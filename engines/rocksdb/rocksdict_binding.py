@@ -45,9 +45,9 @@ from metastore.engines.rocksdb.binding import (
 
 WEAK_FSYNC = "a power loss during a RocksDB compaction can damage the database on macOS"
 FEW_ROWS = 8  # up to this many rows are read one by one; for more, a faster iterator pays off
-SKIPPED_MAX = 250  # after this many consecutive deleted rows, a scan reports an empty range
+SKIPPED_MAX = 250  # a scan reports a longer run of deleted rows to `on_gap`
 LAST_SKIPPED_MAX = 100  # deleted rows that `last` visits before it scans from `start` instead
-FAR_END = b"\xff" * 16  # the end reported for an empty range that no row follows
+FAR_END = b"\xff" * 16  # the end passed to `on_gap` if an unbounded scan finds no further row
 GAVE_UP = "Result incomplete"
 
 

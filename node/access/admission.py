@@ -303,7 +303,8 @@ class RequestAdmission:
     def _refuse(self, message: ClientMessage, reason: str, text: str) -> None:
         identity, frame, key = message
         expected = self._replies.expected
-        expected[identity] = expected.get(identity, 0) + 1  # the error counts like any other reply
+        # Count the error as an expected reply, because sending it decrements this count.
+        expected[identity] = expected.get(identity, 0) + 1
         self._replies.add(identity, Error(frame.request_id, _CODES[reason], text).encode())
         name = ANYBODY if self._is_node is None else ADMINISTRATOR
         if self._is_node is not None and not self._is_node(key):

@@ -25,7 +25,7 @@ from metastore.transport.protocol.auth_ops import TokenAdd, TokenHeader, TokensO
 from metastore.transport.protocol.operations import Header, Operation
 from metastore.transport.protocol.results import Failure
 
-ANYBODY = "(anybody)"  # without a secret, clients have no names
+ANYBODY = "(anybody)"  # the name in the audit log for an unauthenticated client
 ADMINISTRATOR = "(administrator)"
 UNKNOWN = "(unknown token)"
 IDS_SHOWN_MAX = 16  # maximum number of token IDs per log line; a longer line would be truncated

@@ -46,7 +46,7 @@ def with_own_directory(membership: Membership, node_id: int, directory_id: int) 
 
 def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFrame | str:
     """Returns the frame that the node should execute, or why it is refused."""
-    if isinstance(frame, Hello):  # reveals the members, but so does etcd's peer port
+    if isinstance(frame, Hello):  # the reply lists the members, as etcd's peer port also does
         return frame
     if not isinstance(frame, Request):
         return ONLY_THE_GATEWAY

@@ -263,7 +263,7 @@ class ConsistencyChecker:
     def _on_divergent_replica(self, comparison: ReplicaComparison, node_id: int) -> None:
         member = self._members.membership.get(node_id)
         if node_id in self._quarantined_once or member is None or not member.directory_id:
-            return  # already handled, removed in the meantime, or not registered yet
+            return  # the member was already handled, was removed, or has not registered yet
         self._quarantined_once.add(node_id)
         if comparison.replicas[node_id] not in (0, member.directory_id):
             return  # the member's data directory was replaced in the meantime

@@ -23,7 +23,7 @@ class Agreement(StrEnum):
     DIFFERS = "differs"
     SILENT = "silent"  # the replica has not replied
     UNDECIDED = "undecided"  # the replica has replied, but no digest has a majority yet
-    OTHER_FORMAT = "other format"  # another release computed the digest
+    OTHER_FORMAT = "other format"  # the digest has another release's format and is not comparable
 
 
 class ReplicaDigest(Struct, frozen=True):

@@ -23,7 +23,7 @@ from metastore.transport.protocol.envelope import ErrorCode, Request
 
 # Heartbeats use the same connection, so the amount of forwarded data in transit is limited.
 UNANSWERED_BYTES_MAX = 2 << 20
-HEARTBEATS_MISSED_MAX = 3  # after more missed heartbeats, the leader may be down
+HEARTBEATS_MISSED_MAX = 3  # if more heartbeats than this are missed, the leader may be down
 ASK_TICKS = 5  # how often to ask the leader whether all forwarded requests have arrived
 REPLY_TICKS_MAX = 50  # the reply timeout; equals READ_TIMEOUT_TICKS in read_requests.py
 FORMER_LEADER_TICKS = 5  # how long to keep waiting for replies from a former leader
@@ -71,7 +71,7 @@ class Forwarder:
         self._next_number = 1
         self._leader = (NO_NODE, 0)  # id and term of the leader
         self._lost_term = 0  # the term in which this node lost its leader; 0 once it has one again
-        self._start = 1  # number of the first request for this leader
+        self._start = 1  # all requests from this number on were sent to the current leader
         self._tick = self._last_sent_tick = 0
 
     def add(self, identity: bytes, request: Request, user: str) -> None:

@@ -8,7 +8,8 @@ from metastore.node.member_record import Membership
 from metastore.node.raft.model import RaftRole
 from metastore.node.raft.node import RaftCore
 
-GONE_TIMEOUTS = 3  # election timeouts of silence, after which an empty node may replace a member
+# An empty node may replace a member that has been silent for this many election timeouts.
+GONE_TIMEOUTS = 3
 
 
 class Presence:

@@ -160,7 +160,7 @@ class _SlicedReader:
     async def _read_page(self, whole: Range) -> Page:
         items: list[Item] = []
         start, step = whole.key, READ_KEYS
-        wanted = whole.limit or 1  # only the read of a single key has no limit
+        wanted = whole.limit or 1  # a limit of 0 occurs only when a single key is read
         while True:
             await self.pause()
             try:

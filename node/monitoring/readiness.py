@@ -36,7 +36,7 @@ class Readiness:
         self._members = members
         self._limit_ticks = limit_ticks
         self._is_registered = False
-        self.refused_for = ""  # why the last attempt to register has failed
+        self.refused_for = ""  # why this node's last attempt to register with the leader failed
         self._has_caught_up = False
         self._ticket: Ticket | None = None
         self._ticks_left = 0  # ticks until the current wait at the read barrier times out

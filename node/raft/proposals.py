@@ -34,7 +34,7 @@ def on_propose_as_leader(raft: ServerState, proposal: Propose) -> None:
     if raft.id not in raft.tracker.progress:
         raise ProposalDropped  # this leader was removed but has not stepped down
     if raft.transfer_target != NO_NODE:
-        raise ProposalDropped  # with new entries, the target might never catch up
+        raise ProposalDropped  # new entries could keep the transfer's target from catching up
     entries = proposal.entries
     pending_change_index = raft.pending_change_index
     for entry in entries:

@@ -29,7 +29,8 @@ def lose_leader(raft: ServerState) -> bool:
         return False
     raft.emit(EventKind.LEADER_FORGOTTEN, leader=raft.leader_id, term=raft.term)
     raft.leader_id = NO_NODE
-    raft.election_elapsed = 0  # the election timeout must not fire while successors take turns
+    # Restart the election timeout, so that the successors have time to campaign in order.
+    raft.election_elapsed = 0
     order = raft.successors
     position = order.index(raft.id) if raft.id in order else len(order)
     raft.campaign_tick = raft.ticks + position * raft.config.campaign_slot_ticks

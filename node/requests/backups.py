@@ -56,7 +56,7 @@ class BackupStepDone(Struct, frozen=True):
 
     name: Name
     outcome: BackupFile | bytes | Exception
-    request_id: int  # identifies the request that started the work
+    request_id: int  # the client request that `outcome` answers
 
 
 class _Backup(Struct):

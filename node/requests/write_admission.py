@@ -204,7 +204,7 @@ class WriteAdmission:
                 copied_bytes += size_bytes
                 # An earlier write, or this one, may still replace the value.
                 self._copied_bytes += max(size_bytes, self.largest_bytes, len(request.data))
-                if copied_bytes >= rules.READ_BYTES_MAX:  # no request can copy more
+                if copied_bytes >= rules.READ_BYTES_MAX:  # the most that one request may copy
                     break
         return len(request.data) + copied_bytes
 

@@ -68,7 +68,7 @@ class LeaseClock:
         self._store = store
         self._real_clock = clock
         self._stopped_at: float | None = None
-        self._stopped_s = 0.0  # the total time for which this clock was stopped before
+        self._stopped_s = 0.0  # the total duration of this clock's completed pauses
         self._leases: dict[int, _LeaseTimes] = {}
         self._queue: list[tuple[float, int]] = []  # a heap of (deadline, lease), with stale items
         self._expired: dict[int, None] = {}  # expired leases, in the order of their expiry

@@ -45,7 +45,8 @@ class Staleness:
         if not hears_leader:
             self._stale_at = min(self._stale_at, self._tick + self._timeout_ticks)
         elif not (self._watches.table.count or self._is_stale):
-            self._stale_at = self._tick + self._valid_ticks  # without watches, no check is needed
+            # Staleness only affects watches, and there are none.
+            self._stale_at = self._tick + self._valid_ticks
         elif self._stale_at - self._tick <= self._valid_ticks - self._timeout_ticks:
             self._enter_barrier()
         was_stale, self._is_stale = self._is_stale, self._tick >= self._stale_at

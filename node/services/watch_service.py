@@ -63,7 +63,7 @@ class WatchClient:
     def __init__(self, identity: bytes) -> None:
         self.identity = identity
         self.watches: dict[int, OwnedWatch] = {}  # keyed by request ID
-        self.replies: list[bytes] = []  # stored replies; must be sent before any other frame
+        self.replies: list[bytes] = []  # unsent replies; must be sent before any other frame
         self.has_capacity = True  # False after the socket refused frames
 
 

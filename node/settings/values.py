@@ -18,7 +18,7 @@ from metastore.transport.errors import BadAddress
 from metastore.transport.protocol.member_ops import TEXT_CHARACTERS_MAX, Role
 
 DEFAULT_CLUSTER = "metastore"
-NODE_ID_MAX = (1 << 64) - 3  # the core reserves higher ids for its storage threads
+NODE_ID_MAX = (1 << 64) - 3  # the two higher IDs are reserved for Raft's storage threads
 MEMBERS_MAX = 64
 _UNIT_BYTES = {"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40}
 _SIZE = re.compile(r"(?P<count>\d{1,16}(\.\d+)?) ?(?P<unit>[KMGT]iB)")

@@ -32,7 +32,7 @@ def check_database(database: Path, binding_name: str, identity: Identity) -> Non
         with closing(binding):
             has_log = _contains_log(binding, joined=identity.joined is not None)
     except (StorageDamaged, StorageFailed):
-        return  # the start itself detects and reports all other errors
+        return  # opening the store later reports these errors
     if not has_log:
         raise StorageDamaged(f"{database}: {LOG_IS_GONE}")
 

@@ -118,8 +118,8 @@ class PeerConnection:
         self._dialing = Dialing(socket, endpoint.address, endpoint.curve)
         self._endpoint = endpoint
         self._dialed_at = now
-        self._connected_at = now  # when the connection was last seen open, or else dialed
-        self._is_in_handshake = False  # stays False if the previous handshake failed
+        self._connected_at = now  # when the connection was last seen open; initially the dial time
+        self._is_in_handshake = False  # True during a handshake, unless the previous one failed
         self._is_reached = False  # whether any process has accepted a TCP connection
         self._has_failed = False
         self._question_sent_at = now - ASK_EVERY_S  # makes the first QUESTION due at once

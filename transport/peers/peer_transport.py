@@ -128,7 +128,7 @@ class PeerTransport:
             watch=watch,
             takes_over=True,  # a peer may reconnect with the routing id of its dead connection
         )
-        self.pollable = PolledSocket(self._router)  # only `drain` uses the socket
+        self.pollable = PolledSocket(self._router)  # only `drain` receives from this socket
 
     # Sending
 

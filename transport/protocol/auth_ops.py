@@ -65,7 +65,8 @@ class UserFlag:
     # The gateway has seen auth on. AuthEnable creates no auth revision, so only this flag shows
     # that a node has not applied it yet.
     AUTH_ON: Final = 1
-    STRICT: Final = 2  # the cluster has a secret, so using leases takes more than a login
+    # Set if the cluster has a secret. Users then need the same permissions for leases as tokens.
+    STRICT: Final = 2
 
 
 class UserHeader(_NamesCaller, frozen=True, tag=17):

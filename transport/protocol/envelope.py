@@ -48,11 +48,11 @@ class ErrorCode(StrEnum):
     UNAVAILABLE = "unavailable"
     OUTCOME_UNKNOWN = "outcome_unknown"
     INVALID = "invalid"
-    TOO_LARGE = "too_large"  # the results do not fit a reply; a part of them may fit
+    TOO_LARGE = "too_large"  # the results do not fit in one reply; a smaller read may succeed
     WRONG_CLUSTER = "wrong_cluster"
     WRONG_VERSION = "wrong_version"
     PERMISSION_DENIED = "permission_denied"  # not applied; the same request will fail again
-    NO_SPACE = "no_space"  # not applied, because the store is at its ceiling
+    NO_SPACE = "no_space"  # not applied, because the store has reached its hard size limit
     CORRUPT = "corrupt"  # not applied, because this node's data are unreliable; use another node
 
 
@@ -80,7 +80,9 @@ class Hello(Frame, frozen=True):
 
     kind = Kind.HELLO
     cluster_id: int = 0  # 0 if any cluster will do
-    other_than: int | None = None  # wait for a leader other than this node ID; 0 for any leader
+    # The node ID of a leader that the client considers failed. With 0, the node replies once it
+    # knows any leader. With None, it replies immediately.
+    other_than: int | None = None
 
 
 class Request(Frame, frozen=True):
@@ -156,7 +158,9 @@ class Confirm(Frame, frozen=True):
 
 class Confirmation(Frame, frozen=True):
     kind = Kind.CONFIRM
-    fingerprint: bytes  # b"" if the node follows no leader
+    # A hash of the follower's term and its link to the leader, which the client compares with the
+    # hashes in the leader's provisional reply. Empty if the node follows no leader.
+    fingerprint: bytes
 
 
 class Error(Frame, frozen=True):
@@ -343,7 +347,7 @@ def _decode(data: bytes, classes: Mapping[int, type[_Frame]], bytes_max: int) ->
         return frame_class(*astuple(decoder.decode(data))[2:])
     except DECODE_ERRORS as error:
         reason = describe(error, decoder.type)
-        if reason.startswith("expected array"):  # no field is named, so the frame's length is wrong
+        if reason.startswith("expected array"):  # the frame has the wrong number of fields
             names = ", ".join(frame_class.__struct_fields__)
             reason = f"a {frame_class.__name__} frame must have the fields {names}"
         raise Malformed(reason, header.request_id) from None
@@ -351,7 +355,8 @@ def _decode(data: bytes, classes: Mapping[int, type[_Frame]], bytes_max: int) ->
 
 def peek_request_id(data: bytes) -> int:
     """Returns the request id of a frame that is too large to be decoded, or 0 if it has none."""
-    unpacker = msgpack.Unpacker(max_array_len=0, max_map_len=0)  # noqa: TID251 - builds no arrays
+    # A raw Unpacker is safe on hostile input here: it gets few bytes and builds no containers.
+    unpacker = msgpack.Unpacker(max_array_len=0, max_map_len=0)  # noqa: TID251
     unpacker.feed(data[:_HEADER_BYTES_MAX])
     try:
         unpacker.read_array_header()

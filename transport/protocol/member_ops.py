@@ -105,7 +105,7 @@ class Enrollment(_Change, frozen=True, tag=6):
     status: _Text
     snapshot: _Text
     directory_id: Unsigned
-    position: Unsigned  # the node's ID according to the setting `members`, or 0
+    position: Unsigned  # the node's ID according to the setting `members`; 0 if it has none
     list_digest: Unsigned  # a hash of the setting `members`; 0 if the node may only join a cluster
 
 
@@ -137,7 +137,9 @@ class ProbeReply(NamedTuple):
     # those members has belonged to its store.
     has_confirmed: bool
     began_us: Unsigned  # when the replying node's timeline began
-    heard_ms: Unsigned | None  # time since a message from the sender's node ID; None if long ago
+    # The time since the replying node last heard from a peer with the probing node's ID. None if it
+    # has not heard from one recently.
+    heard_ms: Unsigned | None
 
 
 class MemberUpdate(_Change, frozen=True, tag=5):

@@ -16,7 +16,7 @@ from functools import cache, cached_property
 from typing import Annotated, Any, TypeAlias, cast, get_args
 
 import msgspec
-from msgpack import Unpacker  # noqa: TID251 - `_reader_of` builds no arrays
+from msgpack import Unpacker  # noqa: TID251 - `_reader_of` sets limits against hostile input
 from msgspec import Meta, Raw, ValidationError
 from msgspec.msgpack import Decoder
 
@@ -292,7 +292,7 @@ class _TxnItemCounter:
         data, reader = self._data, self._reader
         for _ in range(length):
             if _START_OF_NON_TXN.match(data, reader.tell()):
-                reader.skip()  # much faster than the general case
+                reader.skip()  # skipping the whole operation is faster than reading its fields
                 continue
             fields_count = reader.read_array_header() - 1
             if reader.unpack() != _TXN_CODE:

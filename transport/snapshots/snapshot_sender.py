@@ -114,7 +114,7 @@ class SnapshotSender:
                 reason = self._transfer(peer_id, address, meta, find_path())
             except InterruptedError:
                 reason = STOPPED
-            except Exception as error:  # the loop must be informed of every end of a transfer
+            except Exception as error:  # the node's loop must learn that the transfer has failed
                 reason = f"{type(error).__name__}: {error}"
             # Must precede `on_done`, which may trigger the next transfer at once.
             self._busy_peers.discard(peer_id)

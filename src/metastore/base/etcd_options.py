@@ -12,7 +12,8 @@ BCRYPT_COST_MIN, BCRYPT_COST_MAX = 4, 31
 LEARNERS_MAX = 1
 CONNECTIONS_MAX = 10_000  # the default connection limit of one gateway
 STREAMS_MAX = 16_384  # concurrent HTTP/2 streams per connection; etcd has practically no limit
-STREAMS_SETTING_MAX = 65_536  # the highest allowed setting; also a gateway's total limit on calls
+# The upper limit of `etcd_streams_max`, and of the concurrent calls on a whole gateway.
+STREAMS_SETTING_MAX = 65_536
 # The HTTP header in /version responses that gives the address of the node's status socket.
 STATUS_HEADER = "Metastore-Status"
 TLS_VERSIONS = ("TLS1.2", "TLS1.3")

@@ -48,7 +48,7 @@ def open_from_start(path: FilePath, flags: int) -> int:
     """An `opener` for a file that is read more than once. On macOS, /dev/fd/N would otherwise
     continue at the position of that descriptor."""
     descriptor = open_path(path, flags)
-    with suppress(OSError):  # a pipe has no position
+    with suppress(OSError):  # a pipe is not seekable
         os.lseek(descriptor, 0, os.SEEK_SET)
     return descriptor
 

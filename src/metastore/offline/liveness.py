@@ -20,7 +20,9 @@ from metastore.transport.protocol.envelope import Welcome
 from metastore.transport.request_client import connect_to_node
 from metastore.transport.sockets import Socket
 
-TIMEOUT_S = 1.0  # applies once to all HELLO requests, and once more to all connection attempts
+# How long to wait for the members' replies to HELLO. Members that do not reply get the same time
+# again to accept a TCP connection.
+TIMEOUT_S = 1.0
 
 
 class Liveness(Enum):

@@ -154,7 +154,7 @@ class RocksContents:
 
 def _read_state(binding: ReadOnlyBinding) -> StoredState:
     number = stored_generation(binding) if META in binding.families() else None
-    if number is None:  # the first start was interrupted, and the next start begins again
+    if number is None:  # the node's first start was interrupted, so the store counts as empty
         return StoredState(SnapshotMeta(), State(RocksRecords(binding, family_names(1))))
     meta = Generations(binding).meta()
     state = open_state(binding, family_names(number), meta.live_keys, may_write=False).state
