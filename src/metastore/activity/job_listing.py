@@ -188,7 +188,7 @@ async def _failed_once(reader: Reader, namespace: bytes) -> set[bytes]:
 def _runs_of(items: Iterable[Item]) -> tuple[RunInfo, ...]:
     runs = []
     for item in items:
-        with suppress(ValueError, OverflowError):  # another application has written the key
+        with suppress(ValueError, OverflowError):  # skip keys written by other applications
             runs.append(_run_info(Run.decode(item.value)))
     return tuple(sorted(runs, key=lambda run: -run.number))
 

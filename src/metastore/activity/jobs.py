@@ -59,7 +59,7 @@ class Run(Stored, frozen=True, kw_only=True):
     host: str
     pid: int
     started_ms: int
-    late_after_ms: int | None = None  # a run that takes longer probably hangs
+    late_after_ms: int | None = None  # a run that takes longer than this is probably stuck
     duration_ms: int | None = None
     outcome: str = RUNNING
     error: str = ""  # why the run failed or was interrupted

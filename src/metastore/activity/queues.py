@@ -151,7 +151,7 @@ class ConsumerRecord(Stored, frozen=True, kw_only=True):
     """The value of the key of a consumer."""
 
     function: str  # the function's module and qualified name
-    late_after_s: int  # a message that the consumer keeps for longer probably hangs
+    late_after_s: int  # a consumer that holds a message for longer than this is probably stuck
     limit: int | None = None  # the queue's concurrency limit, as configured in this consumer
 
 

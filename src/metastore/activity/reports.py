@@ -21,7 +21,7 @@ from metastore.activity.reader import Item
 FAILING, CLOCK = b"#failing", b"#clock"
 # The key, in its election's namespace, under which a scheduler stores its last run times.
 LAST_RUNS = "#last-runs"
-AHEAD_S = 60  # a last run up to this far in the future is attributed to clock skew
+AHEAD_S = 60  # clock skew tolerance: a job's last run may be dated this far in the future
 TEXT_CHARACTERS_MAX = 200
 
 

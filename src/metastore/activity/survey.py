@@ -12,7 +12,7 @@ from metastore.activity.reader import Reader
 from metastore.activity.search import Namespaces
 
 # The limits of one survey, for all namespaces together
-EVERY_KEYS_MAX = 50_000  # a periodic job has one key, plus one for each of its processes
+EVERY_KEYS_MAX = 50_000  # keys of periodic jobs: one per job, plus one per process of each job
 ONCE_JOBS_MAX = 5 * ONCE_KEYS_MAX
 QUEUES_MAX = 1000
 LOCK_KEYS_MAX = 20_000

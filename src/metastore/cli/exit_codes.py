@@ -10,17 +10,17 @@ from metastore.client.errors import MetastoreError, NodeStopped, OutcomeUnknown,
 
 class ExitCode(IntEnum):
     OK = 0
-    FAILED = 1  # not found, or refused
+    FAILED = 1  # the item was not found, or the request was refused
     USAGE = 2
-    UNAVAILABLE = 3  # nothing was changed
+    UNAVAILABLE = 3  # the cluster is unavailable, and nothing was changed
     OUTCOME_UNKNOWN = 4  # a write may or may not have been applied
     # The code of sysexits.h for file and output errors; writes may have been applied.
     INPUT_OUTPUT = 74
     # The code of sysexits.h for "try again later". `lock` uses it, because 1 can come from the
     # command that ran while the lock was held.
     NOT_HELD = 75
-    INTERRUPTED = 130  # the exit code of shells after SIGINT
-    BROKEN_PIPE = 141  # the exit code of shells after SIGPIPE
+    INTERRUPTED = 130  # the shell convention for a process ended by SIGINT
+    BROKEN_PIPE = 141  # the shell convention for a process ended by SIGPIPE
 
 
 def exit_code_of(error: MetastoreError) -> ExitCode:

@@ -30,6 +30,7 @@ class TrustedFile(click.File):
         if value == "-":
             return super().convert(value, param, ctx)
         try:
+            # Click's context closes the file when the command ends.
             file = open(value, self.mode, opener=trusted_paths.open_path)  # noqa: SIM115
         except OSError as error:
             self.fail(f"{value}: {error.strerror}", param, ctx)

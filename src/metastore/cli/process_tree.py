@@ -36,7 +36,8 @@ def guard(stop_s: float) -> Iterator[Callable[[], None]]:
             os.write(writer, b"%d\n" % os.getpid())
 
         yield report
-        process.kill()  # not reached after an exception, so the guard then stops the command
+        # An exception skips this line, so the guard process survives and stops the command.
+        process.kill()
         process.wait()
     finally:
         os.close(reader)

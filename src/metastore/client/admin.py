@@ -41,7 +41,7 @@ from metastore.transport.protocol.operations import Operation
 CHANGE_S_MIN = 15.0
 CHECK_S_MIN = 60.0
 
-REFRESH_S = 0.2  # time to wait for a newer member list, because a node may have moved
+REFRESH_S = 0.2  # how long to wait for a newer member list, in case a node's address has changed
 
 T = TypeVar("T")
 

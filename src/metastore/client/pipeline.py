@@ -42,7 +42,8 @@ from metastore.transport.protocol.envelope import ReadLevel
 
 PIPELINE_BYTES_MAX = 8 << 20  # limit on bytes in flight; more would only queue at the leader
 WINDOW_COUNT = 512  # the default maximum of requests in flight in one pipeline
-REFUSAL_S = 1.0  # seconds during which a pipeline refuses requests after a full window timed out
+# A full pipeline that has stopped getting replies refuses new requests for this long.
+REFUSAL_S = 1.0
 
 Value = TypeVar("Value")
 Decoder = Callable[[list[BatchResult]], Value]

@@ -51,7 +51,8 @@ from metastore.health.releases import judge_release
 START_S_MAX = 60.0  # how long a process waits for a node that shows no progress
 START_LOCK_S_MAX = 2.0  # how long a process waits while another process starts a node
 POLL_INTERVAL_S = 0.005  # how often a waiting process retries the start lock
-SHARED_ATTEMPTS_MAX = 3  # after this many attempts, a process starts the node itself
+# After this many connection attempts, a process stops relying on others to start the node.
+SHARED_ATTEMPTS_MAX = 3
 FORK_S_MAX = 0.1  # how long a forked process's first connection waits to attach to the node
 RESTART_S_MIN = 1.0  # the minimum interval between restarts of a node that keeps failing
 RESTART_S_MAX = 30.0  # the interval between restarts while no call is waiting for the node

@@ -217,7 +217,8 @@ def _merged(last: files.LastStart, start: Start) -> dict[str, str]:
     """Returns the settings for this start. Empty values stay, as a record of a deliberate reset."""
     remembered, engine = last.settings, stored_engine(Path(files.DATA))
     if engine == "memory" and remembered.get("engine") == "rocksdb":
-        remembered = remembered | {"engine": ""}  # convert only on an explicit request
+        # Converting the data to RocksDB takes an explicit setting, not a remembered one.
+        remembered = remembered | {"engine": ""}
     # The user of a member must never get a store of its own because the folder has lost its list.
     is_forgotten = _only(_PLACING, start.known) == last.forgotten
     has_lost_list = _only(_OF_CLUSTER, start.known) and remembered.keys().isdisjoint(_OF_CLUSTER)

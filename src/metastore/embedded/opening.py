@@ -193,7 +193,7 @@ def _addresses_of_other_machines(folder: Path, settings: dict[str, str]) -> list
     except NotAMember as error:
         return str(error.value).split(",")
     except NodeSettingsInvalid:
-        pass  # the folder's stored settings may fill the gaps; if not, the node reports the error
+        pass  # stored settings may supply what is missing; if not, the node reports the error
     return []
 
 

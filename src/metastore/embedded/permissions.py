@@ -24,8 +24,10 @@ from metastore.base.private_files import DIRECTORY_MODE, FILE_MODE
 # For a file that another user can replace. Opening a named pipe would block without O_NONBLOCK.
 UNTRUSTED_FLAGS = os.O_NOFOLLOW | os.O_NONBLOCK
 _UNCHANGED = -1  # tells chown to leave an ID unchanged
-_NO_GROUP = 65534  # `nogroup` or `nobody`
-_CLOCK_TICK_S = 0.02  # after this delay, changing a file is certain to change its ctime
+_NO_GROUP = 65534  # the ID of the unprivileged group `nogroup` or `nobody`
+# Long enough for the clock behind a file's ctime to advance, except on file systems with coarse
+# timestamps, such as whole seconds.
+_CLOCK_TICK_S = 0.02
 
 _Version = tuple[int, ...]  # identifies one state of a file; see system.version_of
 

@@ -34,7 +34,7 @@ class State(Enum):
     ATTACHED = auto()  # reports its leases, and waits until the node fails or exits
     FAILED = auto()  # waits until a call needs the node
     REFUSED = auto()  # marks its leases as lost, and waits until the refusal file is deleted
-    DETACHED = auto()  # waits for the minimum time between two restarts
+    DETACHED = auto()  # waits until the minimum interval between node restarts has passed
 
 
 class Event(Enum):

@@ -52,9 +52,9 @@ DELETE_TIMEOUT_S = 600.0  # timeout for requests that can delete many keys, whil
 STALE_ATTEMPTS_MAX = 8  # maximum attempts per call while users and roles keep changing
 # The seconds before the first log line about an unreachable node. Normally a node recovers faster.
 FIRST_REPORT_S = 5.0
-LISTED_S = 5.0  # the time limit of `wait_until_listed`, as in etcd
+LISTED_S = 5.0  # how long to wait for this node's client URLs to appear in the member list
 LISTED_POLL_S = 0.05
-CATCH_UP_S = 1.0  # the time limit of `current_status`
+CATCH_UP_S = 1.0  # how long `current_status` waits for the node to apply acknowledged writes
 CATCH_UP_POLL_S = 0.02
 RENEWALS_TOGETHER_MAX = 1000  # maximum number of keep-alives batched into one request
 SHARED_MAX = 100  # limit on the number of idle SharedRequests that are cached
@@ -97,7 +97,7 @@ class NodeClient:
         environment = SocketEnvironment(self.context, private_id)
         self._bridge = Bridge(Driver(environment, self._discovery, security))
         self._status_requests: set[asyncio.Future[dict[str, dict[str, Any]]]] = set()
-        self._header_values: tuple[int, ...] = ()  # the values in _header
+        self._header_values: tuple[int, ...] = ()  # cluster ID, node ID and term in `_header`
         self._header: Any = None  # a ResponseHeader for all responses, without the revision
         self._next_look_at = 0.0  # when to probe the local node next, in clock.now() time
         # By user, read level, and operation, so that a keep-alive never queues behind puts.

@@ -23,7 +23,7 @@ from metastore.transport.protocol.results import Ok, Result
 
 TOGETHER_MAX = 128  # maximum number of operations batched into one request
 REQUESTS_MAX = 2  # maximum number of requests in flight; more would only shrink the batches
-WAIT_S = 7.0  # how long an operation may wait to be sent, as when there is no leader
+WAIT_S = 7.0  # how long an operation may wait to be sent, for example during an election
 
 _log = logging.getLogger("metastore.etcd")
 

@@ -71,7 +71,7 @@ class SharedLeases:
                 lease = self._grant(ttl_s)
                 if self._publish(key, lease):
                     return lease
-                found = store.get(key)  # another process was faster
+                found = store.get(key)  # another process published its lease first
             if found is not None and self._renew(found.lease) == ttl_s:
                 return found.lease
         return self._grant(ttl_s)

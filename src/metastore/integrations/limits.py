@@ -25,7 +25,7 @@ except ModuleNotFoundError as error:
     raise ImportError("this module requires the package limits: pip install limits") from error
 
 PREFIX = "_limits/"
-INDEX = PREFIX + "~"  # sorts after all counters
+INDEX = PREFIX + "~"  # key prefix of the counter index; "~" sorts after all counter keys
 TIMEOUT_S = 0.8  # short, so that web requests do not hang while the cluster has no quorum
 RESET_KEYS_MAX = 1_000  # keys deleted per request; a large delete would block other requests
 OPTIONS = (URL_OPTION, "namespace", "key_prefix", "timeout_s", "counters_max", "wrap_exceptions")
@@ -75,7 +75,7 @@ class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
         client: The client, which is closed when the process exits.
     """
 
-    STORAGE_SCHEME = ["metastore"]  # noqa: RUF012
+    STORAGE_SCHEME = ["metastore"]  # noqa: RUF012 - `limits` expects a list on the class
 
     def __init__(
         self,
@@ -164,7 +164,7 @@ class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
 class AsyncMetastoreStorage(aio_storage.Storage, aio_storage.SlidingWindowCounterSupport):
     """The storage for `limits.aio`, with the arguments and the methods of MetastoreStorage."""
 
-    STORAGE_SCHEME = ["async+metastore"]  # noqa: RUF012
+    STORAGE_SCHEME = ["async+metastore"]  # noqa: RUF012 - `limits` expects a list on the class
 
     def __init__(
         self,

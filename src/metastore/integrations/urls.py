@@ -54,7 +54,7 @@ def shared_store(
     origin = open_store(pinned(url), cluster)
     client = origin.namespace(namespace) if namespace else origin
     found = _shared.setdefault(key, SharedStore(client, SharedLeases(client)))
-    if found.client is not client:  # another thread was faster
+    if found.client is not client:  # another thread opened the same store first
         origin.close()
     return found
 

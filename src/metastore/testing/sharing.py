@@ -77,5 +77,5 @@ class SharedClusters:
         try:
             cluster.reset()
         except (MetastoreError, NodeFailed, RuntimeError, TimeoutError):
-            return False  # a test can damage a cluster so that it cannot be repaired
+            return False  # the previous test has damaged the cluster beyond repair
         return True

@@ -28,7 +28,7 @@ from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign,
 from metastore.transport.protocol.detailed_status import DetailedStatus
 
 ASK_S = 15.0
-STATUS_S = 3.0  # status request timeout; a member that is down delays the start this long
+STATUS_S = 3.0  # timeout of a status request; an unreachable member delays startup this long
 _NEEDS_TOKENS = (
     "with METASTORE_SECRET_FILE, clients need a token (`metastore token create`), a password or a "
     "certificate, unless METASTORE_ETCD_INSECURE_ANONYMOUS is true"

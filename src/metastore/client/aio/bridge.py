@@ -128,7 +128,7 @@ class Bridge(ForkAware):
         # Numbers the watches that a node must accept before later calls are sent.
         self._watches_count = 0
         self._ended: Waiting | None = None
-        self._failure = ""  # why the thread failed, or ""
+        self._failure = ""  # why the driver thread failed; empty if it has not
         # Filled by the thread.
         self._callbacks: deque[Callback] = deque()
         self._is_wake_up_due = False

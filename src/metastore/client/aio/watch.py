@@ -114,7 +114,8 @@ class Watch(BaseWatch, AsyncOnly):
         if not is_ready or (stream.error is not None and not stream.is_created):
             if stream is self._stream:  # another coroutine may have replaced the stream already
                 self._bridge.close_stream(stream)
-                self._stream, self._is_begun = stream.anew(), False  # the next use tries again
+                # Replace the failed stream, so that the next use of the watch opens it again.
+                self._stream, self._is_begun = stream.anew(), False
             text = f"no node is serving the watch; {stream.stale_reason}"
             raise (stream.error or Unavailable(text)).with_traceback(None)
         self.revision = max(self.revision, stream.first_revision - 1)

@@ -211,7 +211,7 @@ class Round:
     def __init__(self, leader: "Connection", began_at: float) -> None:
         self.leader = leader
         self.began_at = began_at
-        self.replied_at = 0.0  # when the leader's first unconfirmed result arrived, or 0
+        self.replied_at = 0.0  # when the leader's result first arrived; 0 until then
         self.awaited_count = 0  # followers that may still reply
         # Confirmations, keyed by the voter's fingerprint so that each voter counts once.
         self.received: dict[bytes, Connection] = {}
@@ -261,7 +261,7 @@ class Connection:
         self.made_at = now()
         self.heard_at = self.made_at
         self._unanswered_since = 0.0  # when the first request after heard_at was sent
-        self._hello_at = 0.0  # when the first HELLO after heard_at was queued, if any
+        self._hello_at = 0.0  # when the first HELLO since `heard_at` was queued
         self._outbox: deque[tuple[int, bytes]] = deque()
         self._now = now
 

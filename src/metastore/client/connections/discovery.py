@@ -66,7 +66,7 @@ class Discovery:
         # The local node, if one of the endpoints is a folder.
         self._of_folder: MemberAddresses | None = None
         self._members_source_id = 0  # the node that reported `members`
-        self.status_source_id = 0  # the node that `get_raft_status()` last chose
+        self.status_source_id = 0  # `get_raft_status()` asks this node first; 0 if none is chosen
         self.reason = "no node has been reached yet"  # why there is no leader to send requests to
         # Returns why the folder's local node is failing, or "".
         self.local_failure: Callable[[], str] = str

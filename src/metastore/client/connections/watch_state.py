@@ -20,7 +20,7 @@ CREDIT_FRAMES = 16  # flow-control window, in frames; bounds the memory used for
 class EventBatch(NamedTuple):
     """Complete revisions, in order. A batch without events is a progress notification."""
 
-    revision: int  # the watch is complete up to this revision
+    revision: int  # all events up to this revision have been received
     events: Sequence[WatchEvent]
 
 
@@ -47,10 +47,11 @@ class WatchState:
         self.key = key
         self.range_end = range_end
         self.next_revision = start_revision  # 0 means "start at the next change"
-        self.first_revision = start_revision  # the first revision that the watch delivers, or 0
+        self.first_revision = start_revision  # where the watch starts; 0 until that is known
         # The position among the watches that later calls must not overtake, or 0.
         self.number = 0
-        self.delays_since = 0.0  # when this watch delayed a call for the first time, or 0
+        # When a call first had to wait for this watch to be accepted; 0 if no call has waited.
+        self.delays_since = 0.0
         self.known_revision = 0  # the client's highest known revision when the watch started
         self.is_created = False  # a node has accepted the watch at least once
         self.is_answered = False  # the current node has accepted the watch

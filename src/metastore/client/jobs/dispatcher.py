@@ -102,7 +102,7 @@ class Dispatcher(ABC):
         self.is_busy = False
         self.awaited_until = math.inf  # when the application stops waiting for the calls
         self._on_end: Callable[[], object] = bool
-        self.refreshes = 0  # counts the calls of `refresh`
+        self.refreshes = 0  # how many times `refresh` was called
         # The value of `refreshes` before the last check that found no work.
         self.idle_after: float = -1
         self._runner: Runner | None = None

@@ -24,7 +24,7 @@ SAVE_COMMANDS = 1_000
 SAVE_BYTES = 4 << 20
 RECORD_BYTES = 64  # storage overhead of one command, in addition to its value
 WATCH_S = 15.0  # if the watch delivers nothing for this long, read the log directly
-ARRIVED_S_MAX = 1.0  # time limit for catching up, in case commands arrive faster than they apply
+ARRIVED_S_MAX = 1.0  # time limit for applying received commands, in case they keep arriving
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,8 @@ from metastore.transport.protocol.queue_keys import stored_id
 # So many messages must have kept failing for so long, which outlasts the usual rate limit window.
 MESSAGES_MIN = 3
 FAILING_S = 60
-DEAD_LETTERS_MIN = 5  # this many dead letters are reported at once, without waiting FAILING_S
+# After this many dead letters, the queue is reported as failing without waiting for FAILING_S.
+DEAD_LETTERS_MIN = 5
 GRACE_S = 60  # a failure report expires this long after the next retry is due
 TTL_S_MAX = 600
 REFRESH_S = 10  # minimum interval between similar reports, to limit a busy worker's writes

@@ -32,7 +32,7 @@ class _Party(Contender):
     _kind = "barrier participant"
     _role = "barrier"
     _protects_work = False
-    _is_loss_logged = False  # `wait` raises an error instead
+    _is_loss_logged = False  # `wait` reports a lost lease by raising an error
 
     def __init__(self, client: HasBackend, name: bytes, parties: int, ttl_s: int) -> None:
         super().__init__(client, name, RESERVED, ttl_s=ttl_s)

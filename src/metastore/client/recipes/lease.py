@@ -133,7 +133,8 @@ class BaseLease(Holder):
             if error.code != Code.NOT_FOUND:
                 raise
         except BaseException as error:
-            if not isinstance(error, Exception):  # cancelled or interrupted
+            # After a cancellation or Ctrl-C, revoke the lease in the background.
+            if not isinstance(error, Exception):
                 self._renewer.send_later(revocation)
             raise
 

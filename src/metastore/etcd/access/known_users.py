@@ -57,7 +57,7 @@ class KnownUsers:
         self._link = link
         self._users: OrderedDict[str, KnownUser] = OrderedDict()  # cached users, valid for `state`
         self._sent_count = 0  # number of requests so far
-        self._stored_number = 0  # number of the newest request whose reply was stored
+        self._stored_number = 0  # sequence number of the newest request whose reply was cached
         self._waiting: dict[_Question, asyncio.Task[Credentials]] = {}  # lookups not sent yet
         self._under_way: dict[_Question, asyncio.Task[Credentials]] = {}
 

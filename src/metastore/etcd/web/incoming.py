@@ -135,7 +135,8 @@ async def _next_piece(
     read: Callable[[], Awaitable[bytes]] | None = None,
 ) -> bytes:
     """Returns more of the body, or b"" at its end. Raises BadRequest at `deadline`."""
-    if read is None and request.content.is_eof():  # avoids the cost of a timer
+    # The whole body has arrived, so the read cannot block and needs no timer.
+    if read is None and request.content.is_eof():
         return await request.content.readany()
     try:
         async with asyncio.timeout_at(deadline):

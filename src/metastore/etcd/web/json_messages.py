@@ -31,7 +31,7 @@ DEPTH_MAX = 100  # maximum nesting depth of messages, as in protobuf itself
 _INTEGER = re.compile(r"[ \t\r\n]*(-?(?:0|[1-9][0-9]*))[ \t\r\n]*")
 _SURROGATE = re.compile("[\ud800-\udfff]")
 _REPLACEMENT = "\ufffd"
-_EXACT_FLOAT_MAX = (1 << 53) - 1  # the sender of a larger float may already have rounded it
+_EXACT_FLOAT_MAX = (1 << 53) - 1  # above this value, a float cannot represent every integer
 # The characters are swapped, so that a mixture of the two alphabets stays invalid, as in etcd.
 _FROM_URL_SAFE = str.maketrans("-_+/", "+/-_")
 
@@ -94,7 +94,7 @@ class JsonStream:
         self._depth = 0  # number of open brackets in the current value
         self._is_in_text = False
         self._is_escaped = False  # the last character of the last piece was a backslash
-        self.size = 0  # characters in _pieces
+        self.size = 0  # total number of characters in `_pieces`
 
     def add(self, text: str) -> Iterator[Any]:
         """Yields the values that are complete now. Raises JsonInvalid if the text cannot be part of

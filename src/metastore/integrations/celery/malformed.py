@@ -46,7 +46,8 @@ def check_task(message: Any, accept: object) -> None:
         nested: object = (parts, message.properties)
         for _ in range(NESTING_MARGIN):
             nested = [nested]
-        with suppress(pickle.PicklingError, TypeError):  # not every pool needs pickle
+        # Check only the nesting depth, because some pools can run tasks that cannot be pickled.
+        with suppress(pickle.PicklingError, TypeError):
             pickle.dumps(nested)
     except (ValueError, OverflowError, RecursionError) as error:
         raise as_malformed(error, "the pool cannot run the task") from error
@@ -75,7 +76,7 @@ def _check_fields(fields: dict[str, Any]) -> None:
         raise ValueError("stamps must be a dict")
     if isinstance(eta := fields.get("eta"), str):
         with suppress(ValueError):  # leave other date formats for Celery to parse or reject
-            datetime.fromisoformat(eta).astimezone(UTC)  # can raise OverflowError
+            datetime.fromisoformat(eta).astimezone(UTC)  # OverflowError if the ETA is out of range
 
 
 def _is_list_of(value: object, is_item: Callable[[object], bool]) -> bool:

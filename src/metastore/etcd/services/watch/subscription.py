@@ -114,14 +114,14 @@ class Subscription:
     ) -> None:
         self.watch_id = watch_id
         self.spec = spec
-        self.next_revision = spec.start_revision  # 0: not known yet
+        self.next_revision = spec.start_revision  # 0 until the start revision is known
         self.created_revision = 0  # 0: no node has accepted the watch yet
         self.sent_revision = 0  # the client has been sent events up to this revision
         self.is_announced = False  # the client got the `created` response
         self.has_ended = False
-        self.refusal = ""  # the reason if the watch was never created
+        self.refusal = ""  # why the watch could not be created; empty otherwise
         self.asked_at = asyncio.get_running_loop().time()
-        self.is_quiet = True  # no events since the last check
+        self.is_quiet = True  # no events were sent in the current progress notification interval
         self.is_notice_due = False  # whether to forward the next progress report to the client
         self._link = link
         self._known_revision = link.revision
@@ -273,7 +273,7 @@ class Subscription:
     def _on_update(self) -> None:
         watch = self.node_watch
         if watch is None:
-            return  # called while the watch is being opened
+            return  # the watch on the node is still being opened
         if watch.is_accepted and not self.created_revision:
             # The link has a lower revision than before only if another cluster has replaced the old
             # one. Then the old revision says nothing about the events of the new cluster.
