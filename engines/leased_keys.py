@@ -20,7 +20,8 @@ LEASED_ROWS_END = prefix_end(LEASED_ROW)
 LEASE_ID = struct.Struct(">q")
 KEY_OFFSET = len(LEASED_ROW) + LEASE_ID.size  # where the key starts within a row's name
 
-LISTED_KEYS_MAX = 20_000  # a lease with more keys keeps them in a SortedList
+# Above this many keys, a lease's plain list of keys becomes a SortedList.
+LISTED_KEYS_MAX = 20_000
 # Locks and keys with a TTL have leases with few keys, and end often. They need no search.
 CACHED_KEYS_MAX = 8
 LOADED_AT_ONCE = 64  # the number of rows fetched per database read

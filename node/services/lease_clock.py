@@ -37,7 +37,8 @@ from metastore.transport.protocol.operations import (
 )
 
 CHECKPOINT_INTERVAL_S = 10.0
-CHECKPOINT_TTL_MIN_S = 10  # a lease with less time left is not worth a checkpoint entry
+# A lease gets no checkpoint if its replicated remaining time is at most this long.
+CHECKPOINT_TTL_MIN_S = 10
 # Checkpoint a lease only when less than this fraction of its replicated time remains.
 CHECKPOINT_SHARE = 0.9
 LEASES_EXAMINED_MAX = 5_000  # maximum number of leases that one `checkpoints` call examines

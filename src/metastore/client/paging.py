@@ -68,7 +68,8 @@ async def scan_pages(
             ) from None
         revision = revision or page.revision
         first_revision = first_revision or revision
-        if revision < first_revision:  # this node is behind the first page, and would miss keys
+        if revision < first_revision:
+            # A lagging node's revision is older than the first page's, so keys may be missing.
             revision = first_revision
             continue
         # The node's own filter would read the whole range for every page.

@@ -131,7 +131,8 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         if following is not None:
             job.next_run_time = following
             self.update_job(job)
-        elif job.next_run_time <= last:  # keep a one-off job that was rescheduled for later
+        elif job.next_run_time <= last:
+            # Remove the finished job, unless it was rescheduled for later.
             self._scheduler.remove_job(job.id, self._alias)
 
 
