@@ -29,7 +29,9 @@ def test_commands_reach_the_node_and_start_it_if_necessary(
 ) -> None:
     with programs.open() as store:
         store.put("key", "value")
-    assert "has stopped" in programs.command("stop").stdout
+    # On a busy machine, the unused node could stop by itself before a new process has started.
+    stopped = CliRunner().invoke(cli, ["--dir", str(programs.folder), "stop"])
+    assert "has stopped" in stopped.stdout
     assert not nodes_below(programs.root)
     assert "not running" in programs.command("stop").stdout
     assert programs.command("inspect", "--verify").returncode == 0
