@@ -63,7 +63,7 @@ class RecoveredLog(Struct, frozen=True):
     hard_state: tuple[int, int, int] = (0, 0, 0)
     snapshot: SnapshotMeta = SnapshotMeta()
     entries: Sequence[LogRecord] = ()
-    warnings: Sequence[str] = ()  # e.g. "cut a torn record of 17 bytes at FILE:OFFSET"
+    warnings: Sequence[str] = ()  # e.g. "truncated a torn record of 17 bytes at FILE: byte 512"
     durable_commit_index: int = 0  # the commit index on disk; can exceed the last entry's index
     has_obsolete_files: bool = False  # True if the log directory was copied over an older copy
 

@@ -11,7 +11,8 @@ from typing import NamedTuple
 ENTRY_NS = 40_000  # the cost of reading an entry and passing it through Raft
 ENTRY_BYTE_NS = 4
 OPERATION_NS = 4_000
-COMPOUND_OPERATION_NS = 50_000  # extra cost of a transaction, range delete or queue operation
+# The extra cost of an operation that can pause, such as a transaction or a range delete.
+COMPOUND_OPERATION_NS = 50_000
 CHANGE_NS = 5_000  # the cost of putting or deleting one key
 
 # What an entry takes in addition to its data. The renewal of a lease has only about 20 bytes.

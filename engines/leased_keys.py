@@ -24,7 +24,7 @@ KEY_OFFSET = len(LEASED_ROW) + LEASE_ID.size  # where the key starts within a ro
 LISTED_KEYS_MAX = 20_000
 # Locks and keys with a TTL have leases with few keys, and end often. They need no search.
 CACHED_KEYS_MAX = 8
-LOADED_AT_ONCE = 64  # the number of rows fetched per database read
+LOADED_AT_ONCE = 64  # rows per read in `first_rows`, while the leases have few keys
 
 KeyList: TypeAlias = list[bytes] | SortedList
 """Keys in ascending order. A plain list needs less memory, but an insertion moves all later

@@ -88,7 +88,9 @@ _HOLDS: dict[int, Callable[[Any, Any], bool]] = {
     CompareResult.LESS: lt,
     CompareResult.NOT_EQUAL: ne,
 }
-_NO_REVISION = 0  # the revision in a nested transaction's result; etcd leaves that header empty
+# The revision in a nested transaction's result, whose header etcd leaves empty. Also the
+# placeholder in an atomic operation's result until its puts are applied.
+_NO_REVISION = 0
 
 
 class Resolved(NamedTuple):

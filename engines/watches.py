@@ -30,8 +30,12 @@ Range: TypeAlias = tuple[bytes, bytes]
 
 FRAME_BYTES: Final = 1 << 20  # a frame is filled with whole revisions up to this size
 TOGETHER_MAX: Final = 1_024  # maximum number of watches that share one read of the history
-COMPARISONS_MAX: Final = 100_000  # maximum comparisons of events with watched ranges per call
-CUT_EVENTS_MAX: Final = 20_000  # maximum events packed into frames per call, over all watches
+# Once a call of `publish` exceeds this many comparisons of keys with watched ranges and prefixes,
+# the affected watches read the events from the history instead.
+COMPARISONS_MAX: Final = 100_000
+# Once a call has processed this many events for its watches, the remaining watches catch up later,
+# unless they can share frames that are already built.
+CUT_EVENTS_MAX: Final = 20_000
 PREFIX_BYTES_MAX: Final = 256  # limits the number of prefixes that are looked up for one key
 EVENT_BYTES: Final = 8 << 10  # reading this many bytes of the history costs as much as one event
 
@@ -213,7 +217,7 @@ class WatchTable:
     def __init__(self) -> None:
         self.count = 0
         self.published = 0  # the newest revision whose events were passed to the synced watches
-        self.ready: dict[WatchCursor, None] = {}  # the queue of watches that need to catch up
+        self.ready: dict[WatchCursor, None] = {}  # the queue of lagging watches that have credit
         self._watched_ranges: WatchedRanges[WatchedRange] = WatchedRanges()
 
     def add(self, owner: Any, watched: Range, view: View, start: int, credit: int) -> WatchCursor:
@@ -444,7 +448,7 @@ def cut(
             size += _event_bytes(event)
     close(end)
     if start.skipped and not pieces and end.revision > start.revision:
-        # The client may hold fragments of a revision; an empty piece tells it that they are
+        # The client may hold fragments of a revision, so an empty piece marks the revision as
         # complete.
         pieces.append(EventPiece((), end))
     return pieces, end

@@ -13,7 +13,8 @@ from metastore.engines.contract import FromLaterRelease, StorageDamaged
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.auth_ops import Permission
 
-ADMINISTRATOR = ""  # the owner name on the administrator's leases and sessions; no user has it
+# The owner name on the administrator's leases and sessions. No user can have an empty name.
+ADMINISTRATOR = ""
 
 AUTH_ROW = b"auth/"
 ROLE_ROW = AUTH_ROW + b"role/"

@@ -231,7 +231,7 @@ class FailStop(Binding):
         self._failure: str | None = None
 
     def open_checkpoint(self, path: Path) -> Binding:
-        opener = cast("Opener", type(self))  # every binding takes these arguments
+        opener = cast("Opener", type(self))  # every binding's constructor matches Opener
         return open_with(opener, path, True, CHECKPOINT_BUFFERS_BYTES, CHECKPOINT_BUFFERS_BYTES)
 
     def _refuse_if_failed(self) -> None:

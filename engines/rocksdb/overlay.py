@@ -36,7 +36,7 @@ class OverlaidFamily:
         self.name = name
         self._binding = binding
         self._gaps = Gaps()
-        self._looked_to = b""  # the key at which the last `look_for_gap` scan ended
+        self._looked_to = b""  # the `end` of the last range that `look_for_gap` examined
         self._written: dict[bytes, bytes | None] = {}
         self._order: SortedList | None = None  # the written keys in order; built when first needed
 

@@ -29,7 +29,7 @@ from metastore.transport.protocol.results import HashOk
 from metastore.transport.protocol.schema import encode_results
 
 DIGEST_BYTES = 16
-DIGEST_FORMAT = 1  # must increase whenever the same state gives another digest; see `digest_of`
+DIGEST_FORMAT = 1  # increase this when the hashed data or its encoding changes; see `digest_of`
 UNREADABLE = bytes(DIGEST_BYTES)  # the digest of a state that can no longer be read from the disk
 PARTS_AT_ONCE = 256  # records or rows hashed between two pauses; takes well under 1 ms
 BYTES_AT_ONCE = 1 << 20

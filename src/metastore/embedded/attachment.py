@@ -53,9 +53,9 @@ START_LOCK_S_MAX = 2.0  # how long a process waits while another process starts 
 POLL_INTERVAL_S = 0.005  # how often a waiting process retries the start lock
 # After this many connection attempts, a process stops relying on others to start the node.
 SHARED_ATTEMPTS_MAX = 3
-FORK_S_MAX = 0.1  # how long a forked process's first connection waits to attach to the node
+FORK_S_MAX = 0.1  # how long a new connection waits for a forked process to attach to the node
 RESTART_S_MIN = 1.0  # the minimum interval between restarts of a node that keeps failing
-RESTART_S_MAX = 30.0  # the interval between restarts while no call is waiting for the node
+RESTART_S_MAX = 30.0  # the delay before retrying a failed start, if no call needs the node
 LAUNCHER = "metastore.embedded.launcher"
 # PYTHONPATH could not carry a directory with a colon in its name.
 _LAUNCH = (
@@ -172,7 +172,9 @@ class Attachment(ForkAware):
         if os.getpid() == self._process_id:
             self._is_needed.set()
             if (link := self._link) is not None:
-                with suppress(OSError):  # unlike close, shutdown also disconnects forked children
+                # Unlike close, shutdown also ends the copies of this connection that forked
+                # children have inherited.
+                with suppress(OSError):
                     link.shutdown(socket.SHUT_RDWR)
 
     def _keep_attached(self) -> None:
@@ -210,7 +212,7 @@ class Attachment(ForkAware):
             return False
         if isinstance(error, OSError):
             return error.errno is None
-        # In the WAITING states, a malformed message from the node can cause such an error.
+        # In the WAITING states, a node's malformed message can raise ValueError or TypeError.
         return self.machine.state not in WAITING
 
     def _handle(self, outcome: Outcome, process_id: int) -> str:
@@ -380,7 +382,7 @@ class Launcher:
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.PIPE,
-            # Keep Ctrl-C from the node, which the application may still need while it exits.
+            # Shield the node from Ctrl-C, because the exiting application may still need the node.
             start_new_session=True,
             **user,
         )

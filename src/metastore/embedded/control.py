@@ -342,7 +342,7 @@ def _revoke(client: Client, user: FolderUser) -> None:
             client.admin.revoke(lease)
             LOG.info("%s exited, so its lease %x was revoked", name, lease)
         except RequestRefused:
-            pass  # the process has revoked the lease itself
+            pass  # the lease was already revoked, or has expired
         except MetastoreError as error:
             LOG.warning("could not revoke the leases of %s, so they will expire: %s", name, error)
             return

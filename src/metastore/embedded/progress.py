@@ -24,7 +24,8 @@ from metastore.embedded.messages import Message
 from metastore.embedded.permissions import Access
 
 INTERVAL_S = 0.2  # how often progress is reported, and how often it is checked
-CPU_S_MIN = 0.001  # CPU time per interval that counts as progress; a hung process uses less
+# The CPU time per interval that counts as progress. A process blocked on its disk uses less.
+CPU_S_MIN = 0.001
 NOTICE_AFTER_S = 3.0
 
 

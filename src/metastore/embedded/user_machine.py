@@ -42,7 +42,7 @@ class Event(Enum):
     NO_NODE = auto()  # nobody listens on the socket, or the connection has closed
     PROGRESS = auto()  # the node has loaded more of its data, or has begun to stop
     OUTDATED = auto()
-    RETRY = auto()  # connect again, because the reply was based on different start settings
+    RETRY = auto()  # connect again: `start` has changed, or a different start request has failed
     NO_ATTEMPTS = auto()
     FAILURE = auto()
     REFUSAL = auto()  # the cluster has permanently refused the node
