@@ -32,7 +32,9 @@ from metastore.node.storage.removal import remembering_removal
 from metastore.transport.errors import ListenFailed
 from metastore.transport.local_socket import LocalClients
 
-WAITING_S = 10.0  # how often a node that is not ready asks systemd to extend its start timeout
+# How often a node that is not ready asks systemd to extend its start timeout. If a watchdog is
+# configured, the watchdog's interval is used instead.
+WAITING_S = 10.0
 
 
 class ServiceState:

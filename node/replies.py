@@ -25,7 +25,7 @@ ANSWERED: Waiter = (b"", 0)  # the placeholder for a request that was already an
 # byte, and all of those have 5 bytes.
 FORWARDED = b"\0forwarded"
 STOPPING = "this node is stopping"
-# The possible values of Operation.metric_label.
+# The possible values of DecodedRequest.label.
 _LABELS = ("batch", "put", "delete", "range", "txn", "lease", "other")
 
 

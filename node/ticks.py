@@ -6,7 +6,9 @@ were due.
 
 from collections.abc import Callable
 
-AT_ONCE_MAX = 2  # maximum ticks per turn, so that a paused node does not time out its peers
+# Maximum ticks per turn, apart from deferred ticks, so that a node does not time out its peers
+# after its own process was paused.
+AT_ONCE_MAX = 2
 
 
 class Ticks:

@@ -218,8 +218,8 @@ class ConsistencyChecker:
 
     def _may_replace(self, comparison: ReplicaComparison) -> bool:
         """Returns whether a client's request may replace the unsettled comparison."""
-        # A request does not wait for replicas that are down, unless their digests must decide the
-        # comparison. If a replica has skipped it, the next comparison can decide instead.
+        # A request does not wait for replicas that are down, unless their digests are needed for a
+        # majority. If a replica has skipped this comparison, the next one can decide instead.
         if comparison.is_split and not self._skipped_by:
             return False
         return comparison.has_all(self._members.presence.alive() - self._skipped_by)

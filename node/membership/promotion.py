@@ -13,8 +13,12 @@ from metastore.node.raft.node import RaftCore
 from metastore.transport.protocol.member_ops import MemberState
 
 CAUGHT_UP_ENTRIES = 1000  # a learner this close to the commit index counts as caught up
-HANDOVER_ENTRIES = 100  # maximum lag of the next leader, because writes wait while it catches up
-HANDOVER_INTERVAL_TIMEOUTS = 10  # election timeouts between two transfers of the leadership
+# A member's priority counts in the choice of the next leader only if the member lags by at most
+# this many entries, because writes wait while it catches up.
+HANDOVER_ENTRIES = 100
+# After starting a leadership transfer to a member with a higher priority, the leader waits this
+# many election timeouts before it starts another automatic transfer.
+HANDOVER_INTERVAL_TIMEOUTS = 10
 
 
 class Promotion:

@@ -181,11 +181,13 @@ def shortened(text: str) -> str:
 BACKOFF_S = 0.025  # the delay after the first round of attempts; doubles with each round
 BACKOFF_S_MAX = 1.0
 ENROLLMENT_BACKOFF_S_MAX = 0.1  # short, because this backoff delays the start of a new cluster
-TIMEOUT_S = 0.25  # the reply timeout per address in the first round; doubles with each round
+TIMEOUT_S = 0.25  # how long to wait for a reply to Hello in the first round; doubles each round
 TIMEOUT_S_MAX = 2.0
 DECISION_S_MAX = 3.0  # how long to wait for the leader to commit the registration
 PROBE_S = 1.0  # how long to wait for one address to reply to a probe
-QUIET_S = 5.0  # failures are not logged for this long, while members start and elect a leader
+# Failures other than a refused key are not logged for this long, while members start and elect a
+# leader.
+QUIET_S = 5.0
 ADDRESSES_MAX = 64  # limits the addresses tried per round, and the members taken from one reply
 REASONS_MAX = 16  # how many failure reasons are remembered, so that each is logged only once
 CLOSE_S = 2.0

@@ -100,7 +100,8 @@ class LeaderSearch:
         self._store = store
         self._timeout_ticks = election_timeout_ticks
         self._ticks = self._leaderless_ticks = 0
-        self._first_election_ticks = 0  # ticks left for a new cluster's first election
+        # For this many more ticks, the first voter of a new cluster retries the first election.
+        self._first_election_ticks = 0
 
     def on_bootstrapped(self, initial_members: Sequence[MemberRecord]) -> None:
         """Lets the first voter of a new cluster start the election without a timeout.

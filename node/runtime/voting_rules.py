@@ -111,7 +111,7 @@ class Failover:
         self._clock = clock
         # Maps a leader's ID to the tick until which another disconnect counts as flapping.
         self._flapping_until: dict[int, int] = {}
-        self.lost_id = NO_NODE  # the last leader that this node considered to be down
+        self.lost_id = NO_NODE  # a leader presumed down, whose messages are briefly ignored
         self._lost_s = 0.0
 
     def on_closed(self, peers: Collection[int]) -> None:

@@ -246,7 +246,7 @@ class WatchService:
         client = self._clients.get(identity)
         owned = client.watches.get(frame.request_id) if client else None
         if owned is None:
-            return  # the watch has ended, and its client has received the reason
+            return  # the watch has already ended, or never existed
         if isinstance(frame, Credit):
             watch = owned.watch
             watch.credit = min(CREDIT_MAX, watch.credit + frame.credit)
