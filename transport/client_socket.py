@@ -50,7 +50,7 @@ _ASSIGNED_ID_BYTES = 5
 # requested only once per this number of bytes of a connection.
 TRACKED_BYTES = 1 << 20
 REVIEW_EVERY_S = 0.01  # how often unsent bytes are recounted while they exceed the limit
-CONNECTIONS_MAX = 10_000  # UnsentReplies keeps byte counts for at most this many connections
+CONNECTIONS_MAX = 10_000  # UnsentReplies clears `_untracked` when it has this many connections
 
 
 class Delivery(Enum):

@@ -4,7 +4,7 @@ Only known node ids have counters of their own. All other senders are counted un
 that hostile messages cannot make the tables grow.
 """
 
-ANYBODY = 0  # the id for unknown senders, and for all clients together
+ANYBODY = 0  # the id for events that are not attributed to a known peer
 
 
 class Counters:

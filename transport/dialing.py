@@ -84,7 +84,7 @@ class HostNames:
 
     def __init__(self) -> None:
         self._lookups: dict[str, Lookup] = {}
-        self._unreached: dict[str, str] = {}  # {host name: the address that was tried last}
+        self._unreached: dict[str, str] = {}  # host name -> the last IP address that failed
 
     def look_up(self, host: str) -> Lookup:
         """Returns a lookup that has just ended or is in progress. Starts one if there is none."""
@@ -143,7 +143,8 @@ class Dialing:
         try:
             self._address = parse_connect_address(endpoint)
         except BadAddress:
-            self._connect(endpoint)  # makes ZeroMQ raise ZMQError for the malformed endpoint
+            # ZeroMQ accepts ipc:// and inproc:// endpoints, and rejects malformed ones.
+            self._connect(endpoint)
             return
         if self._address.is_name:
             self._lookup = names.look_up(self._address.host)

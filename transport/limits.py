@@ -17,8 +17,8 @@ APPEND_BYTES_MAX = 1 << 20
 PEER_PAYLOAD_BYTES_MAX = (10 << 20) + (512 << 10)
 PEER_SEND_QUEUE_MAX = 128
 PEER_RECEIVE_QUEUE_MAX = 256
-PEER_DRAIN_BYTES_MAX = 16 << 20  # maximum total size of the messages that one drain() returns
-VERDICT_QUEUE_MAX = 16  # the queue length for refusals that a node sends back to a peer
+PEER_DRAIN_BYTES_MAX = 16 << 20  # drain() stops once its messages add up to this size
+VERDICT_QUEUE_MAX = 16  # the queue length for the replies that accept or refuse a peer
 
 # Clients. The limits of a request are settings of each node, see RequestLimits.
 # The allowed range of the setting request_bytes_max. etcd recommends at most 10 MiB.
@@ -37,8 +37,9 @@ REPLY_KEYS_MAX = 100_000  # maximum keys per reply; reading more could time out 
 # Smaller replies are not counted as unsent bytes, because a connection's queue holds at most 2 MiB
 # of them.
 COUNTED_REPLY_BYTES = 16 << 10
-LARGE_REPLY_BYTES = 2 << 20  # the threshold for a large reply; the pages of a scan stay below it
-# When a node's unsent replies exceed this size, large replies and slow clients must wait.
+LARGE_REPLY_BYTES = 2 << 20  # the threshold for a large reply; scans aim for smaller pages
+# Once a node's unsent replies reach this size, it refuses reads that need a large reply, and may
+# drop replies to slow clients.
 UNSENT_BYTES_MAX = 128 << 20
 CLIENT_FRAMES_MAX = 1024  # maximum number of frames in one ZeroMQ message
 CLIENT_SEND_QUEUE_MAX = 128
@@ -62,7 +63,7 @@ BACKUP_PIECE_BYTES_MAX = 256 << 10
 
 # Connections.
 RECONNECT_MS = 20
-RECONNECT_MS_MAX = 40  # short, because a restarted node waits this long for its peers to reconnect
+RECONNECT_MS_MAX = 40  # short, because a restarted node waits up to this long for its peers
 CONNECT_TIMEOUT_MS = 1_000  # limits the wait if the network drops the first packet (SYN)
 HANDSHAKE_TIMEOUT_MS = 2_000  # a connection is closed if its ZMTP handshake takes longer
 # libzmq reports this timeout like a wrong key, so only the duration shows that a node hangs. The

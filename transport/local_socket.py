@@ -130,7 +130,7 @@ class LocalClients:
         self._streams: dict[bytes, FrameStream] = {}
         # Above the limit, oldest first. They are closed after the error for their first request.
         self._refused: dict[bytes, None] = {}
-        # Connections with input. All are served before the next poll, so that none starves.
+        # Connections ready for I/O. All are served before the next poll, so that none starves.
         self._ready: deque[bytes] = deque()
         self._unsent_bytes = 0
         self._dropped: Counter[str] = Counter()

@@ -100,7 +100,7 @@ class StatusServer:
         envelope = parts[:2] if len(parts) > 1 and parts[1] == b"" else parts[:1]
         if self._is_known(key):
             reply = self._reply_to(parts[len(envelope) :])
-        else:  # checked per request, because tokens can be added or revoked after the handshake
+        else:  # the key is unknown or revoked; this socket's handshake accepts any key
             reply = self._error(PERMISSION_DENIED, NO_LONGER_KNOWN)
         with suppress(zmq.ZMQError):  # the client has disconnected, or does not read
             self._router.send_multipart([*envelope, reply], zmq.NOBLOCK)

@@ -118,7 +118,8 @@ class SecretFile:
             self.problem = str(error)
             return
         self.problem = ""
-        if found != self.secrets:  # keep unchanged secrets, which have cached their derived keys
+        # Replace the Secret objects only after a change, because they cache their derived keys.
+        if found != self.secrets:
             self.secrets = found
 
 

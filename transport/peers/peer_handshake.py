@@ -26,7 +26,7 @@ class PeerRefusal(StrEnum):
     OTHER_VERSION = "other version"
     FOREIGN_CLUSTER = "foreign cluster"
     UNKNOWN_NODE = "unknown node"
-    DUPLICATE_NODE = "duplicate node"  # another process uses this node's id
+    DUPLICATE_NODE = "duplicate node"  # the sender has the same node id as the receiver
     OLD_INCARNATION = "old incarnation"
     OVERSIZED = "oversized"
     REMOVED = "removed"  # the sender was permanently removed from the cluster

@@ -12,7 +12,7 @@ from metastore.transport.protocol.auth_ops import Permission
 from metastore.transport.protocol.operations import Alarm, AlarmChange, Operation, Unquarantine
 
 EVENT = "administration"  # the event name of all audit log lines
-SHOWN_MAX = 64  # names and keys are truncated to this length, so that the log line fits
+SHOWN_MAX = 64  # names and keys are truncated to this length, so that the log line is not cut off
 GRANTS_SHOWN_MAX = 4
 
 # The action in the log, and the fields that are shown, by the class of an operation or a change.

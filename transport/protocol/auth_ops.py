@@ -65,7 +65,8 @@ class UserFlag:
     # The gateway has seen auth on. AuthEnable creates no auth revision, so only this flag shows
     # that a node has not applied it yet.
     AUTH_ON: Final = 1
-    # Set if the cluster has a secret. Users then need the same permissions for leases as tokens.
+    # Set if the cluster has a secret and the gateway rejects anonymous callers. Users then need the
+    # same permissions as tokens to grant and view leases.
     STRICT: Final = 2
 
 

@@ -52,7 +52,7 @@ class ErrorCode(StrEnum):
     WRONG_CLUSTER = "wrong_cluster"
     WRONG_VERSION = "wrong_version"
     PERMISSION_DENIED = "permission_denied"  # not applied; the same request will fail again
-    NO_SPACE = "no_space"  # not applied, because the store has reached its hard size limit
+    NO_SPACE = "no_space"  # not applied, because the store is at or near its hard size limit
     CORRUPT = "corrupt"  # not applied, because this node's data are unreliable; use another node
 
 
@@ -231,7 +231,7 @@ class Canceled(Frame, frozen=True):
     kind = Kind.CANCEL
     compact_revision: _Number = 0  # 0 if a compaction was not the reason
     reason: str = ""
-    is_full: bool = False  # the node has too many watches
+    is_full: bool = False  # True if the node or this connection has reached a limit on watches
 
 
 # Backups. The node drops a backup after a Fetch at its end, or after a while without a Fetch.

@@ -9,7 +9,7 @@ class QuotaSource(StrEnum):
     SETTING = "setting"
     DEFAULT = "default"  # the fixed default, used for RocksDB on a large volume
     DISK = "disk"
-    # The tightest limit of the memory, as in `MemoryLimit.source`
+    # The remaining values name the tightest memory limit, as in `MemoryLimit.source`.
     RAM = "RAM"
     CGROUP = "cgroup"
     RLIMIT_DATA = "RLIMIT_DATA"
