@@ -103,7 +103,8 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         self._leading = runs, set()
         try:
             self._scheduler.wakeup()
-            # Check again soon, because the scheduler adds its jobs after starting this store.
+            # Delay the first clock check briefly, because the scheduler adds its jobs only after
+            # starting this job store.
             pause_s = 1
             while not runs.lost.wait(pause_s):
                 pause_s = CLOCK_CHECK_S

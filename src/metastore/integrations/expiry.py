@@ -31,7 +31,7 @@ from metastore.transport.protocol.results import Code
 # A key's lifetime is divided into this many periods, each with its own lease. More periods mean
 # that fewer keys expire at once.
 PERIODS = 2000
-USERS_MAX = 64  # maximum number of leases per period; each user needs a separate lease
+USERS_MAX = 64  # maximum number of shared leases per period; each user needs a separate lease
 
 T = TypeVar("T")
 
@@ -56,7 +56,8 @@ class SharedLeases:
             try:
                 return write(lease)
             except RequestRefused as error:
-                if error.code != Code.NOT_FOUND:  # the lease can be gone, as after a restore
+                # NOT_FOUND means that the cached lease is gone, as after a restore, so get another.
+                if error.code != Code.NOT_FOUND:
                     raise
         ttl_s = math.ceil(expires_s) + period_s
         lease = self._find_or_grant(f"{prefix}leases/{ttl_s}/{period}/", ttl_s)

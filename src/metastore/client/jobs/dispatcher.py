@@ -37,8 +37,10 @@ from metastore.client.recipes.backend import Backend, HasBackend
 # logging.
 LOG = SafeLogger("metastore.jobs")
 RETRY_S = 0.2  # retry delay after a request has failed without a result
-BACKOFF_S_MIN, BACKOFF_S_MAX = 1.0, 60.0  # bounds of the retry delay after a refused request
-ABANDONED_MAX = 3  # limit on timed-out calls that keep running, because threads cannot be killed
+BACKOFF_S_MIN, BACKOFF_S_MAX = 1.0, 60.0  # bounds of the retry delay after `dispatch` has failed
+# Threads cannot be killed, so timed-out calls can keep running. By default, a dispatcher starts no
+# new calls while it has this many of them.
+ABANDONED_MAX = 3
 T = TypeVar("T")
 
 # Each gets every call that has ended, with its exception. For the test kit.

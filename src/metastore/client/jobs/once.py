@@ -51,7 +51,7 @@ class Once:
         self._timeout_s = timeout_s
         self._deadline = math.inf if timeout_s is None else self._backend.now() + timeout_s
         self._has_warned = False
-        self._run: Run | None = None  # the latest run that this object has attempted
+        self._run: Run | None = None  # the run in which this object's function succeeded, if any
 
     async def ensure(self) -> bool:
         """Returns when the job is done: True if this call has done it."""

@@ -43,7 +43,7 @@ class Scheduler(Dispatcher):
 
     kind = "job"
     _election: Election | None = None
-    due_ms: float = math.inf  # when the next run is due; set only while this process leads
+    due_ms: float = math.inf  # when the next run is due; updated only while this process leads
 
     def __init__(
         self,

@@ -23,7 +23,7 @@ WARNING_INTERVAL_S = 30.0
 class SpaceState(Enum):
     DISABLED = auto()  # this worker never pauses
     TAKING = auto()
-    PAUSED = auto()  # the store was full at the last check
+    PAUSED = auto()  # the store refused the last `probe`
 
 
 class SpaceCheck:

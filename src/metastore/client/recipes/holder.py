@@ -113,7 +113,7 @@ class Holder(ProcessBound):
                 if self._is_work:
                     leased.protect()
                 else:
-                    # End the protection from expiry, which applied only while waiting.
+                    # The key is no longer waiting, so a folder's node must not evict it.
                     leased.unprotect()
                 await leased.outlast_doubt(self._backend.sleep)
                 if self._is_pinned:

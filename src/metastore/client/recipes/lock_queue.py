@@ -76,7 +76,7 @@ class LockQueue:
     async def read_until(self, revision: int, count: int) -> QueueView | None:
         """Returns the last `count` participant keys that were created up to `revision`, or all of
         them if there are fewer. Returns None if other keys are in the way; use `read` then."""
-        # Possible despite the limit, because the node sorts the whole range.
+        # The node sorts the whole range, so ResponseTooLarge is possible despite `limit`.
         with suppress(ResponseTooLarge):
             found = await self.backend.range(
                 self.start,
