@@ -80,8 +80,8 @@ class NotRaftLeader(Unavailable):
 
     def __init__(self, message: str, leader_id: int = 0, leader_address: str = "") -> None:
         super().__init__(message)
-        self.leader_id = leader_id  # 0 if the node has not found a leader
-        self.leader_address = leader_address  # "" if the address was not reported
+        self.leader_id = leader_id
+        self.leader_address = leader_address
 
 
 class ReplicaCorrupt(Unavailable):

@@ -21,7 +21,8 @@ from metastore.cli.terminal.printing import (
     printable,
 )
 
-CHARACTERS_SHOWN = 60  # tables truncate a message body or a failure reason to this length
+# Tables cut a message body to this length, and a failure reason to twice this length.
+CHARACTERS_SHOWN = 60
 
 
 def show_queues(queues: Sequence[QueueInfo]) -> None:

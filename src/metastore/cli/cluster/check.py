@@ -24,7 +24,7 @@ from metastore.transport.addresses import address_for_client
 from metastore.transport.protocol.operations import Alarm
 from metastore.transport.protocol.results import Code
 
-RETRY_S = 0.05  # seconds to wait for a node that has not reached the revision yet
+RETRY_S = 0.05  # delay before retrying a node that has not reached the revision yet
 
 
 @click.command()

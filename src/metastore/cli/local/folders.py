@@ -134,7 +134,7 @@ def _running_temporaries() -> Sequence[tuple[Path, ClusterLayout]]:
         try:
             layout = layouts.read(path.parent)
         except LayoutFailed:
-            continue  # the folder belongs to another program
+            continue  # cluster.json is unreadable or invalid, or belongs to another program
         if layout is not None and any(is_running(node) for node in layout.nodes):
             found.append((path.parent, layout))
     return found

@@ -418,5 +418,5 @@ def _running_members(plan: Any) -> list[int]:
 def _is_confirmed() -> bool:
     try:
         return click.confirm("Continue?")
-    except click.Abort:  # Ctrl-C, or there is no terminal to prompt on
+    except click.Abort:  # Ctrl-C, or end of file on standard input
         return False

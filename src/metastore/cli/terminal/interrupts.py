@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from metastore.cli.terminal.printing import write_line_now
 from metastore.client.recipes.contender import Contender
 
-POLL_INTERVAL_S_MAX = 1.0  # seconds between two checks of a lease
+POLL_INTERVAL_S_MAX = 1.0  # maximum interval between two checks of a lease
 STANDARD_OUTPUT = 1
 
 

@@ -41,7 +41,8 @@ FRAMES_BYTES_MAX = 1 << 20
 RECEIVE_MESSAGES_MAX = 256  # the maximum number of messages received per loop iteration
 # Milliseconds for sending the last message after the connection was closed.
 SESSION_CLOSE_MS_MAX = 200
-NOTICE_ID = 0  # placeholder request ID for frames that get no reply
+# Placeholder ID in the outbox for frames whose reply, if any, does not count for `is_slow`.
+NOTICE_ID = 0
 _REFUSALS: dict[str, Callable[[str], InvalidRequest | RequestRefused]] = {
     ErrorCode.INVALID: InvalidRequest,
     ErrorCode.TOO_LARGE: ResponseTooLarge,

@@ -39,7 +39,7 @@ ENDINGS = zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED | HANDSHAKE_FAILURES
 UNREACHED_S = 1.0  # if connecting takes this long, the next attempt uses another IP address
 NO_SOCKET = "this process has run out of ZeroMQ sockets ({}); close clients, or share one"
 LOOKUP_POLL_S = 0.002  # polling interval while a host name is being resolved
-# The first socket of a process also needs those of the context and its threads.
+# The first socket of a process also needs file descriptors for the context and its threads.
 PIPES_NEEDED = 16  # pipes opened to test for free file descriptors; each uses two
 NO_DESCRIPTORS = (
     "this process has too few file descriptors left for a connection; close some, or raise the "

@@ -78,7 +78,7 @@ class WatchState:
         self._credit_owed = 0
         # Batches passed to the reader whose flow-control credit has not been returned yet.
         self._lent_count = 0
-        self.wants_progress = False  # whether the next progress notification is delivered
+        self.wants_progress = False  # the reader has requested a progress notification
         self._missed_revision = 0  # after moving to another node, the revision to catch up to
 
     @property
