@@ -45,7 +45,7 @@ LEADER_S = 2.0  # wait this long for the leader before showing the local node's 
 ANY_USER = LeaseTimeToLive(0, True)
 
 FOLDER_ROWS = 100
-FOLDER_BYTES_MAX = 1 << 20  # maximum total size of the keys in one listing
+FOLDER_BYTES_MAX = 1 << 20  # a listing stops reading once its keys add up to this size
 FIRST_READ_KEYS = 4  # read few keys after a subfolder, because another subfolder often follows
 _NO_END = b"\0"
 

@@ -71,7 +71,7 @@ class Overview:
             self._read_at = clock.now()
         replies = replies_by_member(self._addresses, found)
         statuses = parse_statuses(replies)
-        # If all known members were replaced, only their successors have the member list.
+        # If new nodes have taken over all known addresses, use the member list in their replies.
         members = newest_members(statuses.values()) or newest_members(
             parse_statuses(found).values()
         )

@@ -76,7 +76,7 @@ class Caller:
 
     def with_metadata(self, token: str, requires_leader: bool) -> "Caller":
         """Returns the caller of one call on the connection that this caller describes."""
-        # The prefix alone stays an invalid token, because an empty token would mean no login.
+        # A bare "Bearer " is kept as an invalid token, because an empty token means anonymous.
         token = token.removeprefix("Bearer ") or token
         name = self.certificate_name
         return Caller(token, name, requires_leader, self.address, self.has_certificate)

@@ -6,7 +6,7 @@ from metastore.transport.limits import DEFAULT_LIMITS, RequestLimits
 MESSAGE_OVERHEAD_BYTES = 512 << 10
 # Maximum size of a call's metadata; fits tokens signed with long keys.
 METADATA_BYTES_MAX = 64 << 10
-CALLS_MAX = 65_536  # maximum number of concurrent calls across all connections
+CALLS_MAX = 65_536  # maximum number of concurrent calls in each server (gRPC and HTTP)
 # The total size of all requests that are served at a time. Each request needs about three times its
 # size in memory until it is answered. Above this limit, the server refuses further requests, except
 # small ones (REQUEST_BYTES_FREE).

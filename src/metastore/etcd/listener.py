@@ -116,7 +116,7 @@ class AcceptedConnection(asyncio.Protocol):
             secured = await loop.start_tls(
                 plain, self, tls.context(), server_side=True, ssl_handshake_timeout=FIRST_BYTES_S
             )
-        except OSError as error:  # includes SSLError, as for a client without TLS or a certificate
+        except OSError as error:  # includes SSLError, e.g. if the client does not use TLS
             _log.debug("TLS handshake failed", extra={"reason": str(error)})
         finally:
             if secured is None:

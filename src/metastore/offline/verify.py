@@ -58,7 +58,7 @@ class Integrity(Enum):
 class CheckedPart(NamedTuple):
     verdict: Integrity
     part: str  # "identity", "log", ...
-    sentence: str  # describes the result; for a problem, names the file and the offset or index
+    sentence: str  # describes the result, with the location of a problem if it is known
 
 
 def verify_directory(

@@ -43,7 +43,7 @@ def _with_empty_stores(result_class: Any) -> Any:
             super().startTest(test)
 
         def stopTest(self, test: unittest.TestCase) -> None:
-            # StartTest may not have been called for a skipped test.
+            # `startTest` may not have been called for a skipped test.
             with self.__dict__.pop("_around_test", ExitStack()):
                 super().stopTest(test)
 
@@ -107,7 +107,8 @@ class SharedConnections:
 
     def __init__(self) -> None:
         self._connections = _connections_of_test()
-        self._lock = threading.RLock()  # keeps the database transactions of two runs apart
+        # Serializes synchronous runs, so that their database transactions do not mix.
+        self._lock = threading.RLock()
 
     @contextmanager
     def around_function(self) -> Iterator[None]:

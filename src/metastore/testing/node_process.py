@@ -26,7 +26,7 @@ class NodeProcess:
 
     def __init__(self, log: Path) -> None:
         self.log_path = log
-        self._child: LoggedProcess | None = None  # None once the process has been reaped
+        self._child: LoggedProcess | None = None  # reset to None by `wait`
         self._last: LoggedProcess | None = None  # the most recently started process
 
     def start(self, command: Sequence[str], environment: Mapping[str, str]) -> None:

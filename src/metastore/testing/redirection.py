@@ -149,7 +149,7 @@ class Redirection:
             yield
         finally:
             redirection.active = earlier
-            # Leave METASTORE_* alone unless we changed it, because Hive uses the same prefix.
+            # Restore METASTORE_* only if `url` changed them, because Apache Hive shares the prefix.
             if self._has_set_variables:
                 _replace_variables(variables)
             if earlier is self and self._main is not None:

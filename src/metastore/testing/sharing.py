@@ -11,7 +11,7 @@ from metastore import MetastoreError
 from metastore.testing.local import LocalCluster
 from metastore.testing.node_process import NodeFailed
 
-KEPT_MAX = 2  # maximum number of cached clusters; the least recently used one is closed first
+KEPT_MAX = 2  # maximum number of cached clusters, including the main one, which is never evicted
 
 
 @dataclass(frozen=True)

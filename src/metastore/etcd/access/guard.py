@@ -18,7 +18,7 @@ from metastore.transport.protocol.auth_ops import ROOT, UserFlag
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.failures import Reason
 
-POLL_INTERVAL_S = 0.5  # how often the permissions of idle streams are rechecked
+POLL_INTERVAL_S = 0.5  # how often to poll for auth changes, which trigger a recheck of the streams
 # The code is UNAVAILABLE, so clients open the stream again, and keep the watches that are allowed.
 RIGHTS_CHANGED = "metastore: the permissions of this token have changed; reopen the stream"
 _LOGIN = "/etcdserverpb.Auth/Authenticate"
@@ -129,7 +129,7 @@ class Guard:
         checked_revision = 0
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
-            # Skipping the check is safe: without a node, no stream sends data.
+            # Skipping the check is safe, because `_serve_token` confirms rights before it sends.
             with suppress(ApiError):
                 if not self._streams:
                     continue

@@ -258,7 +258,7 @@ class StreamCall(Call):
         self._reader = MessageReader(self._head.encoding, self._bytes_max)
         self._messages: deque[bytes] = deque()  # received, but not yet read by the service
         self._is_complete = False  # whether the client has finished sending
-        self._arrived: asyncio.Future[None] | None = None  # done when a message has arrived
+        self._arrived: asyncio.Future[None] | None = None  # done when the client sends more
         self._flushed: asyncio.Future[None] | None = None  # done when all data has been sent
         if self._method.takes_stream:
             self._start_task(self._serve, self._requests())

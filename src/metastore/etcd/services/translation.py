@@ -167,7 +167,7 @@ def _to_compare(comparison: rpc.Compare) -> Compare:
         return _undefined_comparison(result, target, key, range_end)
     # If the union contains a field that does not fit the target, this is 0 or b"", as in etcd.
     operand = getattr(comparison, _OPERANDS[target])
-    # The numbers equal ours, and a cast avoids two enum lookups in each comparison.
+    # etcd's enum values equal MetaStore's, and casting avoids two enum lookups per comparison.
     return Compare(
         cast(CompareResult, result), cast(CompareTarget, target), key, range_end, operand
     )

@@ -111,7 +111,7 @@ _INLINE = -1
 
 class _Element(NamedTuple):
     flags: int  # used only in leaf pages
-    page: int  # used only in branch pages
+    page: int  # the child's page ID in a branch page, or _INLINE in a leaf page
     key: bytes
     value: bytes  # used only in leaf pages
 

@@ -26,7 +26,8 @@ from metastore.transport.protocol.envelope import WatchEvent, WatchFlag
 NEVER_COMPACTED = -1  # etcd's compact revision before the first compaction
 OPENING_S_MAX = 7.0  # time allowed for a node to accept a watch
 ENCODED_AT_ONCE = 5_000  # maximum number of events encoded without yielding to other calls
-SLICE_BYTES = 64 << 10  # responses above ENCODED_AT_ONCE events are encoded in slices of this size
+# An unfragmented response with more than ENCODED_AT_ONCE events is encoded in slices of this size.
+SLICE_BYTES = 64 << 10
 # The limit for the readers of all streams. Above it, the watches of slow readers are closed on the
 # node.
 HELD_BYTES_MAX = 64 << 20
