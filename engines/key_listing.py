@@ -11,7 +11,7 @@ from metastore.engines.meter import SEARCH_PACE, Meter
 from metastore.engines.records import Sliced
 from metastore.transport.protocol import rules
 
-KEYS_AT_ONCE = 1_000  # the request's budget is checked after reading this many keys
+KEYS_AT_ONCE = 1_000  # keys read per page; the request's budget is checked after each page
 
 
 class KeyListing:

@@ -24,7 +24,7 @@ KEY_OFFSET = len(LEASED_ROW) + LEASE_ID.size  # where the key starts within a ro
 LISTED_KEYS_MAX = 20_000
 # Locks and keys with a TTL have leases with few keys, and end often. They need no search.
 CACHED_KEYS_MAX = 8
-LOADED_AT_ONCE = 64  # rows per read in `first_rows`, while the leases have few keys
+LOADED_AT_ONCE = 64  # the page size that `first_rows` uses for leases with few keys
 
 KeyList: TypeAlias = list[bytes] | SortedList
 """Keys in ascending order. A plain list needs less memory, but an insertion moves all later
@@ -62,7 +62,7 @@ def read_keys(rows: LeasedRows, lease: int, start: bytes, limit: int) -> list[by
 
 def delete_rows(rows: LeasedRows, lease: int, keys: Sequence[bytes]) -> None:
     prefix = leased_row(lease)
-    if len(keys) > CACHED_KEYS_MAX:  # this many keys probably belong to a large delete
+    if len(keys) > CACHED_KEYS_MAX:  # probably part of a large delete, so delete in bulk
         rows.look_for_gap(prefix + keys[0])
         rows.set_all(dict.fromkeys(prefix + key for key in keys))
     else:

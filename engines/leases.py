@@ -355,7 +355,7 @@ class Leases:
         self.emptied = [lease for lease in self.changes if self._is_emptied(lease)]
 
     def _note(self, lease: int, kept: StoredLease | None) -> None:
-        self.changes.pop(lease, None)  # the new change must be the last one in the dict
+        self.changes.pop(lease, None)  # reinserting moves the lease to the end of the dict
         self.changes[lease] = 0 if kept is None else kept.to_live_s
         if self._unstamped is not None:
             (self._unstamped.discard if kept is None else self._unstamped.add)(lease)

@@ -23,9 +23,11 @@ from metastore.transport.protocol.results import Result
 from metastore.transport.protocol.schema import encode_results
 
 DELETED_AT_ONCE = 500  # keys deleted between pauses: about 2 ms in memory, 10 ms with RocksDB
-DELETE_PACE = 32 << 10  # the work that deleting one key counts towards the next pause
+DELETE_PACE = 32 << 10  # the cost of deleting one key, used only to decide when to pause
 LOOKUP_PACE = 4 << 10
-OPERATION_PACE = 3 << 10  # low enough that the largest batch of plain puts needs no pause
+# The fixed cost of one operation. It is low enough that the largest batch of plain puts runs
+# without a pause.
+OPERATION_PACE = 3 << 10
 # The work that a seek counts towards the next pause. It is high because RocksDB loads the next
 # value even for an empty range.
 SEARCH_PACE = 192 << 10

@@ -48,7 +48,7 @@ class Cursor(NamedTuple):
     revision: int
     position: bytes
     skipped: int
-    freed: tuple[bytes, ...]  # index keys that may be unclaimed again, in key order
+    freed: tuple[bytes, ...]  # sorted index keys that were added or released behind the cursor
 
     @property
     def changes_max(self) -> int:
@@ -121,10 +121,11 @@ class Search:
         self._kind = kind
         # A hash, because a queue's prefix can have thousands of bytes.
         self._name = CURSOR_ROW + blake2b(queue + kind, digest_size=16).digest()
-        self._position, self._skipped = kind, 0  # see Cursor.position and Cursor.skipped
+        # Where the search continues, and roughly how many index keys it has already passed.
+        self._position, self._skipped = kind, 0
         self._freed: list[bytes] = []
         self._page: list[KeyValue] = []  # the next records from `_position` on, in reverse order
-        self._page_keys = 1  # the first index key is often all that a claim needs
+        self._page_keys = 1  # the page size; starts at 1 because one key is often enough
         self._wanted = 0
         self._has_begun = False
 

@@ -54,8 +54,8 @@ class Counter(NamedTuple):
 
 class Summary(NamedTuple):
     entries: int
-    first_ms: int  # a lower bound on the index keys' times; lets searches skip deleted keys
-    latest_ms: int  # the leader's time plus `offset_ms` when the summary last changed
+    first_ms: int  # no index key is due before this time, so searches start here
+    latest_ms: int  # when the summary last changed (the leader's time plus `offset_ms`)
     offset_ms: int
 
 

@@ -128,7 +128,8 @@ class SessionTable:
         session = self._to_change_or_none(session_id)
         if session is None:  # the command closed its own session
             return
-        if DetailedFailure in map(type, results):  # error details can differ between replicas
+        if DetailedFailure in map(type, results):
+            # Strip the error details, because they can differ between replicas.
             reply = encode_results(
                 [
                     Failure(result.code, result.name) if isinstance(result, Failure) else result

@@ -17,7 +17,7 @@ class Timeline(NamedTuple):
     restored."""
 
     lineage: Unsigned = 0  # identifies the original cluster; restores and recoveries keep it
-    began_us: Unsigned = 0  # when the timeline began, as Unix time
+    began_us: Unsigned = 0  # when the timeline began, in microseconds since the Unix epoch
     is_pending: bool = False  # True after a restore, until NewTimeline is applied
     # True if the new timeline continues at the current revision, as after an `etcdutl` restore.
     # Otherwise the revision jumps ahead.

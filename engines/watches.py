@@ -28,7 +28,8 @@ Range: TypeAlias = tuple[bytes, bytes]
 """(key, range_end), as in the operation Range."""
 
 
-FRAME_BYTES: Final = 1 << 20  # a frame is filled with whole revisions up to this size
+# The target size of a frame; a revision is split across frames if its events exceed this size.
+FRAME_BYTES: Final = 1 << 20
 TOGETHER_MAX: Final = 1_024  # maximum number of watches that share one read of the history
 # Once a call of `publish` exceeds this many comparisons of keys with watched ranges and prefixes,
 # the affected watches read the events from the history instead.
@@ -36,8 +37,9 @@ COMPARISONS_MAX: Final = 100_000
 # Once a call has processed this many events for its watches, the remaining watches catch up later,
 # unless they can share frames that are already built.
 CUT_EVENTS_MAX: Final = 20_000
-PREFIX_BYTES_MAX: Final = 256  # limits the number of prefixes that are looked up for one key
-EVENT_BYTES: Final = 8 << 10  # reading this many bytes of the history costs as much as one event
+PREFIX_BYTES_MAX: Final = 256  # maximum length of an indexed prefix; bounds the lookups per key
+# When the work of reading the history is measured, this many bytes count as one extra event.
+EVENT_BYTES: Final = 8 << 10
 
 
 def normal_range_or_none(key: bytes, range_end: bytes) -> Range | None:

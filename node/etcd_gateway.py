@@ -110,14 +110,16 @@ class GatewayProcess:
         on_ready: Callable[[], None] = lambda: None,
     ) -> None:
         """The thread calls `on_ready` each time the gateway has become ready."""
-        self.problem = ""  # why the gateway does not serve now; read by other threads
+        # Why the gateway is down, or "" if no problem is known; read by other threads.
+        self.problem = ""
         self._on_ready = on_ready
         self._command = command
         self._environment = environment
         self._logger = logger
         self._clock = clock
         self._stopping = threading.Event()
-        self._lock = threading.Lock()  # protects `_process`; no process starts after a stop request
+        # Protects `_process`, and ensures that no gateway process starts after `_stopping` is set.
+        self._lock = threading.Lock()
         self._process: subprocess.Popen[bytes] | None = None
         self._thread = threading.Thread(target=self._keep_running, name="etcd gateway", daemon=True)
 

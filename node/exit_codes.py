@@ -37,8 +37,8 @@ class NodeExitCode(IntEnum):
     CONFIGURATION = 2  # a setting is unknown, unusable or contradicts another
     STORAGE = 3  # a write or sync failed, damage was found, or a later release wrote the data
     INVARIANT = 4  # an impossible state, caused by a bug; keep the data directory for the report
-    NETWORK = 5  # an address cannot be bound, is missing or has changed, or a route is missing
-    IDENTITY = 6  # the data directory is locked, another node's, or not the registered one
+    NETWORK = 5  # the node cannot listen, its address changed, or an address or route is missing
+    IDENTITY = 6  # the data directory is locked, or does not match this node or its cluster
     REMOVED = 7  # this node is no longer a member; its node id must not be used again
     DISK_FULL = 8  # the data are intact; the node runs again when there is free space
     DESCRIPTORS = 9  # the process could open no more files; the data are intact

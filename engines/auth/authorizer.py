@@ -41,7 +41,7 @@ DENIED: Final = Reason.PERMISSION_DENIED.failure
 NO_NAME: Final = Reason.USER_EMPTY.failure
 NO_TOKEN: Final = Reason.UNKNOWN_TOKEN.failure
 
-CALLERS_MAX = 10_000  # the number of cached callers; the cache is cleared when it is full
+CALLERS_MAX = 10_000  # maximum number of cached callers; the cache is cleared when it is full
 SHOWN_BYTES_MAX = 100  # an error message shows at most this many bytes of a key
 
 _ONLY_ROOT = "perform this operation, which requires the cluster secret or the root role"

@@ -42,7 +42,8 @@ class StoredToken(NamedTuple):
 
     user: str
     id: int
-    fingerprints: tuple[str, ...] = ()  # identify the cluster secrets that the token works with
+    # Fingerprints of the cluster secrets that the token works with.
+    fingerprints: tuple[str, ...] = ()
 
 
 class AuthTables:

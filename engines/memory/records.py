@@ -370,7 +370,8 @@ class FrozenRecords(NamedTuple):
     keys: tuple[list[bytes], list[bytes]]  # (live keys, deleted keys)
     live: dict[bytes, KeyValue]
     past: dict[bytes, list[KeyValue]]
-    changes: tuple[list[KeyValue], int, int]  # (all changes, start, end of the frozen part)
+    # (changes, low, high); the frozen state includes only changes[low:high].
+    changes: tuple[list[KeyValue], int, int]
     revision: int
 
     def versions(self) -> Iterator[KeyValue]:

@@ -61,7 +61,8 @@ class Replay:
         self.entries: list[LogRecord] = []
         self.first_index = 1
         self.sequence = 0  # the current segment's number; 0 before the first segment
-        self.highest_index = 0  # the highest index in the current segment, even if overwritten
+        # The highest entry index in the current segment, including overwritten entries.
+        self.highest_index = 0
         self._base_term = 0  # term of the entry before first_index; 0 if unknown
 
     @property
@@ -211,7 +212,8 @@ def _find(directory: Path, files: Files) -> tuple[list[Path], list[tuple[Path, i
             files.remove(directory / name)  # an unfinished file has no acknowledged data
         elif match := _NAME.fullmatch(name):
             found.append((directory / name, int(match[1])))
-        elif name == FIRST_SEGMENT:  # if this file is damaged, no segment counts as obsolete
+        elif name == FIRST_SEGMENT:
+            # If the file holds no valid number, `first` stays 0 and no segment is obsolete.
             with files.open_read(directory / name) as stream, suppress(ValueError):
                 first = int(stream.read())
     obsolete = [path for path, sequence in found if sequence < first]

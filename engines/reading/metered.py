@@ -39,7 +39,7 @@ FEW_CHANGES = 1_000
 # The most keys to visit for a direct count at an old revision. This equals the largest page size
 # that a client's scan requests.
 FEW_KEYS = 2_000
-FREE_COUNTS = 8  # this many key counts in a read-only request are exempt from its budget
+FREE_COUNTS = 8  # how many times a read-only request may count keys without using its work budget
 # Keys visited per step of a read at an old revision; most of them may be deleted keys.
 VISITED_AT_ONCE = 1_000
 DELETED_BYTE_PACE = 8

@@ -35,7 +35,7 @@ from metastore.engines.rocksdb.records import FamilyNames, RocksRecords, family_
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, WritingStopped
 from metastore.engines.state import State
 
-LOAD_BYTES = 1 << 20  # approximate size of one write
+LOAD_BYTES = 1 << 20  # buffered rows are written to the database once they reach this size
 UNDONE_AT_ONCE = 100  # the number of changes that are rolled back per database write
 # This meta row exists while the database contains slices of entries that are not completely
 # applied. Its value is the revision before these entries, as decimal digits.

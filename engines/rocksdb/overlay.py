@@ -16,7 +16,7 @@ from sortedcontainers import SortedDict, SortedList
 
 from metastore.engines.rocksdb.binding import Binding, Row, Write
 
-MANY = 100  # from this many rows on, `set_all` discards the sorted key list instead of updating it
+MANY = 100  # the minimum number of rows for which `set_all` uses a bulk update
 # Maximum number of known empty ranges per column family. A scan needs a new iterator after each
 # range that it skips.
 GAPS_MAX = 64

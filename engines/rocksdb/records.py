@@ -130,7 +130,7 @@ class FamilyNames(NamedTuple):
     current: str  # newest versions of live keys
     past: str  # superseded versions and tombstones
     changes: str
-    meta_rows: str  # all of the state except the records
+    meta_rows: str  # the rest of the state, such as leases and sessions
 
 
 def family_names(generation: int) -> FamilyNames:
@@ -250,7 +250,7 @@ class RocksRecords:
             changed, _, key, older_revision, _, is_deletion = change
             if start <= key and (end is None or key < end):
                 is_creation = not older_revision
-                if older_revision == UNKNOWN:  # the change came with a snapshot
+                if older_revision == UNKNOWN:  # changes loaded from a snapshot lack these details
                     own = self._version(key, changed)
                     loaded += record_bytes(own)
                     is_creation, is_deletion = own[CREATE] == changed, is_tombstone(own)

@@ -44,9 +44,10 @@ from metastore.engines.rocksdb.binding import (
 )
 
 WEAK_FSYNC = "a power loss during a RocksDB compaction can damage the database on macOS"
-FEW_ROWS = 8  # up to this many rows are read one by one; for more, a faster iterator pays off
-SKIPPED_MAX = 250  # a scan reports a longer run of deleted rows to `on_gap`
-LAST_SKIPPED_MAX = 100  # deleted rows that `last` visits before it scans from `start` instead
+FEW_ROWS = 8  # how many rows a scan reads one by one before it switches to a bulk iterator
+SKIPPED_MAX = 250  # a scan calls `on_gap` if it meets more consecutive deleted rows than this
+# Maximum number of deleted rows that `last` skips before it falls back to a forward scan.
+LAST_SKIPPED_MAX = 100
 FAR_END = b"\xff" * 16  # the end passed to `on_gap` if an unbounded scan finds no further row
 GAVE_UP = "Result incomplete"
 

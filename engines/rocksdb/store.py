@@ -91,7 +91,7 @@ class RocksStore(Store):
         self._prepared: Prepared | None = None
         self._installs = 0  # the number of snapshot installations that have begun
         self._failure: str | None = None
-        self._has_slices = False  # True while the database has UNFINISHED_ROW (a partial batch)
+        self._has_slices = False  # True while a batch is only partly written (see UNFINISHED_ROW)
         try:
             if binding is None:
                 # RocksDB would create a directory that only its owner can write.

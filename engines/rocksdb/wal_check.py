@@ -11,7 +11,7 @@ import struct
 from collections.abc import Iterator
 from pathlib import Path
 
-BLOCK_BYTES = 32 << 10  # long records are split into fragments at the end of a block
+BLOCK_BYTES = 32 << 10  # RocksDB's WAL block size; records are split at block boundaries
 
 _HEADER = struct.Struct("<IHB")  # (masked CRC32C of kind and payload, length, kind)
 _FRAGMENT_KINDS = range(1, 5)  # RocksDB's record types: full, first, middle, last

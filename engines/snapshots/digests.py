@@ -30,7 +30,7 @@ from metastore.transport.protocol.schema import encode_results
 
 DIGEST_BYTES = 16
 DIGEST_FORMAT = 1  # increase this when the hashed data or its encoding changes; see `digest_of`
-UNREADABLE = bytes(DIGEST_BYTES)  # the digest of a state that can no longer be read from the disk
+UNREADABLE = bytes(DIGEST_BYTES)  # the placeholder digest for a state that is damaged on disk
 PARTS_AT_ONCE = 256  # records or rows hashed between two pauses; takes well under 1 ms
 BYTES_AT_ONCE = 1 << 20
 
@@ -81,7 +81,7 @@ def digest_of(
     except StorageDamaged:
         return Digest(state.applied, UNREADABLE)
     except StorageFailed:
-        return None  # The store was closed or has failed. The node stops, or reports the failure.
+        return None  # the store was closed or has failed; the node handles both elsewhere
     return Digest(state.applied, hashed.digest())
 
 

@@ -45,11 +45,12 @@ from metastore.transport.protocol.operations import Operation
 from metastore.transport.protocol.schema import MalformedRequest
 
 HELD_BYTES_MAX: Final = 16 << 20
-FRAME_BYTES: Final = 1 << 10  # estimated memory overhead of a frame, without request or keys
+FRAME_BYTES: Final = 1 << 10  # estimated memory per held frame, excluding its request and keys
 _AS_ROOT = (PermissionCheck(Need.ADMIN, b"", b""),)
 IDLE_MS_MAX: Final = 60_000  # a connection that is idle this long no longer counts as open
 IDLE_CHECKS_MIN: Final = 256  # minimum number of connections that one tick checks for idleness
-REFUSED_MAX: Final = 256  # refusals are counted separately for this many users, then as OTHERS
+# Maximum number of users with their own refusal counters; further users are counted as OTHERS.
+REFUSED_MAX: Final = 256
 OTHERS: Final = "(others)"
 FOREIGN_KEY: Final = "this connection id is already in use with another key"
 UNCONFIRMED: Final = "this node cannot confirm that its users and tokens are up to date; try again"
@@ -87,7 +88,7 @@ class HeldFrames:
         self._messages: list[ClientMessage] = []
         self._size_bytes = 0
         self._ticket: Ticket | None = None
-        self._covered = 0  # how many held messages arrived before the read barrier was entered
+        self._covered = 0  # how many of the held messages arrived before `_ticket` was taken
         self._ticks_left = 0
 
     def hold(self, message: ClientMessage) -> bool:

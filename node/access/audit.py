@@ -89,7 +89,7 @@ class AuditLog:
         """`data` are the encoded results, or None if the outcome is unknown."""
         answered = [one for one in operations if not isinstance(one, Header)]
         if not any(any(actions_of(one)) for one in answered):
-            return  # nothing to audit, for example when a node registers
+            return  # none of the operations is audited (for example, a node's registration)
         results: Sequence[object] = [None] * len(answered)
         if data is not None:
             with suppress(schema.MalformedResults):

@@ -46,7 +46,8 @@ def with_own_directory(membership: Membership, node_id: int, directory_id: int) 
 
 def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFrame | str:
     """Returns the frame that the node should execute, or why it is refused."""
-    if isinstance(frame, Hello):  # the reply lists the members, as etcd's peer port also does
+    if isinstance(frame, Hello):
+        # Allowed although the reply lists the members, because etcd's peer port also reveals them.
         return frame
     if not isinstance(frame, Request):
         return ONLY_THE_GATEWAY
@@ -72,7 +73,7 @@ def _registration_or_none(
 ) -> MemberChange | None:
     node_id, addresses, directory_id = change.node_id, addresses_in(change), change.directory_id
     if not membership.index:
-        return change  # safe, because a new cluster takes its addresses from the settings
+        return change  # a new cluster uses the addresses in its settings, not in this request
     if isinstance(change, Enrollment):
         if any(member.directory_id == directory_id != 0 for member in membership.members):
             return change  # an existing member is only asking for its node ID

@@ -42,7 +42,8 @@ from metastore.transport.protocol.operations import (
 )
 
 TIMEOUT_MS = 60_000  # how long to wait for the replicas' digests; OWN_DURATIONS extends it
-OWN_DURATIONS = 3  # the timeout grows by this multiple of the time this node's digest took
+# The timeout is TIMEOUT_MS plus this multiple of the time this node needed for its own digest.
+OWN_DURATIONS = 3
 # Minimum interval before a check that only starting nodes have requested.
 REQUESTED_INTERVAL_MS = 10_000
 WAITING_MAX = 100  # maximum number of clients that wait for a check
@@ -87,7 +88,8 @@ class ConsistencyChecker:
         self._proposed_tick = 0  # tick of the last ComputeDigest that this node proposed
         self._comparison: ReplicaComparison | None = None  # the latest comparison; leader only
         self._is_settled = True  # True if `_comparison` needs no more replies
-        self._skipped_by: set[int] = set()  # replicas that may have skipped `_comparison`
+        # Replicas that may not have computed a digest for `_comparison`.
+        self._skipped_by: set[int] = set()
         self._own_digest_ticks: int | None = None  # how long this node's own digest took
         self._is_requested = False
         self._waiters: list[Waiter] = []  # clients that wait for the current comparison

@@ -23,7 +23,8 @@ class Agreement(StrEnum):
     DIFFERS = "differs"
     SILENT = "silent"  # the replica has not replied
     UNDECIDED = "undecided"  # the replica has replied, but no digest has a majority yet
-    OTHER_FORMAT = "other format"  # the digest has another release's format and is not comparable
+    # The replica's digest format differs, so no comparison is possible.
+    OTHER_FORMAT = "other format"
 
 
 class ReplicaDigest(Struct, frozen=True):

@@ -24,7 +24,7 @@ from metastore.transport.protocol.envelope import (
 )
 
 _IDENTITY = struct.Struct(f">10sQ{codec.INSTANCE_ID_BYTES}s")
-FRAME_OVERHEAD_BYTES = 256  # the most that a peer message adds to the size of a reply
+FRAME_OVERHEAD_BYTES = 256  # bytes reserved for wrapping a reply in a peer message
 
 
 class _Sender(Struct):

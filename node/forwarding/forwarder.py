@@ -106,7 +106,7 @@ class Forwarder:
         if leader == (NO_NODE, self._leader[1]):
             self._lost_term = leader[1]
         elif leader[0] and leader[1] > self._lost_term > 0:
-            self._lost_term = 0  # a new leader was elected, so the lost one is unlikely to reply
+            self._lost_term = 0  # a new leader was elected, so stop waiting for the old leader
             self._refuse_unanswered(list(self._pending))
         elif leader[0]:
             self._lost_term = 0

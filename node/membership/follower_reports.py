@@ -19,7 +19,9 @@ from metastore.node.raft.node import RaftCore
 
 BACKLOG = encode_notice(HasBacklog())
 WATCHES = encode_notice(HasWatches())
-BACKLOG_ENTRIES = 1_000  # applying this many entries takes up to 0.1 s
+# A follower reports a backlog if more committed entries than this are waiting to be applied.
+# Applying this many takes up to 0.1 s.
+BACKLOG_ENTRIES = 1_000
 
 
 class FollowerReports:

@@ -311,7 +311,9 @@ def _check_bootstrap(membership: Membership, node_id: int, bootstrap: BootstrapI
         old_origin, *last_entry = membership.recovered_from
         if bootstrap.origin == old_origin:
             raise ChangeDenied(Reason.REMOVED.message, Reason.REMOVED, *last_entry)
-        if is_removed:  # the removal predates an earlier recovery, so the logs cannot be compared
+        if is_removed:
+            # The node's log is not from the cluster that was last recovered, so there is no last
+            # entry to compare it with. Send zeros instead.
             raise ChangeDenied(Reason.REMOVED.message, Reason.REMOVED, 0, 0)
     if not fits:
         raise denied(

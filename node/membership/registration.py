@@ -188,7 +188,7 @@ PROBE_S = 1.0  # how long to wait for one address to reply to a probe
 # Failures other than a refused key are not logged for this long, while members start and elect a
 # leader.
 QUIET_S = 5.0
-ADDRESSES_MAX = 64  # limits the addresses tried per round, and the members taken from one reply
+ADDRESSES_MAX = 64  # maximum number of addresses to try per round, or to remember from replies
 REASONS_MAX = 16  # how many failure reasons are remembered, so that each is logged only once
 CLOSE_S = 2.0
 
@@ -306,7 +306,8 @@ class Registrar:
         self._was_member = False
         self._clients: dict[int, str] = {}  # node ID -> client address, from Welcome replies
         self._leader_id = 0
-        self._accepted_curve: CurveClient | None = None  # the keys that a node last accepted
+        # The CURVE keys of the last successful handshake, which are tried first next time.
+        self._accepted_curve: CurveClient | None = None
         self._logged_reasons: set[str] = set()
         # Set if a separately bootstrapped cluster has refused this node in the current round.
         self._other_bootstrap: OtherBootstrap | None = None
@@ -357,7 +358,7 @@ class Registrar:
                     self._sleep(None)
         except _Stopped:
             return
-        except BaseException as error:  # without this thread, the node could wait forever
+        except BaseException as error:  # report any crash, or the node could wait forever
             self._died(error)
 
     def _register(self) -> Final:

@@ -40,14 +40,16 @@ REST_S_PER_TURN, REST_S_MAX = 0.2, 240
 SEARCH_S = 300  # the interval between searches for namespaces; each can read 40,000 keys
 VALID_S = 600  # survey results older than this are not reported
 SLICE_KEYS = 500  # keys processed per turn of the loop, which takes a few milliseconds
-STEP_KEYS = 10  # the fixed cost of each read or processing step, expressed in keys
-SLICE_S = 0.01  # the time limit per turn of the loop, which matters if values are large
-COUNT_SLICE_KEYS = 100  # makes the Meter pause a count after about 3,000 keys
+STEP_KEYS = 10  # each read or processing step counts as this many keys towards SLICE_KEYS
+SLICE_S = 0.01  # the time budget per turn of the loop, in case large values make reads slow
+# The Meter's slice size for counting keys. Its unit is deleted keys: deleting 100 keys costs as
+# much as counting about 3,000.
+COUNT_SLICE_KEYS = 100
 READ_KEYS = 16  # keys per read; few, because RocksDB loads values even for a keys-only read
-READ_BYTES_MAX = 4 << 20  # a larger read is retried one key at a time
-VALUE_BYTES_MAX = 256 << 10  # longer values are truncated, and then treated as unrecognized data
+READ_BYTES_MAX = 4 << 20  # the size limit per read; a larger read is retried one key at a time
+VALUE_BYTES_MAX = 256 << 10  # longer values are truncated, and the survey is marked as partial
 SURVEY_BYTES_MAX = 128 << 20  # the memory limit for all items that one survey reads
-ITEM_BYTES = 200  # the memory of an item without its key and value
+ITEM_BYTES = 200  # estimated memory per item, excluding its key and value
 
 
 class ActivityMonitor:
@@ -71,7 +73,7 @@ class ActivityMonitor:
         self._namespaces = Namespaces(frozenset())
         self._summary = ActivitySummary()
         self._gauges: QueueGauges | None = None
-        self._read_count = 0  # the number of status requests when the last survey ended
+        self._read_count = 0  # the value of `board.read_count` when the last survey ended
         self._surveyed_s = self._searched_s = -math.inf
         self._turns_count = 0  # how many turns of the loop the last survey took
 
@@ -124,7 +126,7 @@ class ActivityMonitor:
             self._gauges = gauges
         except (StorageDamaged, StorageFailed):
             raise
-        except Exception as error:  # clients write these keys, and must not be able to stop a node
+        except Exception as error:  # malformed data written by a client must not stop the node
             self._log.warning("cannot read the jobs and queues", error=repr(error))
             self._summary = ActivitySummary(findings={}, is_partial=True)
             self._gauges = None
