@@ -12,7 +12,7 @@ from metastore.engines.store import Store
 from metastore.node.raft.node import RaftCore
 from metastore.node.ticks import Ticks
 
-RETRY_TICKS = 5  # an unanswered read index request may be lost, and is resent after this time
+RETRY_TICKS = 5  # ticks to wait before resending an unanswered read index request
 # Without a quorum, each repetition can leave one ticket open. A ticket that is dropped never
 # passes, but its holders have reached their own time limits long before.
 OPEN_TICKETS_MAX = 256
@@ -21,7 +21,7 @@ OPEN_TICKETS_MAX = 256
 class Ticket(Struct):
     """A ticket shared by all callers that entered the barrier between two read index requests."""
 
-    first_request: int  # the number of the earliest read index request that can serve this ticket
+    first_request: int  # only read index requests with this number or higher can serve the ticket
     read_index: int | None = None
 
 

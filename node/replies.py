@@ -33,9 +33,9 @@ class DecodedRequest(Struct, frozen=True):
     """A request that waits for its reply."""
 
     waiter: Waiter
-    data: bytes  # the encoded operations, which a write copies into the log
+    data: bytes  # the encoded operations; for a write, these bytes go into the log entry
     operations: Sequence[Operation]
-    single: Operation | None  # the operation after the headers, or None if there are several
+    single: Operation | None  # the request's only operation, ignoring headers; None for a batch
     arrival_s: float
 
     @property

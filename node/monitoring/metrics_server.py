@@ -25,7 +25,7 @@ from metastore.node.monitoring.status_board import StatusBoard
 from metastore.transport.addresses import Address, listen, parse_listen_url
 
 CONNECTIONS_MAX = 16  # beyond this limit, a new connection closes the oldest one
-CONNECTION_S = 10.0  # matches the default scrape timeout of Prometheus
+CONNECTION_S = 10.0  # time limit per connection; matches Prometheus's default scrape timeout
 HEAD_BYTES_MAX = 16 << 10  # maximum size of an HTTP request's headers
 _PLAIN = "text/plain; charset=utf-8"
 _END = b"\r\n\r\n"
@@ -87,7 +87,7 @@ class MetricsServer:
         try:
             with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
                 runner.run(self._serve())
-        except Exception:  # the node itself is not affected
+        except Exception:  # only log the error, because the node can run without metrics
             self._logger.exception("the metrics server has stopped")
 
     async def _serve(self) -> None:

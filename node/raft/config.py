@@ -29,7 +29,8 @@ class RaftConfig(Struct, frozen=True, kw_only=True):
     storage: LogReader
     random: RandomSource
     applied: int = 0  # last index that the state machine has already applied
-    max_append_bytes: int = NO_LIMIT  # limit for one AppendEntries; one entry is always allowed
+    # The maximum size of the entries in one AppendEntries. A larger entry is sent on its own.
+    max_append_bytes: int = NO_LIMIT
     max_committed_bytes_per_ready: int = 0  # 0: same as max_append_bytes
     max_uncommitted_bytes: int = 0  # 0: no limit
     max_inflight_count: int = 256

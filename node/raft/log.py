@@ -377,7 +377,7 @@ class Unstable:
             self._emit(EventKind.STABLE_ENTRY_MISSING, {"index": index})
             return
         if index < self.offset:
-            return  # this is the pending snapshot's index; `stable_snapshot_to` handles it
+            return  # the index belongs to the pending snapshot; see `stable_snapshot_to`
         if own_term != term:
             fields = {"index": index, "term": term, "own_term": own_term}
             self._emit(EventKind.STABLE_ENTRY_MISMATCHED, fields)

@@ -63,7 +63,8 @@ class AppendEntriesReply(Message, frozen=True, kw_only=True):
 class RequestVote(Message, frozen=True, kw_only=True):
     last_log_index: int = 0
     last_log_term: int = 0
-    forced: bool = False  # true in a leadership transfer; voters then ignore the active leader
+    # True in a leadership transfer, so that nodes may vote even though they have an active leader.
+    forced: bool = False
 
 
 class RequestPreVote(Message, frozen=True, kw_only=True):

@@ -25,7 +25,7 @@ def on_read_index_as_leader(raft: ServerState, request: ReadIndex) -> None:
         reader.awaited_commit = commit_index
     if _is_only_voter(raft):
         if reader is not None and raft.commit_listeners is not None:
-            broadcast_heartbeats(raft)  # the reader may not know the commit index yet
+            broadcast_heartbeats(raft)  # tell the requesting node the current commit index
         return _answer(raft, request, commit_index)
     raft.reads.add(commit_index, request)
     broadcast_heartbeats(raft)

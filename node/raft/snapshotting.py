@@ -56,7 +56,8 @@ def on_report_snapshot(raft: ServerState, report: ReportSnapshot) -> None:
     if progress.state is not ProgressState.SNAPSHOT:
         return raft.drop(report, "no snapshot is pending")
     if report.rejected:
-        progress.pending_snapshot = 0  # probing restarts after match_index, not after the snapshot
+        # The transfer failed, so resume probing from match_index instead of the snapshot's index.
+        progress.pending_snapshot = 0
     progress.become_probe()
     progress.flow_paused = True
 

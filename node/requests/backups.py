@@ -96,7 +96,7 @@ class Backups:
         self._idle_ticks_max = max(1, IDLE_MS_MAX // tick_ms)
         self._work = BackgroundWork()
         self._backups: dict[Name, _Backup] = {}
-        self.sent_count = 0  # how often a client has requested the last chunk of a backup
+        self.sent_count = 0  # backups sent, counted whenever a final chunk is requested
 
     @property
     def count(self) -> int:

@@ -42,7 +42,7 @@ class EarlyRenewals:
         self._store = store
         self._reply = reply
         self._read_to = 0  # the index of the last entry that was read ahead
-        self._ending: set[int] = set()  # leases that the read-ahead entries may revoke or expire
+        self._ending: set[int] = set()  # leases that may be ended by the entries read ahead
         # Whether the read-ahead entries may end any lease, or change users and permissions.
         self._may_end_all = self._may_change_users = False
         self._attached: dict[int, set[str | None]] = {}  # lease -> users who attach keys to it

@@ -37,7 +37,9 @@ class Decision(Enum):
     # The quota and the cluster version cannot be checked yet: this leader has not applied all
     # entries of earlier leaders, or its next batch or its unapplied entries are too large.
     CHECK_LATER = auto()
-    HOLD = auto()  # a large write and its connection's later writes wait for a compaction
+    # The write must wait for a compaction, because it is large or because an earlier write on the
+    # same connection is already waiting.
+    HOLD = auto()
     REDIRECT = auto()  # the client is redirected to the leader
 
 
@@ -100,7 +102,9 @@ class WriteAdmission:
         self._unchecked = WriteQueue()
         self._held = WriteQueue()
         self._held_connections: set[bytes] = set()
-        self._copied_bytes = 0  # an upper bound on the value bytes that this turn's puts will copy
+        # An upper bound on the size of the existing values that this turn's IGNORE_VALUE puts will
+        # copy.
+        self._copied_bytes = 0
         self.largest_bytes = 0  # an upper bound on the size of any accepted, unapplied write
 
     def add(self, request: DecodedRequest) -> None:

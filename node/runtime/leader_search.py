@@ -72,7 +72,7 @@ def make_registrar(resources: Resources, book: AddressBook, sockets: AllSockets)
 
     def addresses() -> Sequence[str]:
         if book.is_sole_member:
-            return last  # a sole member registers only with itself
+            return last  # the cluster has no other member, so the node registers with itself
         return [*book.asked_first, *settings.join, *book.client_addresses(), *last]
 
     return resources.environment.make_registrar(

@@ -11,7 +11,9 @@ from metastore.node.membership.address_book import AddressBook
 from metastore.node.runtime.environment import AllSockets
 from metastore.transport.protocol.member_ops import MemberInfo
 
-PAUSE_S = 2.0  # the check interval while all peers are reachable; keeps an idle node's CPU use low
+# The interval between connection checks while all peers are reachable. Checking less often saves
+# CPU time on an idle node.
+PAUSE_S = 2.0
 
 
 class MemberConnections:

@@ -71,7 +71,7 @@ class LeaseClock:
         self._stopped_at: float | None = None
         self._stopped_s = 0.0  # the total duration of this clock's completed pauses
         self._leases: dict[int, _LeaseTimes] = {}
-        self._queue: list[tuple[float, int]] = []  # a heap of (deadline, lease), with stale items
+        self._queue: list[tuple[float, int]] = []  # (deadline, lease) heap; items can be outdated
         self._expired: dict[int, None] = {}  # expired leases, in the order of their expiry
         self._to_examine: list[int] = []
         self._examined_s = clock()
@@ -137,7 +137,7 @@ class LeaseClock:
         """Returns a number of seconds in which no further lease expires. It can be infinity."""
         if self._expired:
             return 0.0
-        if not self._leases or not self._queue:  # the heap keeps items of deleted leases
+        if not self._leases or not self._queue:  # the queue may still contain deleted leases
             return math.inf
         return max(0.0, self._queue[0][0] - self._clock())
 

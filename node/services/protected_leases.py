@@ -17,7 +17,7 @@ from metastore.transport import lease_marks
 from metastore.transport.lease_marks import Marks
 from metastore.transport.protocol.operations import LeaseEvict, Stamp
 
-DELAY_S = 1.0  # a protected lease's expiry is postponed by this time, and then checked again
+DELAY_S = 1.0  # how long a protected lease's expiry is postponed each time it is due
 DELAYS_MAX = 3600  # limits the postponement to one hour of the node's running time
 
 

@@ -43,10 +43,10 @@ SEND_BYTES_MAX: Final = 16 << 20
 
 Reply: TypeAlias = Callable[[bytes, Sequence[bytes]], Delivery]
 WATCHES_MAX: Final = 40_000
-WATCHES_PER_CLIENT_MAX: Final = 20_000  # high, because a whole etcd gateway counts as one client
-RANGE_BYTES_MAX: Final = 64 << 20  # total size of the keys and range ends of all watches
+WATCHES_PER_CLIENT_MAX: Final = 20_000  # high, because an etcd gateway multiplexes many clients
+RANGE_BYTES_MAX: Final = 64 << 20  # maximum total size of the keys and range ends of all watches
 CREDIT_MAX: Final = 1_024  # maximum flow-control credit of one watch, in frames
-FLUSH_EVENTS_MAX: Final = 1_024  # events read from the history in one flush
+FLUSH_EVENTS_MAX: Final = 1_024  # budget for events read from the history per flush
 SLICE_EVENTS_MAX: Final = 512
 WATCHES_PER_EVENT: Final = 32  # checking this many watches costs as much as reading one event
 EMPTY_RANGE = "mvcc: watcher range is empty"
@@ -86,7 +86,7 @@ class OwnedWatch:
         self.needs_current = needs_current
         self.request_id = request_id
         self.wants_progress = False
-        self.had_traffic = False  # True if the watch got a frame since the last progress interval
+        self.had_traffic = False  # True if a frame was sent in the current progress interval
 
     @property
     def has_ended(self) -> bool:
@@ -215,7 +215,8 @@ class WatchService:
         self._on_first_watch = on_first_watch
         self._progress_ticks = progress_ticks
         self._ticks = 0
-        self._reported_revision = 0  # clients know that their watches have reached this revision
+        # Clients have been told that their watches have reached at least this revision.
+        self._reported_revision = 0
         self._range_bytes = 0
         self._refusal_reason = ""
         self._stale_reason = ""

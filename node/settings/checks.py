@@ -34,7 +34,7 @@ from metastore.transport.addresses import (
 from metastore.transport.errors import BadAddress
 from metastore.transport.protocol.member_ops import TEXT_CHARACTERS_MAX, Role
 
-TICK_MS = 100  # the default, used unless `tick_ms` or a shorter heartbeat is set
+TICK_MS = 100  # the default for `tick_ms`; `heartbeat_ms` is used instead if it is shorter
 
 
 def complete(settings: Settings, origins: Origins) -> Settings:

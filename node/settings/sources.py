@@ -29,7 +29,7 @@ CONFIG_VARIABLE = PREFIX + "CONFIG"
 # Variables of the client and its commands, which have the same prefix and can be set in the same
 # shell.
 _WORDS = ("GATEWAY_", "ENDPOINTS", "TIMEOUT", "PYTHON", "CRASH_")
-_LOCK_WORDS = ("LOCK_KEY", "FENCING_TOKEN")  # set for programs that `metastore lock` runs
+_LOCK_WORDS = ("LOCK_KEY", "FENCING_TOKEN")  # `metastore lock` sets these for its child process
 _CLIENT_VARIABLES = tuple(PREFIX + word for word in (*_WORDS, "URL", *_LOCK_WORDS))
 
 FILE_TYPES = {"int": "number", "str": "text", "bool": "true/false", "Path": "path"}
@@ -135,7 +135,7 @@ def read_file(path: Path) -> dict[str, Any]:
         raise NodeSettingsInvalid(
             "settings", "config", str(path), f"a readable file ({reason})"
         ) from None
-    except (ValueError, RecursionError) as error:  # includes excessive nesting and huge numbers
+    except (ValueError, RecursionError) as error:  # bad syntax, huge numbers or too much nesting
         raise NodeSettingsInvalid(
             "settings", "config", str(path), f"valid TOML ({error})"
         ) from None

@@ -79,7 +79,7 @@ def _can_listen(ip: str) -> bool:
         with _socket(ip, socket.SOCK_STREAM) as probe:
             probe.bind((ip, 0))
     except OSError as error:
-        return error.errno == errno.EADDRINUSE  # the address is local, but has no free port
+        return error.errno == errno.EADDRINUSE  # EADDRINUSE: the IP is local but has no free port
     return True
 
 

@@ -13,7 +13,7 @@ from metastore.engines.files import UNFINISHED, Files
 from metastore.node import logs
 from metastore.node.storage.identity import DataDirectory, RemovedFromCluster
 
-REMOVAL_FILE = "removed"  # this file contains the error message about the removal
+REMOVAL_FILE = "removed"  # marks the node as removed from its cluster; holds the error message
 
 
 class RemovedEarlier(RemovedFromCluster):
@@ -58,6 +58,6 @@ def _record(path: Path, removal: RemovedFromCluster) -> None:
     try:
         (path / (REMOVAL_FILE + UNFINISHED)).unlink(missing_ok=True)
         Files().write_atomically(path / REMOVAL_FILE, [f"{removal}\n".encode()])
-    except OSError as error:  # the exit code must still tell the supervisor not to restart the node
+    except OSError as error:  # do not mask RemovedFromCluster, whose exit code prevents a restart
         logger = logs.get_logger(node_id=removal.node_id)
         logger.warning("cannot record the removal in the data directory", error=str(error))

@@ -32,7 +32,7 @@ def check_database(database: Path, binding_name: str, identity: Identity) -> Non
         with closing(binding):
             has_log = _contains_log(binding, joined=identity.joined is not None)
     except (StorageDamaged, StorageFailed):
-        return  # opening the store later reports these errors
+        return  # these errors are reported later, when the store is opened
     if not has_log:
         raise StorageDamaged(f"{database}: {LOG_IS_GONE}")
 
