@@ -34,7 +34,7 @@ JobKind: TypeAlias = Literal["every", "once"]
 JobState: TypeAlias = Literal["running", "idle", "paused", "stopped", "done"]
 
 FOLDER_OF: dict[JobKind, bytes] = {"every": EVERY, "once": ONCE}
-ONCE_KEYS_MAX = 1000  # bounds the listing, because finished `once` jobs can pile up without limit
+ONCE_KEYS_MAX = 1000  # maximum keys read per namespace, because finished `once` jobs pile up
 PARTICIPANTS_MAX = 1000  # maximum number of processes that are listed for one job
 HOST_CHARACTERS_MAX = 255
 RECENT_KEYS_MAX = 100

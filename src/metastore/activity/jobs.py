@@ -53,7 +53,7 @@ class Stored(msgspec.Struct, frozen=True, kw_only=True):
 class Run(Stored, frozen=True, kw_only=True):
     """One call of the function of a job."""
 
-    number: int  # the run's number among all runs of the job, starting at 1
+    number: int  # 1 for the job's first run, 2 for its second run, and so on
     tick_ms: int
     attempt: int  # the attempt number for this scheduled time, starting at 1
     host: str
@@ -87,7 +87,7 @@ class Record(Stored, frozen=True, kw_only=True):
     leading_since_ms: int = 0
     last_tick_ms: int = 0  # the latest scheduled time for which a run has started
     next_tick_ms: int = 0
-    resumed_ms: int = 0  # when the job was resumed; reset to 0 once the missed ticks are skipped
+    resumed_ms: int = 0  # when the job was resumed; 0 once its next run has been scheduled
     settled_tick_ms: int = 0  # the latest scheduled time whose run has succeeded or failed
     usual_ms: int = 0  # the duration of the last run that has succeeded
     is_paused: bool = False

@@ -93,7 +93,7 @@ async def read_locks_below(
         locks.append(lock)
         await reader.pause()
     locks.sort(key=_order)
-    if has_more and items:  # drop the last lock, whose holder may be among the unread keys
+    if has_more and items:  # omit the last lock, because its holder's key may not have been read
         locks = [lock for lock in locks if not items[-1].key.startswith(lock.prefix)]
     return locks, len(items), has_more
 

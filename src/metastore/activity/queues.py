@@ -40,8 +40,8 @@ from metastore.transport.protocol.queue_keys import (
 QUEUES = b"_queues/"
 NAME_END = b"/#"
 CONSUMERS = b"consumers/"
-FAILING_KEY = b"failing"  # reports consecutive failures in the queue; see reports.py
-RETRYING_KEY = b"retrying"  # reports a message with unusually many attempts; see reports.py
+FAILING_KEY = b"failing"  # this key holds a FailureReport about the queue's consecutive failures
+RETRYING_KEY = b"retrying"  # this key holds the ID of a message that has failed unusually often
 # A message with more attempts is reported. With the default backoff, that happens 17 minutes after
 # its first attempt.
 ATTEMPTS_USUAL = 9
@@ -79,9 +79,9 @@ class AttemptRecord(Stored, frozen=True, kw_only=True):
     """The failed attempts and the postponements of a message."""
 
     attempts: int = 0
-    interruptions: int = 0  # the attempts whose worker has ended without a result
+    interruptions: int = 0  # the number of attempts whose worker stopped without reporting a result
     no_result: bool = False  # True if the last attempt was interrupted
-    rejections: int = 0  # how often a consumer rejected the message; too many make a dead letter
+    rejections: int = 0  # how many times consumers have rejected the message
     failures: tuple[FailedAttempt, ...] = ()  # the most recent failures, oldest first
     postponements: int = 0  # how often RetryAfter was raised; not counted as attempts or failures
     postponed_reason: str = ""  # why the message was last postponed; cleared by the next failure

@@ -31,7 +31,7 @@ class FailureReport(Stored, frozen=True, kw_only=True):
     host: str
     pid: int
     error: str
-    count: int = 0  # the number of failures, or 0 if the key's version holds that number
+    count: int = 0  # the number of failures; if 0, the key's version is used as the count
 
 
 class ClockReport(Stored, frozen=True, kw_only=True):

@@ -18,7 +18,7 @@ from metastore.transport.protocol.operations import prefix_end
 PAGE_KEYS = 100
 READS_MAX = 400  # enough to search a store with some 10,000 keys completely
 READS_AT_ONCE = 20
-SHARE = 8  # a key prefix gets this many reads for each read of a prefix nested in it
+SHARE = 8  # the search reads a folder this many times as often as one of its subfolders
 NAMESPACES_MAX = 1000
 _NO_END = b"\0"
 _LOCK_FOLDERS = tuple(PREFIX_OF_KIND[kind] for kind in (*BLOCKING_KINDS, "election"))
@@ -41,7 +41,7 @@ class _Part(NamedTuple):
     """The keys of a folder from `start` on. The part with the lowest rank is read next."""
 
     rank: int
-    step: int  # each read adds this amount to `rank`
+    step: int  # added to `rank` after each read, so a larger step means fewer reads
     folder: bytes
     start: bytes
 

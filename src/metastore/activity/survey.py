@@ -12,11 +12,11 @@ from metastore.activity.reader import Reader
 from metastore.activity.search import Namespaces
 
 # The limits of one survey, for all namespaces together
-EVERY_KEYS_MAX = 50_000  # keys of periodic jobs: one per job, plus one per process of each job
+EVERY_KEYS_MAX = 50_000  # each periodic job (`every`) has one key, plus one key per process
 ONCE_JOBS_MAX = 5 * ONCE_KEYS_MAX
 QUEUES_MAX = 1000
 LOCK_KEYS_MAX = 20_000
-LOCK_KEYS_PER_FOLDER_MAX = 5000  # limits how many keys are processed without a pause
+LOCK_KEYS_PER_FOLDER_MAX = 5000  # maximum number of keys read under one prefix, such as `_locks/`
 # The number of `once` job keys that each namespace may read even if the survey's total is used up.
 ONCE_KEYS_MIN = 20
 

@@ -66,7 +66,7 @@ def atomic_write(
         target.file.truncate()
         yield target.file
         target.file.flush()
-        target.file.seek(0)  # on macOS, opening /dev/fd/N shares this file offset
+        target.file.seek(0)  # rewind for `check`: on macOS, /dev/fd/N shares this file's offset
         check(Path(f"/dev/fd/{target.file.fileno()}"))
         return
     with entry_of(target, follows_link=follows_link) as (directory, name):

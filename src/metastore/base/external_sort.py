@@ -9,7 +9,7 @@ from typing import Any, BinaryIO, Self, TypeAlias
 import msgpack
 
 RUN_BYTES = 32 << 20  # total size of the items that are sorted in memory at a time
-ITEM_OVERHEAD_BYTES = 300  # memory of a small tuple and its elements, without their content
+ITEM_OVERHEAD_BYTES = 300  # estimated memory per item, in addition to the bytes that it contains
 RUNS_MAX = 768  # limits the open files, one per sorted run; enough to sort 24 GB
 _READ_BYTES = 64 << 10
 
@@ -71,6 +71,6 @@ class ExternalSorter:
 
 def _read(file: BinaryIO) -> Iterator[Item]:
     # By default, the unpacker refuses more than 100 MB, even for a single value.
-    yield from msgpack.Unpacker(  # noqa: TID251 - this process wrote the file
+    yield from msgpack.Unpacker(  # noqa: TID251 - trusted input, written by this process
         file, use_list=False, read_size=_READ_BYTES, max_buffer_size=(1 << 31) - 1
     )

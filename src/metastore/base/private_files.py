@@ -19,7 +19,7 @@ from metastore.base import system, trusted_paths
 DIRECTORY_MODE = 0o700
 FILE_MODE = 0o600
 _UMASK = 0o077
-_UNCHANGED = -1  # the value with which subprocess.Popen leaves the umask unchanged
+_UNCHANGED = -1  # `umask=-1` tells subprocess.Popen to leave the umask unchanged
 
 _inherited_umask = _UNCHANGED
 _shared_mode = 0  # the permission bits that new files grant to the group and to others

@@ -9,7 +9,7 @@ import socket
 from collections.abc import MutableMapping
 
 WATCHDOG_SHARE = 3  # the number of keep-alive messages sent per watchdog timeout
-SEND_S_MAX = 0.2  # a service manager that does not read must not block the process
+SEND_S_MAX = 0.2  # send timeout, so that an unresponsive service manager cannot block the process
 
 
 class ServiceManager:

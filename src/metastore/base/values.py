@@ -68,7 +68,8 @@ def _to_model(kind: Any, plain: object) -> object:
     def validate(inner: Any, value: object) -> object:
         return inner.model_validate(value) if hasattr(inner, "model_validate") else value
 
-    if hasattr(kind, "model_validate"):  # msgspec would replace pydantic's ValidationError
+    # Bypass msgspec, so that pydantic's ValidationError reaches the caller.
+    if hasattr(kind, "model_validate"):
         return validate(kind, plain)
     if any(hasattr(cls, "__pydantic_validator__") for cls in _classes_in(kind)):
         from pydantic import TypeAdapter  # msgspec would skip the checks of pydantic's dataclasses

@@ -128,7 +128,9 @@ def _find_secret_file(ctx: click.Context) -> str:
             if reached.is_running and reached.secret_file:
                 read_secret_file(reached.secret_file)
         except SecretFileInvalid:
-            return ""  # the folder's node needs no secret, and forwards to the other members
+            # The folder's local node accepts requests without the secret, and forwards them to the
+            # other members.
+            return ""
         return reached.secret_file
     cluster = read_cluster_or_none(ctx)
     return "" if cluster is None else cluster.secret_file

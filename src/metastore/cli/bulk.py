@@ -136,7 +136,7 @@ class Loader:
             try:
                 results = future.result()
                 break
-            except InvalidRequest as error:  # only the node knows its request size limit
+            except InvalidRequest as error:  # for example, the batch exceeds the node's size limit
                 raise LoadFailed(f"line {batch.line_numbers[0]}: {error}", error.code) from None
             except (OutcomeUnknown, Unavailable) as error:
                 self._check_deadline(batch, error)

@@ -29,7 +29,7 @@ from metastore.client.leases.lease_state import KEEP_ALIVES_PER_TTL
 from metastore.client.results import KeepAlive, RevisionResult, decode_only
 from metastore.transport.protocol.operations import Operation
 
-RETRY_S = 0.5  # seconds between two renewals while the cluster is unavailable
+RETRY_S = 0.5  # delay before retrying a lease renewal while the cluster is unavailable
 
 Result = TypeVar("Result")
 

@@ -39,7 +39,7 @@ from metastore.client.recipes.acquisition import Acquisition
 from metastore.client.recipes.contender import TTL_S
 
 STOP_S_MAX = 5.0  # seconds between SIGTERM and SIGKILL for a command that has lost its lock
-STOPS_PER_TTL = 4  # the command has a quarter of the TTL to end before the lease expires
+STOPS_PER_TTL = 4  # limits the delay between SIGTERM and SIGKILL to a quarter of the lease's TTL
 COMMAND_NOT_FOUND = 127  # the exit code that shells use
 SIGNAL_EXIT = 128  # as in shells, a command killed by signal N exits with 128 + N
 
@@ -181,7 +181,7 @@ class _Relay:
 
     def take(self, number: int, _: object) -> None:
         if number == signal.SIGINT:
-            return  # the terminal sends Ctrl-C to the command directly
+            return  # do not forward Ctrl-C, because the terminal already sends it to the command
         if self._process is None:
             self._early_signals.append(number)
         else:

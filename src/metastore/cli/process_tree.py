@@ -29,7 +29,7 @@ def guard(stop_s: float) -> Iterator[Callable[[], None]]:
             [sys.executable, "-P", "-m", __name__, str(stop_s)],
             stdin=reader,
             stdout=subprocess.DEVNULL,
-            start_new_session=True,  # a signal to the process group must not end the guard
+            start_new_session=True,  # the guard must survive signals sent to our process group
         )
 
         def report() -> None:
@@ -81,7 +81,7 @@ def _send(processes: list[psutil.Process], send: Callable[[psutil.Process], None
 
 
 def _main() -> None:
-    with suppress(ValueError, psutil.NoSuchProcess):  # the command has not begun, or has ended
+    with suppress(ValueError, psutil.NoSuchProcess):  # the command never started or has exited
         command = psutil.Process(int(sys.stdin.readline()))
         sys.stdin.read()
         stop_tree([command], float(sys.argv[1]))

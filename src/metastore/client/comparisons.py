@@ -70,7 +70,7 @@ class Subject:
     def _neighbour(self, operand: object, step: int) -> object:
         """Returns the next lower or higher number, because the protocol has no operator for `>=`
         and `<=`."""
-        if self._target is CompareTarget.VALUE:  # values are bytes, so they cannot be incremented
+        if self._target is CompareTarget.VALUE:  # `step` cannot be added to a bytes value
             raise InvalidRequest("a value can only be compared with ==, !=, > or <")
         number: object = getattr(operand, "id", operand)  # a Lease is compared by its ID
         return number + step if isinstance(number, int) else operand

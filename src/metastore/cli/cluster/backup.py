@@ -131,6 +131,6 @@ def _check(path: Path) -> None:
             "backup with the node's release"
         ) from error
     except BAD as error:
-        if not is_damage(error):  # a local read error is not the node's fault
+        if not is_damage(error):  # do not report a local read error as an incomplete backup
             raise
         raise Unavailable(f"the backup is incomplete: {error}") from error

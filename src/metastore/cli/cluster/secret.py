@@ -55,7 +55,8 @@ def create(file: Path) -> None:
         if stream is not None:
             stream.write(file_content([new_secret()]))
             return
-    umask = os.umask(_FOLDER_UMASK)  # use the umask, because chmod would follow a symbolic link
+    # Set the folder's mode through the umask, because a later chmod would follow a symbolic link.
+    umask = os.umask(_FOLDER_UMASK)
     # Usually the folder exists. Other errors are reported below.
     with suppress(OSError), entry_of(file.parent, follows_link=False) as (directory, name):
         os.mkdir(name, dir_fd=directory)

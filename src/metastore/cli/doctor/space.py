@@ -17,7 +17,9 @@ from metastore.transport.protocol.operations import prefix_end
 from metastore.transport.protocol.rules import RECORD_OVERHEAD_BYTES
 
 GROUPS_MAX = 1000
-SAMPLE_KEYS = 4  # keys read to estimate a prefix's size; few, because values can be megabytes
+# The number of keys sampled to estimate the total size under a prefix. The sample is small because
+# a single value can be several megabytes.
+SAMPLE_KEYS = 4
 SHOWN_MAX = 3
 SHOWN_SHARE_MIN = 0.05
 _NO_END = b"\0"

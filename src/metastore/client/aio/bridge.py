@@ -42,7 +42,7 @@ class WriteWindow:
     def __init__(self) -> None:
         self._free_count = UNANSWERED_MAX
         self._waiting: deque[asyncio.Future[None]] = deque()  # includes cancelled waiters
-        self._served_count = 0  # writes that have ended without an error
+        self._served_count = 0  # the number of writes that have completed without an error
 
     async def acquire(self, call: PendingRequest) -> None:
         """Waits until the call can be sent.

@@ -135,7 +135,7 @@ class Watch(BaseWatch, AsyncOnly):
         if self._is_begun and not self._is_closed:
             # No thread uses the stream now, and the loop must not see its old state.
             self._stream.rewind(self._untaken_revision)
-            self._is_begun = self._is_open = False  # the next read begins the watch again
+            self._is_begun = self._is_open = False  # the next read reopens the watch
 
     def _has_updates(self) -> bool:
         return bool(self._batches) or super()._has_updates()

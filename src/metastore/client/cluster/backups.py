@@ -44,7 +44,7 @@ from metastore.transport.request_client import Reply, RequestClient
 from metastore.transport.sockets import HANDSHAKE_FAILURES, use_private_id
 
 WINDOW_PIECES = 4  # maximum number of backup chunks requested but not yet received
-HELLO_INTERVAL_S = 1.0  # how often a HELLO frame checks that a busy node is still running
+HELLO_INTERVAL_S = 1.0  # interval between liveness checks (HELLO) while the node creates a backup
 RETRY_S = 0.2  # delay before retrying a node that is lagging or busy
 QUESTION = schema.encode_request([ListAlarms()])  # a read that needs no permissions
 

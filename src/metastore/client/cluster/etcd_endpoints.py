@@ -39,7 +39,7 @@ class PeerHostPort(NamedTuple):
 
 def has_distances(sockets: Sequence[str]) -> bool:
     """Returns whether the four sockets of a member follow from its peer address."""
-    if not sockets[0]:  # a restored member that has not registered yet
+    if not sockets[0]:  # a restored member has no addresses until it registers them
         return False
     peer = parse_bind_address(sockets[0])
     return tuple(sockets) == PeerHostPort(peer.host, peer.port).addresses

@@ -54,7 +54,7 @@ def decode_status(node_id: int, reply: dict[str, Any]) -> NodeStatus:
         node_id=status.node_id,
         term=status.term,
         leader_id=status.leader_id,
-        state=cast(RaftStateName, status.state),  # a later release may add a state
+        state=cast(RaftStateName, status.state),  # not validated: newer nodes may add states
         applied=status.applied,
         commit=status.commit,
         version=status.version,

@@ -40,11 +40,11 @@ from metastore.transport.sockets import HANDSHAKE_FAILURES, close_monitor, open_
 # Seconds for a reply. With the handshake, a request takes six round trips, so this is enough for
 # nodes on other continents.
 STATUS_TIMEOUT_S = 2.0
-REFUSED_S = 0.5  # timeout if a node's port is closed, so a stopped node does not delay the rest
+REFUSED_S = 0.5  # shorter timeout for a node that refuses connections and is probably stopped
 NO_ADDRESS = f"its address is not known; {ADD_ADDRESS}"
 NOT_LET_IN = "not_let_in"  # error code: the node is reachable, but refuses this client
 _MONITORED_EVENTS = HANDSHAKE_FAILURES | zmq.EVENT_CLOSED | zmq.EVENT_CONNECTED
-LOOKUP_POLL_S = 0.005  # seconds between two checks of a host name that is being resolved
+LOOKUP_POLL_S = 0.005  # polling interval while a host name is being resolved
 POLL_S_MIN, POLL_S_MAX = 0.001, 0.02  # bounds of the polling interval for a `raft_status` reply
 
 

@@ -30,7 +30,7 @@ from metastore.transport.protocol.member_ops import CheckReplicas, MoveLeader, N
 from metastore.transport.protocol.operations import ListAlarms, Operation, SessionOpen, is_read_only
 from metastore.transport.protocol.results import Code, Failure, Result, StoreOk
 
-CONNECT_S_MAX = 2.0  # seconds for the node to reply to the first HELLO
+CONNECT_S_MAX = 2.0  # timeout for connecting to a node and receiving its reply to the first HELLO
 # Seconds without a message while replies are due. Then the client sends a HELLO.
 SILENCE_S_MAX = 1.0
 SLOW_S = 0.5  # if the leader is silent for this long, the client asks the other nodes who leads
@@ -133,7 +133,9 @@ class PendingRequest:
         self.follows = 0
         self.sent_at = 0.0  # timestamp taken just before the request was last sent
         self.is_sent = False
-        self.doubted: object | None = None  # the connection whose size limit the request exceeds
+        # The last connection for which the request was too large, or None. The client asks that
+        # node for its current limit and leader before it fails the request.
+        self.doubted: object | None = None
         self.met_quarantine = False  # a quarantined replica has refused the request
         self.is_forwarded = False
         self.is_lost = False
@@ -141,7 +143,7 @@ class PendingRequest:
         self.on_done: Callable[[], None] | None = None  # must not block or raise
         self.results: Sequence[Result] = ()
         self.term = 0  # the term of the node that replied
-        self.index = 0  # the Raft log index in the reply; see envelope.Results
+        self.index = 0  # a node that has applied the log up to this index has the data in the reply
         self.error: MetastoreError | None = None
         # Why the request has not been served so far.
         self.reason = "the timeout expired before the request could be sent"
@@ -213,7 +215,7 @@ class Round:
         self.leader = leader
         self.began_at = began_at
         self.replied_at = 0.0  # when the leader's result first arrived; 0 until then
-        self.awaited_count = 0  # followers that may still reply
+        self.awaited_count = 0  # the number of followers whose reply is still outstanding
         # Confirmations, keyed by the voter's fingerprint so that each voter counts once.
         self.received: dict[bytes, Connection] = {}
         self.held: list[envelope.ProvisionalResults] = []
@@ -236,7 +238,7 @@ class Connection:
         self.endpoint = endpoint  # the address of the node's client socket
         self.address = address_for_client(endpoint)  # the form shown in logs and errors
         self.curve = curve
-        self.refusal = ""  # why the node refused this client, if this broke the connection
+        self.refusal = ""  # why the node or this client refused the connection; otherwise empty
         # The reason, if the node currently serves only member and alarm requests.
         self.not_serving = ""
         self.is_ready = False
@@ -261,7 +263,8 @@ class Connection:
         self.backoff_s = 0.0
         self.made_at = now()
         self.heard_at = self.made_at
-        self._unanswered_since = 0.0  # when the first request after heard_at was sent
+        # When the client first sent a request after it last heard from the node (`heard_at`).
+        self._unanswered_since = 0.0
         self._hello_at = 0.0  # when the first HELLO since `heard_at` was queued
         self._outbox: deque[tuple[int, bytes]] = deque()
         self._now = now

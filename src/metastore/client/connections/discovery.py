@@ -14,8 +14,8 @@ from metastore.transport.addresses import address_for_client, folder_or_none, fo
 from metastore.transport.limits import RequestLimits
 from metastore.transport.protocol.envelope import MemberAddresses, TimelineId
 
-BACKOFF_S_MIN = 0.02  # seconds of the first backoff after a failure
-BACKOFF_S_MAX = 0.5  # seconds; the backoff doubles up to this value
+BACKOFF_S_MIN = 0.02  # the delay after the first failure
+BACKOFF_S_MAX = 0.5  # the delay doubles after each failure, up to this value
 _CHECK_MAJORITY = "check that a majority of the nodes is running"
 _CHECK_NODE = "the node may be loading its data, overloaded or paused; see `metastore status`"
 QUARANTINED_S = 5.0  # seconds until the client tries a quarantined replica again
@@ -59,7 +59,7 @@ class Discovery:
         self.cluster_id = 0  # 0 until a node has reported the ID
         self.timeline: TimelineId | None = None  # None until a node has reported the timeline
         self.on_new_timeline: Callable[[], None] = lambda: None  # must not block
-        self.leader_id = 0  # 0: no leader was reported
+        self.leader_id = 0  # 0 if the leader is unknown
         self.known_revision = 0  # the highest revision in any reply so far
         self.members: dict[int, MemberAddresses] = {}
         self.limits: dict[str, RequestLimits] = {}  # endpoint -> the node's request limits
@@ -78,7 +78,7 @@ class Discovery:
         self._redirects_count = 0
         self._answered: set[str] = set()  # endpoints where a node of the cluster has answered
         self._logged_leader_id = 0
-        self._failed_leader = (0, 0.0)  # (node ID, time by which a successor is expected)
+        self._failed_leader = (0, 0.0)  # (ID of the failed leader, expected end of the election)
         self._lost_at: dict[str, float] = {}  # endpoint -> when a working connection broke
         # True while the client cannot reach the leader, and another node forwards requests to it.
         self.is_forwarding = False

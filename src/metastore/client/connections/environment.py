@@ -23,7 +23,7 @@ class Channel(Protocol):
     broken."""
 
     is_reached: bool  # a connection was established, perhaps with a process that is not a node
-    refusal: str  # why the node refused this client, if this broke the channel
+    refusal: str  # why the node refused the handshake; empty if it did not
 
     @property
     def name_failure(self) -> str:
