@@ -11,7 +11,7 @@ from metastore.client.results import KeyValue, RangeResult
 PAGE_BYTES = 256 << 10  # target page size; the key count is estimated from the previous page
 PAGE_KEYS_FIRST = 16
 PAGE_KEYS_MAX = 2000
-KEY_OVERHEAD_BYTES = 32  # estimated size of each key's revisions and encoding
+KEY_OVERHEAD_BYTES = 32  # estimated bytes per item in addition to its key and value
 
 
 # Reads one page: (key, range_end) and the options of Client.range.

@@ -41,7 +41,7 @@ from metastore.client.results import (
 from metastore.transport.protocol.envelope import ReadLevel
 
 PIPELINE_BYTES_MAX = 8 << 20  # limit on bytes in flight; more would only queue at the leader
-WINDOW_COUNT = 512  # the default maximum of requests in flight in one pipeline
+WINDOW_COUNT = 512  # default limit on the number of in-flight requests per pipeline
 # A full pipeline that has stopped getting replies refuses new requests for this long.
 REFUSAL_S = 1.0
 
@@ -99,7 +99,8 @@ class Future(ProcessBound, Generic[Value]):
         if not (is_done or call.is_sent):
             # The call's own error is more useful, because it says whether a write may have applied.
             with suppress(ClientClosed):
-                self._driver.push()  # send now, because another thread may be blocked in poll
+                # Send the request from this thread, because the polling thread may be blocked.
+                self._driver.push()
         try:
             if not call.is_done:
                 if timeout_s is None:

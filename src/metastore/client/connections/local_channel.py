@@ -4,7 +4,7 @@ Implements Channel from environment.py. See transport/local_socket.py for the fr
 side.
 """
 
-import _socket  # gevent and eventlet replace `socket.socket` with a class tied to one thread
+import _socket  # unlike `socket`, not patched by gevent or eventlet, so any thread can use it
 import os
 from collections.abc import Sequence
 from contextlib import suppress
@@ -23,7 +23,7 @@ class LocalChannel:
 
     def __init__(self, path: Path) -> None:
         self._process_id = os.getpid()
-        self._is_drained = False  # whether the last call of `receive_or_none` returned frames
+        self._is_drained = False  # set when a read returns frames, to skip the next read
         # True during each use of the stream. If Ctrl-C interrupts one, it is unknown which bytes
         # were transferred, and to continue could send a frame with the wrong contents.
         self._is_torn = False

@@ -19,8 +19,8 @@ QUESTION_S_MIN = 0.05  # minimum interval between identical leader queries to on
 REFRESH_S = 1.0  # seconds between two updates of the member list while there are no errors
 QUESTION_S_MAX = 3.0  # an unanswered leader query is repeated after this long
 NEXT_ENDPOINT_S = 0.1  # seconds for an endpoint to answer before the client tries the next one
-FORWARD_AFTER_S = 0.3  # seconds for the leader to answer before another node is asked to forward
-DIRECT_AGAIN_S = 5.0  # seconds between two attempts to reach the leader while another node forwards
+FORWARD_AFTER_S = 0.3  # if connecting to the leader takes longer, send requests via another node
+DIRECT_AGAIN_S = 5.0  # how often to try reconnecting to the leader while requests are forwarded
 OLDER_TIMELINE = (
     "this node has the store from before a restore, but this client has already used the "
     "restored store; stop the node, or restart the application if the restore was undone"
@@ -326,7 +326,7 @@ class ConnectionPool:
             self.send_hello(connection, now)
         elif connection.endpoint in self.discovery.given and not was_member:
             self.discovery.refusal = error
-        else:  # a member's address was reused, or routes to a different host from here
+        else:  # another cluster has reused a member's address, or the address is misrouted
             connection.refusal = str(error)
             connection.is_broken = True
 

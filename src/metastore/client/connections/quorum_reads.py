@@ -145,6 +145,6 @@ class QuorumReads:
 
 def _back_off(follower: Connection, asked: Round, now: float) -> None:
     """Avoids a follower for a time that doubles while it keeps failing."""
-    if now >= follower.avoided_until:  # several failures at the same time count as one
+    if now >= follower.avoided_until:  # failures during a backoff do not extend it
         follower.backoff_s = min(2 * follower.backoff_s or BACKOFF_S_MIN, BACKOFF_S_MAX)
         follower.missed_at, follower.avoided_until = asked.began_at, now + follower.backoff_s

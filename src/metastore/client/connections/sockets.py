@@ -40,7 +40,7 @@ UNREACHED_S = 1.0  # if connecting takes this long, the next attempt uses anothe
 NO_SOCKET = "this process has run out of ZeroMQ sockets ({}); close clients, or share one"
 LOOKUP_POLL_S = 0.002  # polling interval while a host name is being resolved
 # The first socket of a process also needs file descriptors for the context and its threads.
-PIPES_NEEDED = 16  # pipes opened to test for free file descriptors; each uses two
+PIPES_NEEDED = 16  # a connection requires enough free file descriptors for this many pipes
 NO_DESCRIPTORS = (
     "this process has too few file descriptors left for a connection; close some, or raise the "
     "limit (ulimit -n)"
@@ -115,7 +115,7 @@ class SocketChannel:
         return self.dialing.failure
 
     def send(self, frames: Sequence[bytes]) -> bool:
-        if self.socket.closed:  # the application has destroyed the context
+        if self.socket.closed:  # the application has destroyed the ZeroMQ context
             return False
         try:
             self.messages.send(frames)

@@ -20,7 +20,7 @@ LOG = SafeLogger("metastore.client.watches")
 # Seconds without a frame for a watch; a node sends a progress notification every 5 s.
 SILENCE_S_MAX = 12.0
 RETRY_S = 0.2  # retry delay after every node has dropped a watch
-MOVE_S_MAX = 2.0  # a watch that no node has served for this long is logged
+MOVE_S_MAX = 2.0  # log a warning if a watch has been disconnected for this long
 # Seconds that a call waits for an earlier watch. In this time, the client replaces a stopped node.
 DELAY_S_MAX = 2.0
 

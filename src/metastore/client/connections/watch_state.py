@@ -61,11 +61,11 @@ class WatchState:
         # Raised once the batches that have already arrived are consumed.
         self.error: MetastoreError | None = None
         self.endpoint = ""
-        self.request_id = 0  # the request ID on the connection to `endpoint`
+        self.request_id = 0  # identifies the watch on its current connection; 0 if it has none
         # The endpoints that failed to serve the watch, the latest one last. Several nodes can be
         # cut off together, so the watch must get to every node in turn.
         self.avoided: list[str] = []
-        self.retry_at = 0.0  # the earliest time of the next attempt, in seconds of `now()`
+        self.retry_at = 0.0  # the earliest time to retry, as a `now()` timestamp
         self.heard_at = 0.0  # when the last frame of this watch arrived
         self.stale_reason = "no node has been reached yet"
         self.is_node_full = False  # whether the last node refused because it has too many watches
@@ -79,7 +79,7 @@ class WatchState:
         # Batches passed to the reader whose flow-control credit has not been returned yet.
         self._lent_count = 0
         self.wants_progress = False  # the reader has requested a progress notification
-        self._missed_revision = 0  # after moving to another node, the revision to catch up to
+        self._missed_revision = 0  # the revision that the watch must catch up to after a reconnect
 
     @property
     def is_current(self) -> bool:
@@ -161,7 +161,7 @@ class WatchState:
 
     def _on_progress(self, revision: int) -> None:
         if self._fragments:
-            return  # advancing now would skip the incomplete revision after a reconnect
+            return  # keep `next_revision`, so that a reconnect refetches the incomplete revision
         self.next_revision = max(self.next_revision, revision + 1)
         if self._flags & WatchFlag.PROGRESS or self.wants_progress:
             self.wants_progress = False

@@ -86,7 +86,7 @@ class Dispatcher(ABC):
             raise InvalidRequest(
                 f"time_limit_s must be a positive number of seconds or None, not {time_limit_s!r}"
             )
-        self._program = client._make_backend()  # this reference also keeps the client alive
+        self._program = client._make_backend()  # also prevents garbage collection of the client
         self.renewer, self.namespace = self._program.renewer, self._program.namespace
         self.renewer.check_open()
         if not self.renewer.environment.has_threads:
@@ -102,7 +102,7 @@ class Dispatcher(ABC):
         self.is_stopped = False
         # True from just before claiming work until its result is stored; `close` waits meanwhile.
         self.is_busy = False
-        self.awaited_until = math.inf  # when the application stops waiting for the calls
+        self.awaited_until = math.inf  # when a shutdown stops waiting for the running calls
         self._on_end: Callable[[], object] = bool
         self.refreshes = 0  # how many times `refresh` was called
         # The value of `refreshes` before the last check that found no work.
@@ -177,7 +177,7 @@ class Dispatcher(ABC):
                 break
             except Exception as error:
                 await self._back_off(error)
-        for call in self._calls:  # cancel the calls that the client has stopped waiting for
+        for call in self._calls:  # cancel any calls that are still running
             call.interrupt(cancels=True)
         if self._runner is not None:
             self._runner.leave()

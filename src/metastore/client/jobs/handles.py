@@ -24,7 +24,7 @@ from metastore.client.recipes.leader import start_task
 # The time for a run to end when its client or its application ends. gunicorn and Kubernetes kill a
 # process after 30 s, and it has other things to do before.
 FINISH_S = 20.0
-QUIET_S = 0.5  # log a warning if stopping has to wait longer than this for a run
+QUIET_S = 0.5  # log a warning if a shutdown waits this long for runs to finish
 POLL_INTERVAL_S = 0.005  # how often to check whether a stopping run has finished
 
 Started = TypeVar("Started", bound=Dispatcher)

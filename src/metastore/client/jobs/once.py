@@ -51,7 +51,7 @@ class Once:
         self._timeout_s = timeout_s
         self._deadline = math.inf if timeout_s is None else self._backend.now() + timeout_s
         self._has_warned = False
-        self._run: Run | None = None  # the run in which this object's function succeeded, if any
+        self._run: Run | None = None  # set once this object has run the function successfully
 
     async def ensure(self) -> bool:
         """Returns when the job is done: True if this call has done it."""
@@ -84,7 +84,7 @@ class Once:
             return
         argument = partial(make_tick, to_datetime(run.tick_ms), self._stored.revision, run.attempt)
         call = self._election.call = Call(self._function, argument, leased)
-        self._renewer.check_open()  # catch a `close` that ran before the call was registered
+        self._renewer.check_open()  # the client may have been closed before `call` was assigned
         process_id = os.getpid()
         cancellation = await self._make(call)
         check_process(process_id)  # raises if the function forked and returned in the child

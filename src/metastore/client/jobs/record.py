@@ -45,7 +45,7 @@ class Election(Contender):
 
     _kind = _role = "job"
     _not_held = "this process is not the job's leader"
-    _is_loss_logged = False  # the job logs the interrupted run, not the lost leadership
+    _is_loss_logged = False  # the job logs an interrupted run itself, so do not log the loss too
     call: Call | None = None  # the current call, which is interrupted if leadership is lost
 
     def __init__(self, client: HasBackend, key: bytes, ttl_s: int | timedelta) -> None:

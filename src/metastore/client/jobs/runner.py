@@ -126,7 +126,8 @@ class RunnerWatch:
 
     def take(self) -> Event | None:
         """Returns the next event that has arrived. Raises the error that has ended the watch."""
-        error = self._stream.error  # read the error first, so that no earlier event is missed
+        # Read the error before the events, so that all earlier events are delivered first.
+        error = self._stream.error
         if (event := self._reader._take_event()) is None:
             if self._driver.is_closed:
                 raise ClientClosed("the client is closed; create a new one")

@@ -51,8 +51,9 @@ class Follower:
         self._stack = AsyncExitStack()
         self._watch: EventSource | None = None
         self._revision = 0  # the state reflects the log up to this revision
-        self._last: KeyValue | None = None  # the last command since the state was restored
-        self._marks: dict[bytes, KeyValue] | None = None  # None if the state must be restored
+        self._last: KeyValue | None = None  # the last command applied since the state was loaded
+        # The log's marker keys (see command_log.py), or None if the state must be reloaded.
+        self._marks: dict[bytes, KeyValue] | None = None
         self._marked_revision = self._saved_bytes = 0
         # The number and size of the commands since the last mark or save point.
         self._count = self._bytes = 0
@@ -73,7 +74,7 @@ class Follower:
         """Applies all commands that were acknowledged before this call."""
         if self._watch is not None:
             newest = (await self.log.head()).revision
-            if newest >= self._revision:  # otherwise the cluster was restored from a backup
+            if newest >= self._revision:  # a lower revision means that a backup was restored
                 return await self.follow(newest)
         return await self._load()
 
@@ -124,7 +125,7 @@ class Follower:
             return False
         item = event.item
         if item.mod_revision <= self._revision:
-            pass  # already read by `_load`, or a deletion caused by saving the state
+            pass  # `_load` already read this change, or a save deleted old commands
         elif event.kind == "delete":
             LOG.warning(
                 "reloading state machine because a command was removed: name=%r", self._name

@@ -236,7 +236,7 @@ class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
         """See Client.state_machine."""
         super().__init__(client, name, machine)
         self._lock = threading.Lock()
-        self._user = 0  # the thread that holds the lock
+        self._user = 0  # the ID of the thread that holds the lock, or 0 if the lock is free
 
     def apply(self: "ReplicatedMachine[Applying[Command, Result]]", command: Command) -> Result:
         """Applies the command in all processes, and returns the result of `machine.apply`.

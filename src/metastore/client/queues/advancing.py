@@ -12,7 +12,7 @@ from metastore.transport.protocol.queue_keys import DELAYS, TIMED, parse_index_k
 
 
 class DelayedMessage(NamedTuple):
-    item: KeyValue  # the stored key-value pair of `index_key`
+    item: KeyValue  # the index entry as stored; its key is the queue's prefix plus `index_key`
     index_key: bytes
     message_id: bytes
     due_ms: int

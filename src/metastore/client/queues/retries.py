@@ -75,7 +75,7 @@ class Failure(NamedTuple):
     traceback: str = ""
     is_final: bool = False
     delay_s: float | None = None  # None selects the queue's backoff
-    is_expected: bool = False  # the application has raised only RetryAfter or DoNotRetry
+    is_expected: bool = False  # True if every exception raised was a RetryAfter or DoNotRetry
 
     @property
     def is_postponement(self) -> bool:

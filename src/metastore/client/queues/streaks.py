@@ -22,7 +22,7 @@ MESSAGES_MIN = 3
 FAILING_S = 60
 # After this many dead letters, the queue is reported as failing without waiting for FAILING_S.
 DEAD_LETTERS_MIN = 5
-GRACE_S = 60  # added to the retry delay to give a report's TTL, which is then capped
+GRACE_S = 60  # a failure report outlives the retry delay by this long, up to a maximum TTL
 TTL_S_MAX = 600
 REFRESH_S = 10  # minimum interval between similar reports, to limit a busy worker's writes
 # A streak lapses after this long without a failure, because other workers may have finished its

@@ -38,7 +38,7 @@ class _Party(Contender):
         super().__init__(client, name, RESERVED, ttl_s=ttl_s)
         self._state_key = self._queue.prefix + b"state"
         self._parties = self._holders_max = parties
-        self.passed = 0  # the revision of the barrier's state key when this party passed
+        self.passed = 0  # the mod_revision of `_state_key` when this party passed; 0 until then
 
     async def wait(self, timeout_s: float | timedelta | None) -> bool:
         try:

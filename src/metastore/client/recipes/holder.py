@@ -28,7 +28,7 @@ class Holder(ProcessBound):
     _leased: LeasedKey | None = None
     _kind = ""  # the noun used in logs and errors
     _not_held = ""  # the error message for using the object while it holds no key
-    _protects_work = True  # whether an early release lets two processes do the same work
+    _protects_work = True  # True if an early release could make two processes do the same work
     # Whether a folder's node keeps the lease alive while the key is held (leases/protection.py).
     _is_work = False
     _is_pinned = True  # whether the key stays held after the application drops the object
