@@ -22,7 +22,7 @@ URL_VARIABLE = "METASTORE_URL"
 @dataclass(frozen=True, slots=True)
 class Target:
     endpoints: Sequence[str]  # the client sockets of the nodes; at least one
-    security: ClientSecurity | None  # None if nothing is encrypted
+    security: ClientSecurity | None  # None if the connections are unencrypted
 
 
 def find_target(

@@ -33,7 +33,7 @@ PAGE_READS_MAX = 50
 SEARCHED_KEYS_MAX = 50_000  # maximum number of keys scanned to find a prefix's leases
 SHOWN_BYTES_MAX = 2000  # names and values are truncated to this size
 TRACEBACK_CHARACTERS_MAX = 20_000
-SEARCH_KEPT_FACTOR = 50  # a search result is cached for this multiple of the search's duration
+SEARCH_KEPT_FACTOR = 50  # a search result is cached this many times as long as the search took
 SEARCH_KEPT_S_MAX = 60.0
 SEARCHES_KEPT_MAX = 100
 
@@ -129,7 +129,8 @@ async def read_message(calls: UserCalls, prefix: bytes, message_id: str) -> dict
     message = await QueueLookup(calls, prefix).message(message_id)
     if message is None:
         return {"message": None}
-    failures = _plain(message.failures)  # converted separately to avoid the limit INNER_ROWS_MAX
+    # Convert the failures separately, because `_plain` truncates nested lists to INNER_ROWS_MAX.
+    failures = _plain(message.failures)
     return {"message": _plain(message) | {"body": text_of(message.body), "failures": failures}}
 
 

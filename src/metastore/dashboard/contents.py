@@ -46,7 +46,9 @@ ANY_USER = LeaseTimeToLive(0, True)
 
 FOLDER_ROWS = 100
 FOLDER_BYTES_MAX = 1 << 20  # a listing stops reading once its keys add up to this size
-FIRST_READ_KEYS = 4  # read few keys after a subfolder, because another subfolder often follows
+# The number of keys to read at the start of a listing and after each subfolder. It is small because
+# the next keys often share a subfolder, which yields only one row.
+FIRST_READ_KEYS = 4
 _NO_END = b"\0"
 
 
@@ -61,7 +63,7 @@ class UserCalls:
         self._link = link
         self.caller = caller
         self._level = level
-        self.is_current = True  # whether the reads see all writes from before the request
+        self.is_current = True  # False if reads may be stale because the leader was not reached
 
     async def allow_local_reads(self) -> None:
         """Checks that the caller is a user, and lets the local node serve the reads unless it is

@@ -26,7 +26,9 @@ _JOINS: dict[str, Callable[[list[float]], float]] = {
 }
 
 Reply = Mapping[str, Any]
-Condition = tuple[str, str, int]  # (kind, node ID or alarm name, Raft term)
+# A cluster condition as (kind, subject, term), such as ("leader", "2", 7). The subject is a node
+# ID, an alarm name or "". The Raft term is 0 unless the kind is "leader".
+Condition = tuple[str, str, int]
 
 
 @dataclass(slots=True)

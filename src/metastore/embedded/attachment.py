@@ -49,13 +49,13 @@ from metastore.embedded.user_machine import (
 from metastore.health.releases import judge_release
 
 START_S_MAX = 60.0  # how long a process waits for a node that shows no progress
-START_LOCK_S_MAX = 2.0  # how long a process waits while another process starts a node
+START_LOCK_S_MAX = 2.0  # the maximum time to wait for another process to finish starting a node
 POLL_INTERVAL_S = 0.005  # how often a waiting process retries the start lock
 # After this many connection attempts, a process stops relying on others to start the node.
 SHARED_ATTEMPTS_MAX = 3
 FORK_S_MAX = 0.1  # how long a new connection waits for a forked process to attach to the node
 RESTART_S_MIN = 1.0  # the minimum interval between restarts of a node that keeps failing
-RESTART_S_MAX = 30.0  # the delay before retrying a failed start, if no call needs the node
+RESTART_S_MAX = 30.0  # the delay before retrying a failed start; a client call ends the wait early
 LAUNCHER = "metastore.embedded.launcher"
 # PYTHONPATH could not carry a directory with a colon in its name.
 _LAUNCH = (
@@ -78,7 +78,7 @@ class Attachment(ForkAware):
     defaults to START_S_MAX. `notify` gets a line for the user if loading takes long.
     """
 
-    address: str  # the node's network address, or ""; it can change when the node restarts
+    address: str  # the node's network address ("" if it has none); a restart can change it
     secret_file: str  # "" if the node has no secret
 
     def __init__(
@@ -102,7 +102,8 @@ class Attachment(ForkAware):
         try:
             while self.machine.state not in SETTLED:
                 self._step(self._process_id, is_opening=True)
-                if os.getpid() != self._process_id:  # this greenlet now runs in a forked child
+                if os.getpid() != self._process_id:
+                    # The process forked during the step, and this greenlet continues in the child.
                     abandon(self._link)
                     self._process_id = os.getpid()
                     self._reset(settings, {})
@@ -127,7 +128,7 @@ class Attachment(ForkAware):
         self._restart_at = 0.0
         self._has_settled = threading.Event()
         self._is_needed = threading.Event()
-        self._driver = threading.Lock()  # held permanently by the thread that runs `machine`
+        self._driver = threading.Lock()  # ensures that only one thread runs `machine`
         self._reset_in = os.getpid()
 
     def _restart(self) -> None:
@@ -252,7 +253,7 @@ class Attachment(ForkAware):
                 self._is_needed.wait(RESTART_S_MAX)
                 self._is_needed.clear()
             case State.REFUSED:
-                with self._lock:  # the cluster has refused this node, so the leases are void
+                with self._lock:  # the cluster has refused this node, so mark the leases as lost
                     for lease in self._leases:
                         lease.lose(self.machine.problem())
                 if os.path.exists(self.folder / files.REFUSAL):

@@ -164,7 +164,8 @@ class Control:
         elif is_displaced(self._folder):
             # Otherwise, old users would keep this store, while new ones get the other.
             self._stop(f"{self._folder} was replaced by another store")
-        elif os.path.exists(f"{files.DATA}/{IDENTITY_FILE}"):  # skip a folder that is being deleted
+        # Repair the folder only if it is not being deleted.
+        elif os.path.exists(f"{files.DATA}/{IDENTITY_FILE}"):
             with suppress(OSError):
                 self._repair_files()
             with suppress(OSError):

@@ -19,7 +19,8 @@ from metastore.embedded.messages import LaterRelease, json_or_none
 from metastore.embedded.permissions import Access
 from metastore.transport.addresses import FOLDER_ALIVE, FOLDER_SOCKET, FOLDER_STATUS
 
-FOLDER_FORMAT_VERSION = 1  # covers the folder's layout and the files LAST_START and REFUSAL
+# The version of the folder layout and of the LAST_START and REFUSAL files.
+FOLDER_FORMAT_VERSION = 1
 
 SOCKET, STATUS = FOLDER_SOCKET, FOLDER_STATUS
 # Users lock ranges of this empty file. Their processes must open it only with base/record_locks.py.
@@ -30,8 +31,9 @@ SECRET = "secret"  # the default secret file; created only if the node has a net
 LAST_START = "last-start.json"
 LOG, OLD_LOG = "node.log", "node.log.1"
 IGNORE = ".gitignore"
-LOADING = "loading"  # shows that the node is loading its data; see progress.py
-STORED = (DATA, LAST_START, LOG, OLD_LOG, IGNORE, ALIVE)  # excludes the secret and transient files
+LOADING = "loading"  # the file through which a starting node reports progress; see progress.py
+# The folder's persistent files and directories, except for the secret file.
+STORED = (DATA, LAST_START, LOG, OLD_LOG, IGNORE, ALIVE)
 READ_BYTES_MAX = 1 << 20
 
 T = TypeVar("T")

@@ -49,7 +49,8 @@ from metastore.transport.local_socket import LocalClients
 _ADDRESSING = ("members", "address", "listen", "join")
 _PLACING = (*_ADDRESSING, "config")
 _OF_CLUSTER = ("members", "join", "config")
-_OF_DATA = {"cluster_id", "node_id"}  # settings that must match the data that `restore` creates
+# Settings that identify the data, so a restored folder must keep its own values.
+_OF_DATA = {"cluster_id", "node_id"}
 
 
 class StillRefused(Exception):
@@ -226,7 +227,7 @@ def _merged(last: files.LastStart, start: Start) -> dict[str, str]:
         remembered = remembered | start.known
     elif remembered.keys() <= {*_OF_DATA, "engine"}:  # a restored folder has no other settings
         remembered = remembered | {n: v for n, v in start.known.items() if n not in _OF_DATA}
-    if engine == "rocksdb":  # the engine on disk overrides settings from before a conversion
+    if engine == "rocksdb":  # the remembered engine may predate a conversion to RocksDB
         remembered = remembered | {"engine": engine}
     names = {"config", *(entry.name for entry in schema())} - {"data_dir"}
     return {name: value for name, value in (remembered | start.settings).items() if name in names}
@@ -336,7 +337,7 @@ def _create_files(settings: Settings) -> None:
     if _lacks_secret(settings):
         Access.of_secret(Path()).write(Path(files.SECRET), file_content([new_secret()]))
     if not os.path.lexists(files.DATA):
-        os.mkdir(files.DATA, DIRECTORY_MODE)  # private until the folder's group is applied
+        os.mkdir(files.DATA, DIRECTORY_MODE)  # owner-only until the next line sets the permissions
         access.apply_to_all(Path(), [files.DATA])
         sync_path(Path())
 

@@ -14,7 +14,9 @@ from msgspec.structs import replace
 from metastore.embedded.messages import Attach, Failed, Handover, Outdated, Ready, Replace, Start
 from metastore.health.releases import version_key
 
-LINGER_S = 5.0  # a sole node outlives its last client by this time, to survive an app's reload
+# How long a standalone node keeps running after its last client leaves, so that reloading an
+# application does not restart the node.
+LINGER_S = 5.0
 
 
 class State(Enum):
@@ -22,7 +24,7 @@ class State(Enum):
     REQUESTING = auto()  # checks its settings, and asks the running node for the lock and socket
     SUCCEEDING = auto()  # has the lock and the socket, and waits for the old node to exit
     STARTING = auto()  # reads the snapshot and the log, while clients wait on the socket
-    REPLAYING = auto()  # has accepted its settings and applies the log, while clients still wait
+    REPLAYING = auto()  # applies the log entries, while clients still wait
     SERVING = auto()
     STOPPING = auto()  # clients that connect now wait for the next node
     HANDED_OVER = auto()  # like STOPPING, but a successor has taken the lock and the socket
@@ -32,8 +34,8 @@ class State(Enum):
 
 class Event(Enum):
     DONE = auto()  # the current state's action has succeeded, or the node has exited
-    NOT_NEEDED = auto()  # another node listens, or the node to replace has not handed over
-    OPENED = auto()  # the node's loop begins
+    NOT_NEEDED = auto()  # another node is already listening, or the old node did not hand over
+    OPENED = auto()  # the node has opened its data and is starting its event loop
     LOADED = auto()  # the node can answer requests
     FALLBACK = auto()  # a replacement node could not start with its new settings
     STOP = auto()

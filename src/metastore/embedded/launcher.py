@@ -114,7 +114,7 @@ class NodeProcess:
         from metastore.embedded import host
 
         if (failure := host.failure_or_none(request.start)) is not None:
-            _fail(failure)  # wrong settings must not stop the running node
+            _fail(failure)  # exit before the handover, so that the old node keeps running
         if (link := links.connect_or_none(Path())) is None:
             return Event.NOT_NEEDED
         link.settimeout(self._wait_s)

@@ -70,7 +70,7 @@ class Launch(Message, frozen=True):
     """From a user to the process that it starts, in LAUNCH_VARIABLE."""
 
     start: Start
-    replaces: Outdated | None  # the running node's reply, if that node is to be replaced
+    replaces: Outdated | None  # the reply from the node to be replaced; None for a normal start
     wait_s: float  # how long to wait for the lock, or for the running node's reply
     owner: int  # the user ID of the folder's owner, as the launching process saw it
     import_path: list[str]
@@ -109,7 +109,8 @@ class Failed(Message, frozen=True):
     text: str
     error: str = "NodeStopped"  # the name of a class in client/errors.py
     is_refused: bool = False  # True if the cluster refused the node, which must then not restart
-    start: Start | None = None  # the start request that failed; None if any start would fail
+    # The start request that failed; None if the failure is not specific to one request.
+    start: Start | None = None
 
 
 _KINDS = {kind.__name__.lower(): kind for kind in Message.__subclasses__()}

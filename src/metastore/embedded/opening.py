@@ -227,7 +227,8 @@ class FolderEnvironment(SocketEnvironment):
         self.lease_marks = marks = RecordLocks(attachment.folder / files.ALIVE)
         # Also runs if the client is dropped.
         self._close = weakref.finalize(self, _release, attachment, marks, self._early)
-        self._close.atexit = False  # at exit, the client still needs the node to release its locks
+        # Do not detach at interpreter exit, when the client still needs the node to release locks.
+        self._close.atexit = False
         super().__init__()
         self._endpoint = folder_endpoint(attachment.folder)
         self.target = Target([self._endpoint], _FolderSecurity(attachment))

@@ -99,7 +99,7 @@ def _has_name(group: int) -> bool:
     try:
         grp.getgrgid(group)
     except KeyError:
-        return group == 0  # root's group counts as named, even without /etc/group
+        return group == 0  # group 0 is root's group, even if /etc/group does not list it
     return True
 
 

@@ -54,7 +54,8 @@ class Reporter:
         self.is_waiting = False
         self._is_closed = threading.Event()
         with suppress(OSError), ExitStack() as undo:  # the node must also start on a full disk
-            Path(LOADING).unlink(missing_ok=True)  # an existing file could be a link elsewhere
+            # Remove any old file first, because it could be a link to a file outside the folder.
+            Path(LOADING).unlink(missing_ok=True)
             descriptor = os.open(LOADING, os.O_WRONLY | os.O_CREAT | os.O_EXCL, FILE_MODE)
             undo.callback(os.close, descriptor)
             access.apply(descriptor)

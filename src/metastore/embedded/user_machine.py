@@ -17,16 +17,16 @@ from metastore.embedded.messages import Failed, Outdated, Ready, Start
 from metastore.health.findings import WARNING, Finding
 from metastore.health.releases import version_key
 
-ATTEMPTS_MAX = 40  # maximum connection attempts; the node may be stopping or being replaced
+ATTEMPTS_MAX = 40  # maximum number of attempts to connect to the node before giving up
 RECOVERY_S = 30.0  # for this long after a restart, errors still mention the node's last failure
 KILLS_MAX = 3  # the start fails once this many nodes in a row were killed while loading
-PROGRESS_S = 10.0  # a node counts as loading for this time after its last sign of progress
+PROGRESS_S = 10.0  # how long a node is assumed to be loading after its last sign of progress
 _ERRORS = {error.__name__: error for error in (SettingsInvalid, BindFailed, NodeStopped)}
 
 
 class State(Enum):
     CONNECTING = auto()  # connects to the socket
-    STARTING = auto()  # starts a node, and waits until one listens
+    STARTING = auto()  # launches a node process, and waits until a node listens on the socket
     ASKING = auto()  # sends Attach, and waits for the reply
     LOADING = auto()  # keeps waiting for the reply, while the node loads its data
     REPLACING = auto()  # starts a successor, and waits until the node has handed over
@@ -42,7 +42,9 @@ class Event(Enum):
     NO_NODE = auto()  # nobody listens on the socket, or the connection has closed
     PROGRESS = auto()  # the node has loaded more of its data, or has begun to stop
     OUTDATED = auto()
-    RETRY = auto()  # connect again: `start` has changed, or a different start request has failed
+    # Reconnect, because this process has changed its start request, or because the node failed with
+    # different settings or an older version.
+    RETRY = auto()
     NO_ATTEMPTS = auto()
     FAILURE = auto()
     REFUSAL = auto()  # the cluster has permanently refused the node
@@ -89,7 +91,9 @@ Outcome = Event | Ready | Outdated | Failed | MetastoreError
 class UserMachine:
     node: str  # how error messages refer to the node
     version: str  # the MetaStore version of this process
-    may_replace: bool  # whether this process may replace a node even if the settings match
+    # Whether this process may replace a running node that already has the requested settings, for
+    # example to upgrade the node.
+    may_replace: bool
     # Compares the node's release with this process's; see `judge_release`.
     judge: Callable[[str, dict[str, Any]], Finding | None]
     has_host: Callable[[str], bool]  # returns whether a host name refers to this machine
@@ -97,7 +101,7 @@ class UserMachine:
     start: Start  # the start request that Attach and Launch messages carry
     state: State = State.CONNECTING
     replaces: Outdated | None = None  # the old node's reply; set only in the state REPLACING
-    attempts: int = 1  # connection attempts since `open`, or since the last DETACHED state
+    attempts: int = 1  # connection attempts so far; reset on leaving the DETACHED state
     error: MetastoreError | None = None  # why the previous node exited or did not start
     warning: str = ""  # a message that Attachment logs once
     is_refused: bool = False  # True from a refusal until a node accepts this process again
@@ -178,7 +182,8 @@ class UserMachine:
     def _on_ready(self, ready: Ready, now: float) -> Event:
         host = ready.missing_host
         if host and self.start.version and not self.start.host and self.has_host(host):
-            self.start = replace(self.start, host=host)  # ask to move the node to this container
+            # The node's host name refers to this machine or container, so move the node here.
+            self.start = replace(self.start, host=host)
             return Event.RETRY
         if self.may_replace and (newer := self.judge(self.node, ready.release)):
             self.warning = str(newer)

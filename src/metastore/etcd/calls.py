@@ -72,7 +72,8 @@ class Caller:
     # Set by etcd's `hasleader` metadata, which ends a stream when the node has no leader.
     requires_leader: bool = False
     address: str = ""  # the client's address, used in logs
-    has_certificate: bool = False  # whether a client certificate was verified, even a nameless one
+    # Whether the client presented a verified certificate, with or without a common name.
+    has_certificate: bool = False
 
     def with_metadata(self, token: str, requires_leader: bool) -> "Caller":
         """Returns the caller of one call on the connection that this caller describes."""

@@ -27,7 +27,9 @@ BODY_FACTOR = 2
 BODIES_BYTES_MAX = 128 << 20
 # For one header, as for gRPC metadata; tokens with long signatures need it.
 HEADER_BYTES_MAX = 64 << 10
-MESSAGE_S = 40.0  # timeout for receiving a body, or a streamed message after its first byte
+# The timeout for receiving a request body or one message of a stream. For a streamed message, the
+# timer starts at its first byte.
+MESSAGE_S = 40.0
 KEEPALIVE_S = 3600.0  # idle timeout; long, because clients pool their connections
 LINGER_S = 10.0  # how long an oversized body is drained before the connection is closed
 STOP_S = 1.0  # grace period for running calls when the server stops

@@ -58,7 +58,7 @@ class AcceptedConnection(asyncio.Protocol):
     def __init__(self, listener: "Listener", tls: Tls | None) -> None:
         self._listener = listener
         self._tls = tls
-        self._data: bytes | None = b""  # the first bytes; None once the protocol is detected
+        self._data: bytes | None = b""  # the bytes received so far; None after protocol detection
         self._deadline: asyncio.TimerHandle | None = None
         self._transport: Any = None
         self._is_secured = tls is None
@@ -261,7 +261,8 @@ class Listener:
         self._servers: list[asyncio.Server] = []
         self._socket_paths: list[str] = []  # removed when the listener stops
         self._connections: set[AcceptedConnection] = set()
-        self._by_host: dict[str, dict[AcceptedConnection, None]] = {}  # the oldest connection first
+        # The open connections of each client host, oldest first. The inner dict is an ordered set.
+        self._by_host: dict[str, dict[AcceptedConnection, None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
@@ -363,7 +364,8 @@ class Listener:
                 raise ValueError(f"{url}: https requires a certificate and its key")
             tls = self._tls
         if (path := socket_path_or_none(url)) is not None:
-            check_socket_path(path)  # asyncio would replace the socket of a running program
+            # Check the path first, because asyncio would replace a socket that is still in use.
+            check_socket_path(path)
             server = await asyncio.get_running_loop().create_unix_server(
                 partial(AcceptedConnection, self, tls), path, backlog=BACKLOG
             )

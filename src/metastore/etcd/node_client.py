@@ -48,8 +48,10 @@ from metastore.transport.protocol.results import Failure, Ok, Result, StoreOk
 from metastore.transport.protocol.schema import range_
 
 REQUEST_TIMEOUT_S = 7.0  # as in etcd: 5 s plus twice the election timeout
-DELETE_TIMEOUT_S = 600.0  # timeout for requests that can delete many keys, while there is a leader
-STALE_ATTEMPTS_MAX = 8  # maximum attempts per call while users and roles keep changing
+# The timeout for requests that can delete many keys. If the cluster has no leader, the normal
+# request timeout applies instead.
+DELETE_TIMEOUT_S = 600.0
+STALE_ATTEMPTS_MAX = 8  # maximum attempts for a call that is rejected for stale auth data
 # The seconds before the first log line about an unreachable node. Normally a node recovers faster.
 FIRST_REPORT_S = 5.0
 LISTED_S = 5.0  # how long to wait for this node's client URLs to appear in the member list
@@ -97,9 +99,11 @@ class NodeClient:
         environment = SocketEnvironment(self.context, private_id)
         self._bridge = Bridge(Driver(environment, self._discovery, security))
         self._status_requests: set[asyncio.Future[dict[str, dict[str, Any]]]] = set()
-        self._header_values: tuple[int, ...] = ()  # cluster ID, node ID and term in `_header`
-        self._header: Any = None  # a ResponseHeader for all responses, without the revision
-        self._next_look_at = 0.0  # when to probe the local node next, in clock.now() time
+        # The cluster ID, node ID and term from which `_header` was built.
+        self._header_values: tuple[int, ...] = ()
+        self._header: Any = None  # cached ResponseHeader that `fill_header` copies into responses
+        # The earliest time to probe the local node again, as a `clock.now()` timestamp.
+        self._next_look_at = 0.0
         # By user, read level, and operation, so that a keep-alive never queues behind puts.
         self._shared: dict[tuple[UserIdentity, ReadLevel, type], SharedRequests] = {}
 
@@ -236,7 +240,7 @@ class NodeClient:
             failure = last
             if failure.reason not in _OUTDATED:
                 break
-            if attempt:  # a local refresh did not help, so the local node's auth data is stale
+            if attempt:  # the first refresh did not help, so switch to linearizable reads
                 level = lookup_level = ReadLevel.LINEARIZABLE
             await self.access.refresh(lookup_level)
         if failure.code == Status.PERMISSION_DENIED:  # etcd clients match the exact message

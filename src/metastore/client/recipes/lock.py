@@ -27,7 +27,7 @@ class _Block(NamedTuple):
 
     acquisition: BaseAcquisition
     frame: FrameType  # the frame that called `__enter__`
-    statement: FrameType  # the frame with the `with` statement; differs from `frame` in a wrapper
+    statement: FrameType  # the frame of the `with` statement; may be a caller of `frame`
     caller: object  # the thread or task that has called `__enter__`
 
     @property
@@ -130,7 +130,7 @@ class BaseLock(ProcessBound, Generic[Held]):
         wrapper, statement = frame.f_locals.get("self"), _statement_of(frame)
         wrapped = [] if wrapper is None else [one for one in blocks if one.wrapper is wrapper]
         if wrapped and isinstance(wrapper, ExitStack | AsyncExitStack):
-            return wrapped[-1]  # an ExitStack unwinds in reverse order, whoever closes it
+            return wrapped[-1]  # an ExitStack exits its newest block first, in any thread or task
         caller = self._caller()
         own = [one for one in wrapped if one.statement is statement]
         if own := own or [one for one in wrapped if one.caller == caller]:

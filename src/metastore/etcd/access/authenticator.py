@@ -122,7 +122,7 @@ class Authenticator:
         self._cluster_tokens = ClusterTokens(link, self.known_users)
         # The most recently used token is last.
         self._bearers: OrderedDict[str, _Bearer] = OrderedDict()
-        self._read_with = b""  # the secret that decoded the tokens in _bearers
+        self._read_with = b""  # the secret that was used to decode the tokens cached in `_bearers`
 
     async def identity_of(
         self, caller: Caller, level: ReadLevel = ReadLevel.LINEARIZABLE
@@ -245,7 +245,8 @@ class Authenticator:
         name = bearer.claims.user
         found = await self.known_users.ask(name, level)
         if level != ReadLevel.LINEARIZABLE:
-            return self._remembered_or_none(token)  # the cache may be newer than the local node
+            # Use the cache instead of `found`, because a lagging node may have sent older data.
+            return self._remembered_or_none(token)
         # A newer reply may have cleared the cache in the meantime, so the cache may lack the user.
         user = KnownUser(self.known_users.identity_in(found.state, name), found.password_revision)
         return self._identity_or_none(token, found.state, user)

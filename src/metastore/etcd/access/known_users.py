@@ -55,8 +55,9 @@ class KnownUsers:
         self.state: AuthState | None = None
         self.nobody = UserIdentity("", 0)
         self._link = link
-        self._users: OrderedDict[str, KnownUser] = OrderedDict()  # cached users, valid for `state`
-        self._sent_count = 0  # number of requests so far
+        # Cached users by name; cleared whenever `state` changes.
+        self._users: OrderedDict[str, KnownUser] = OrderedDict()
+        self._sent_count = 0  # number of lookups sent so far; provides their sequence numbers
         self._stored_number = 0  # sequence number of the newest request whose reply was cached
         self._waiting: dict[_Question, asyncio.Task[Credentials]] = {}  # lookups not sent yet
         self._under_way: dict[_Question, asyncio.Task[Credentials]] = {}

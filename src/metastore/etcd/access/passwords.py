@@ -20,7 +20,7 @@ from metastore.etcd.failures import TOO_MANY
 # longer passwords.
 BYTES_USED = 72
 AT_ONCE_MAX = 2
-WAITING_MAX = 256  # limit on queued bcrypt jobs; about as many as finish before callers time out
+WAITING_MAX = 256  # maximum number of queued bcrypt jobs; with more, callers would likely time out
 
 Result = TypeVar("Result")
 

@@ -34,7 +34,7 @@ from metastore.etcd.metrics import Metrics
 
 WRITE_BYTES = 64 << 10
 
-STOP_S = 2.0  # extra time after the grace period for final statuses to reach the clients
+STOP_S = 2.0  # how long `stop` waits for connections to close after the calls' grace period
 
 _log = logging.getLogger("metastore.etcd.grpc")
 

@@ -198,7 +198,7 @@ class ResponseReader:
             if not line_end:
                 break
             data = rest
-            if line:  # the next chunk's size; the empty line after a chunk is skipped
+            if line:  # a non-empty line holds the size of the next chunk
                 self._missing_bytes = int(line, 16)
                 self.is_complete = not self._missing_bytes
         self._unread = data
