@@ -40,8 +40,9 @@ MALFORMED = "malformed"
 OWN_ID = "own id"
 CHOSE_ITS_ID = "metastore: a connection may not choose this id; set no ZeroMQ routing id"
 
-OWN_GATEWAY = "own gateway"  # stands in for a public key on the connection of the node's gateway
-FOLDER_USER = "folder user"  # stands in for a public key on a folder's Unix socket
+# Placeholder public key for the node's own gateway when encryption is off.
+OWN_GATEWAY = "own gateway"
+FOLDER_USER = "folder user"  # placeholder public key for clients of a folder's Unix socket
 
 _ASSIGNED_IDS = b"\0"  # the first byte of all connection ids that libzmq assigns
 _ASSIGNED_ID_BYTES = 5
@@ -49,8 +50,8 @@ _ASSIGNED_ID_BYTES = 5
 # pyzmq can report when libzmq has sent a message, but this takes 100 µs. Therefore a report is
 # requested only once per this number of bytes of a connection.
 TRACKED_BYTES = 1 << 20
-REVIEW_EVERY_S = 0.01  # how often unsent bytes are recounted while they exceed the limit
-CONNECTIONS_MAX = 10_000  # UnsentReplies clears `_untracked` when it has this many connections
+REVIEW_EVERY_S = 0.01  # minimum interval between two recounts of the unsent bytes
+CONNECTIONS_MAX = 10_000  # maximum number of per-connection byte counters in UnsentReplies
 
 
 class Delivery(Enum):
@@ -67,7 +68,8 @@ class Delivery(Enum):
 class ClientMessage(NamedTuple):
     identity: bytes  # the connection id; replies are sent to it
     frame: ClientFrame
-    user: str = ""  # the connection's public key in Z85, or "" without encryption
+    # The connection's public key in Z85. Without encryption, it is OWN_GATEWAY, FOLDER_USER or "".
+    user: str = ""
 
 
 class ClientSocket:
@@ -227,8 +229,9 @@ class UnsentReplies:
         self._now = now
         # (tracker of pyzmq, connection id, bytes up to this message)
         self._under_way: list[tuple[Any, bytes, int]] = []
-        self._size_bytes = 0  # the total size of `_under_way`; may include messages already sent
-        self._untracked: dict[bytes, int] = {}  # connection ID -> bytes since last tracked send
+        self._size_bytes = 0  # total bytes in `_under_way`, some of which may already be sent
+        # For each connection ID, the bytes sent since its last message with a pyzmq tracker.
+        self._untracked: dict[bytes, int] = {}
         self._review_at = 0.0
 
     def send(self, socket: Socket, frames: Sequence[bytes]) -> None:

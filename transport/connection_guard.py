@@ -87,7 +87,8 @@ class ConnectionGuard:
         self._unfinished = {key: at for key, at in self._unfinished.items() if at[1] >= oldest}
         order = list(self._unfinished)[:: -1 if random.random() < _OLDEST_SHARE else 1]
         counts: Counter[str] = Counter()
-        ranks: dict[int, int] = {}  # descriptor -> rank among connections from the same address
+        # Maps each descriptor to its position (1, 2, ...) among the connections from its address.
+        ranks: dict[int, int] = {}
         for descriptor in order:
             address, _ = self._unfinished[descriptor]
             ranks[descriptor] = counts[address] = counts[address] + 1

@@ -107,7 +107,7 @@ class SecretFile:
     def __init__(self, path: FilePath) -> None:
         self.path = Path(path).absolute()  # the working directory may change later
         self.secrets = read_secret_file(path)
-        self.problem = ""  # why the present file cannot be used
+        self.problem = ""  # the error from the last reload, or "" if there was none
 
     def reload(self) -> None:
         """Reads the file again. An invalid file changes only `problem`. Any thread may call
@@ -136,7 +136,7 @@ def create_secret_file(path: FilePath) -> Secret:
                     file.flush()
                     system.sync_file(file.fileno())
                 except OSError:
-                    os.unlink(name, dir_fd=directory)  # this call created the incomplete file
+                    os.unlink(name, dir_fd=directory)  # do not leave an incomplete file behind
                     raise
             system.sync_file(directory)
     except FileExistsError:

@@ -145,7 +145,7 @@ def _is_refusal(error: Exception) -> bool:
 def _pass(waiting: QueuedOperation, outcome: Ok | Exception) -> None:
     try:
         waiting.take(outcome)
-    except Exception as error:  # the other operations must still get their outcomes
+    except Exception as error:  # one failing callback must not affect the other operations
         _log.exception("could not deliver the result of a call")
         with suppress(Exception):
             waiting.take(error)

@@ -12,7 +12,7 @@ def _import_aiohttp() -> None:
     client, which a gateway never uses. This took a tenth of the start."""
     before = os.environ.get("SSL_CERT_FILE")
     os.environ["SSL_CERT_FILE"] = os.devnull
-    import aiohttp  # noqa: F401 - imported only to load it while SSL_CERT_FILE is overridden
+    import aiohttp  # noqa: F401 - unused here; preloaded while SSL_CERT_FILE is overridden
 
     if before is None:
         del os.environ["SSL_CERT_FILE"]

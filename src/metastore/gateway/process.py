@@ -26,7 +26,7 @@ from metastore.etcd.calls import ApiError
 from metastore.gateway.server import start_gateway
 from metastore.gateway.settings import OPTIONS, GatewaySettings, GatewaySettingsInvalid, settings_of
 
-EXIT_OK, EXIT_CONFIGURATION, EXIT_NETWORK = 0, 2, 5  # the same codes as the node's
+EXIT_OK, EXIT_CONFIGURATION, EXIT_NETWORK = 0, 2, 5  # a node uses the same exit codes
 
 _log = logging.getLogger("metastore.etcd")
 
@@ -46,7 +46,7 @@ def run(options: Mapping[str, Any]) -> int:
         asyncio.run(_serve(settings, ServiceManager(os.environ)))
     except (GatewaySettingsInvalid, TlsFilesInvalid, TokenSpecInvalid, InvalidRequest) as error:
         return _failed(error, EXIT_CONFIGURATION)
-    except (OSError, ApiError) as error:  # the port is in use, or the node was not reached
+    except (OSError, ApiError) as error:  # e.g. the port is in use or the node is unreachable
         return _failed(error, EXIT_NETWORK)
     return EXIT_OK
 

@@ -39,7 +39,7 @@ LEADER_POLL_S = 0.5
 # A node that does not reply within this time counts as a node without a leader. On a busy machine,
 # a second is not enough, and all watches of Kubernetes would end when it can least afford this.
 LEADER_REPLY_S = 6.0
-LEADERLESS_S = 3.0  # how long a missing leader is tolerated, as in etcd
+LEADERLESS_S = 3.0  # streams that require a leader end after this long without one, as in etcd
 
 _log = logging.getLogger("metastore.etcd")
 

@@ -45,7 +45,7 @@ class GatewaySettings(EtcdSettings):
         ("http://127.0.0.1:2379",),
         "URL",
     )
-    secret_file: Path | None = setting(  # noqa: RUF009 - a dataclass field, not a shared default
+    secret_file: Path | None = setting(  # noqa: RUF009 - setting() returns a dataclass field
         parse_path_or_nothing,
         "Path of the cluster's secret file. [env METASTORE_SECRET_FILE]",
         "",

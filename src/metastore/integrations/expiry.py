@@ -31,7 +31,7 @@ from metastore.transport.protocol.results import Code
 # A key's lifetime is divided into this many periods, each with its own lease. More periods mean
 # that fewer keys expire at once.
 PERIODS = 2000
-USERS_MAX = 64  # maximum number of shared leases per period; each user needs a separate lease
+USERS_MAX = 64  # maximum number of shared leases per period; different users cannot share a lease
 
 T = TypeVar("T")
 

@@ -21,7 +21,7 @@ from metastore.client.recipes.leader import RETRY_S, Leader, Leadership
 # Times of jobs that the leader does not have. Another version of the application may still have
 # them.
 UNKNOWN_MAX = 1000
-CLOCK_CHECK_S = 10  # the clock is compared with the recorded run times at least this often
+CLOCK_CHECK_S = 10  # maximum interval between checks for a last run time that lies in the future
 
 
 class LastRuns:
@@ -39,7 +39,7 @@ class LastRuns:
                 f"the key {key!r} does not contain run times; check whether another application "
                 "or a later release has written it"
             ) from error
-        self.inherited = set(self.times)  # the names whose times an earlier leader recorded
+        self.inherited = set(self.times)  # names of the jobs whose runs an earlier leader recorded
         self._checked_at = -math.inf
         self._logged_run: datetime | None = None
 

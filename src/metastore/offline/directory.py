@@ -45,7 +45,7 @@ def held(path: Path, *, alone: bool = False) -> Iterator[None]:
     if not path.is_dir():
         raise DataDirectoryUnusable(f"{path} is not a directory")
     descriptor = _open_lock_or_none(path, create=alone)
-    if descriptor is None:  # No process has ever started here. The directory can be read anyway.
+    if descriptor is None:  # there is no lock file, so no node is running here
         yield
         return
     try:

@@ -150,7 +150,7 @@ def _meta(meta: SnapshotMeta) -> dict[str, Any]:
 def _apply_committed(stored: StoredState, log: RecoveredLog) -> StoredState:
     """Applies the committed entries that follow the stored state. This happens in memory only."""
     applied, state = stored
-    if not applied.index:  # a store does not save the initial members, because the log has them
+    if not applied.index:  # nothing is applied yet, so take the initial members from the log
         applied = log.snapshot
     membership = membership_of(applied)
     for entry in log.entries:
@@ -232,7 +232,7 @@ def _key(record: KeyValue) -> dict[str, Any]:
 
 # Entries in words. These functions return a text for any bytes, and raise no exception.
 
-BYTES_SHOWN_MAX = 64  # the longest part of a key or value that is shown
+BYTES_SHOWN_MAX = 64  # longer keys and values are truncated to this size for display
 
 _SIGNS = {
     CompareResult.EQUAL: "=",

@@ -70,7 +70,7 @@ class Restored(NamedTuple):
     revision: int
     compacted_revision: int
     key_count: int
-    largest_bytes: int  # the size of the largest existing key with its value
+    largest_bytes: int  # the size of the largest current key-value pair
     has_tokens: bool
     keys_without_lease: int = 0  # keys of an etcd snapshot whose lease is not in the snapshot
 

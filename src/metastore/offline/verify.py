@@ -314,7 +314,7 @@ class _Walk:
         self._progress = progress
         self.live_count = 0
         self._leased_count = 0
-        self._change_count = 0  # versions that are newer than the last compaction
+        self._change_count = 0  # the number of key versions newer than the compacted revision
 
     def versions(self) -> Iterator[KeyValue]:
         """Yields all versions and checks each of them."""

@@ -128,7 +128,7 @@ def end_group(group: int) -> None:
     try:
         os.killpg(group, signal.SIGKILL)
     except (ProcessLookupError, PermissionError):
-        return  # the group has ended, or its number now belongs to another user
+        return  # the group has exited, or another user's processes have reused its ID
 
 
 def _guard() -> None:

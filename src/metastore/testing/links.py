@@ -36,7 +36,7 @@ class Link:
         self._pairs: dict[socket.socket, socket.socket] = {}
         # By socket: the bytes that could not be sent yet.
         self._waiting: dict[socket.socket, bytes] = {}
-        self._client_sockets: set[socket.socket] = set()  # the sockets of the connecting side
+        self._client_sockets: set[socket.socket] = set()  # the sockets accepted from clients
         self._is_cut = False
         self._loses_replies = False
         # By socket of the target: what it has sent, until its first message is complete.

@@ -214,7 +214,9 @@ class Nodes:
         """Returns a node's environment: this process's variables except for METASTORE_*, which are
         meant for the test."""
         variables = {k: v for k, v in os.environ.items() if not k.startswith("METASTORE_")}
-        if self._is_temporary:  # leftovers of a killed gateway are then deleted with the folder
+        if self._is_temporary:
+            # Keep temporary files in the cluster's folder, so that they are deleted with it even if
+            # a gateway is killed.
             variables["TMPDIR"] = str(self.folder)
         return variables
 

@@ -27,7 +27,8 @@ MARKER = (
     "configure the cluster of the metastore_cluster fixture; own=True gives this test a fresh "
     "cluster of its own"
 )
-_redirections: dict[pytest.Config, Redirection] = {}  # pytest 6 has no `Config.stash`
+# Used instead of `Config.stash`, which pytest 6 does not have.
+_redirections: dict[pytest.Config, Redirection] = {}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -42,7 +43,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini("metastore_redirect", redirect, type="bool", default=True)
 
 
-@pytest.hookimpl(tryfirst=True)  # pytest-django imports the applications in this hook
+@pytest.hookimpl(tryfirst=True)  # run before pytest-django, which imports the Django apps
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     _redirection_of(early_config)
 

@@ -16,7 +16,7 @@ from metastore.transport.protocol.detailed_status import (
     without_errors,
 )
 
-_AGE_ERROR_S = 0.06  # a status rounds `age_s` to tenths of a second
+_AGE_ERROR_S = 0.06  # margin for the rounding of a status's `age_s` to tenths of a second
 
 
 class StatusPoller:

@@ -23,7 +23,7 @@ from metastore.transport.protocol.results import RangeOk, Row
 
 PAGE_KEYS_FIRST = 1000
 PAGE_KEYS_MAX = 4000
-PAGE_BYTES = 1 << 20  # target page size; the key count is estimated from the previous page
+PAGE_BYTES = 1 << 20  # target page size, used to choose how many keys to request next
 KV_OVERHEAD_BYTES = 32
 ATTEMPTS_MAX = 3  # maximum attempts at a read whose revision keeps being compacted
 

@@ -30,7 +30,7 @@ OUTPUT_BYTES_MAX = 4096  # how much of the converter's stderr is included in an 
 VERSION = "3.5.0"  # the etcd storage version of the snapshot file
 BLOB_BYTES = 256 << 10
 HASH_BYTES = 32
-AT_ONCE_MAX = 2  # limit on concurrent snapshots; a node also makes only two backups at a time
+AT_ONCE_MAX = 2  # maximum number of concurrent snapshots; matches the node's limit on backups
 LEADER_S = 2.0  # assume that there is no leader if no reply arrives in this time
 BACKUP_TIMEOUT_S = 60.0  # time allowed for the node to create its backup
 
@@ -120,7 +120,7 @@ class SnapshotFiles:
             self._link.context,
             self._link.client_address,
             backup,
-            check=lambda path: None,  # the conversion reads and checks the whole backup
+            check=lambda path: None,  # no check here, because the conversion verifies the backup
             is_current=is_current,
             wait_s=BACKUP_TIMEOUT_S,
             progress=look,

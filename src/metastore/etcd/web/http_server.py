@@ -14,7 +14,7 @@ from metastore.etcd.calls import ApiError, Caller, Status
 
 JSON = "application/json"
 NOT_FOUND = "404 page not found"
-NOT_FOUND_OF_CALLS = "Not Found"  # etcd's response to an unknown API path
+NOT_FOUND_OF_CALLS = "Not Found"  # etcd's 404 body for an unknown path under an API prefix
 WRONG_METHOD = "Method Not Allowed"
 
 # Headers of all responses. The pages that may use the API can come from another gateway of the

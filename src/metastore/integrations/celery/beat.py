@@ -52,7 +52,8 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]
         return float(self.max_interval)
 
     def reserve(self, entry: ScheduleEntry) -> ScheduleEntry:
-        _ = self.producer  # wait for the broker first, so the run stays due during an outage
+        # Connect to the broker before recording the run, so that the task stays due in an outage.
+        _ = self.producer
         following = next(entry)
         self._runs.record({entry.name: following.last_run_at}, self.schedule)
         self.schedule[entry.name] = following

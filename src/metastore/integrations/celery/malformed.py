@@ -19,7 +19,9 @@ from metastore.client.jobs.calls import reason_of
 from metastore.client.queues.retries import MalformedMessage
 from metastore.integrations.celery import internals
 
-NESTING_MARGIN = 30  # extra nesting for the pickle check, because the pool's stack is deeper
+# Levels of nesting added to a message before checking that it can be pickled. The pool pickles it
+# from a deeper call stack, and so reaches the recursion limit sooner.
+NESTING_MARGIN = 30
 _NOT_CAUSED_BY_MESSAGES = (OperationalError, exceptions.OperationalError, OSError, MemoryError)
 
 

@@ -41,7 +41,7 @@ MATCH_ALL = "~#"  # the pattern of a binding to a fanout exchange
 
 
 class Binding(NamedTuple):
-    queue: str | None  # None if messages go to a live listener instead of a stored queue
+    queue: str | None  # the queue's name; None for a listener, whose messages are not queued
     pattern: str
     expires: bool = False  # whether the queue has `x-expires`
 
@@ -58,7 +58,8 @@ def _matches(pattern: str, routing_key: str) -> bool:
     if not pattern.startswith("~"):
         return pattern == f"={routing_key}"
     words = routing_key.split(".")
-    counts = {0}  # the possible numbers of words matched by the pattern so far
+    # The pattern so far matches `words[:n]` for each n in this set.
+    counts = {0}
     for part in pattern[1:].split("."):
         if part == "#":
             counts = set(range(min(counts), len(words) + 1))

@@ -104,7 +104,7 @@ def decode_meta_or_none(data: bytes) -> Meta | None:
 DEPTH_MAX = 32  # maximum depth of a B+ tree; real trees have 2 to 5 levels
 # Maximum size of a page with its overflow pages. In etcd's files, they reach 1.5 or 2 MiB.
 PAGE_RUN_BYTES_MAX = 256 << 20
-BUCKETS_MAX = 256  # etcd has about 12
+BUCKETS_MAX = 256  # a file with more buckets is treated as damaged; etcd creates about 12
 _META_PAGES = 2
 _INLINE = -1
 

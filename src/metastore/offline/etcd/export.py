@@ -83,7 +83,7 @@ def _changes(
             if count % _PROGRESS_CHANGES == 0:
                 progress("writing", count, total)
             count += 1
-    for _ in order:  # the reader requires that `order` is read to its end
+    for _ in order:  # exhaust `order`, because SnapshotReader must read each section to its end
         pass
 
 

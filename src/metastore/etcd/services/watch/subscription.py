@@ -25,7 +25,8 @@ from metastore.transport.protocol.envelope import WatchEvent, WatchFlag
 
 NEVER_COMPACTED = -1  # etcd's compact revision before the first compaction
 OPENING_S_MAX = 7.0  # time allowed for a node to accept a watch
-ENCODED_AT_ONCE = 5_000  # maximum number of events encoded without yielding to other calls
+# A batch with more events than this is encoded in slices, so that other calls can run in between.
+ENCODED_AT_ONCE = 5_000
 # An unfragmented response with more than ENCODED_AT_ONCE events is encoded in slices of this size.
 SLICE_BYTES = 64 << 10
 # The limit for the readers of all streams. Above it, the watches of slow readers are closed on the
@@ -116,7 +117,7 @@ class Subscription:
         self.watch_id = watch_id
         self.spec = spec
         self.next_revision = spec.start_revision  # 0 until the start revision is known
-        self.created_revision = 0  # 0: no node has accepted the watch yet
+        self.created_revision = 0  # the revision at which the watch was accepted; 0 until then
         self.sent_revision = 0  # the client has been sent events up to this revision
         self.is_announced = False  # the client got the `created` response
         self.has_ended = False
@@ -403,7 +404,8 @@ class StreamProgress:
         if lowest <= self._revision:
             self._respond(self._revision, self._round_count)
         elif lowest <= max(self._link.revision, *existing):
-            self._wait_for(lowest)  # a watch was created, or has sent events, during the round
+            # A watch was created or sent events during this round, so raise the target revision.
+            self._wait_for(lowest)
             return
         # As in etcd, there is no response while a watch starts in the future.
         self._round_count = 0
