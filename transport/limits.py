@@ -18,7 +18,7 @@ PEER_PAYLOAD_BYTES_MAX = (10 << 20) + (512 << 10)
 PEER_SEND_QUEUE_MAX = 128
 PEER_RECEIVE_QUEUE_MAX = 256
 PEER_DRAIN_BYTES_MAX = 16 << 20  # drain() stops once its messages add up to this size
-VERDICT_QUEUE_MAX = 16  # the queue length for the replies that accept or refuse a peer
+VERDICT_QUEUE_MAX = 16  # maximum queued verdicts (replies that accept or refuse a peer)
 
 # Clients. The limits of a request are settings of each node, see RequestLimits.
 # The allowed range of the setting request_bytes_max. etcd recommends at most 10 MiB.
@@ -33,11 +33,11 @@ REQUEST_BYTES_MAX = SETTING_BYTES_MAX + REQUEST_HEADROOM_BYTES
 CLIENT_FRAME_OVERHEAD_BYTES = 64
 CLIENT_FRAME_BYTES_MAX = REQUEST_BYTES_MAX + CLIENT_FRAME_OVERHEAD_BYTES
 REPLY_FRAME_BYTES_MAX = 64 << 20  # the largest reply to a client; larger ranges are read in pages
-REPLY_KEYS_MAX = 100_000  # maximum keys per reply; reading more could time out clients or followers
+REPLY_KEYS_MAX = 100_000  # maximum keys per reply, so that a read cannot stall the node
 # Smaller replies are not counted as unsent bytes, because a connection's queue holds at most 2 MiB
 # of them.
 COUNTED_REPLY_BYTES = 16 << 10
-LARGE_REPLY_BYTES = 2 << 20  # the threshold for a large reply; scans aim for smaller pages
+LARGE_REPLY_BYTES = 2 << 20  # replies above this size count as large; see UNSENT_BYTES_MAX
 # Once a node's unsent replies reach this size, it refuses reads that need a large reply, and may
 # drop replies to slow clients.
 UNSENT_BYTES_MAX = 128 << 20
@@ -54,22 +54,22 @@ STATUS_QUEUE_MAX = 64
 SNAPSHOT_CHUNK_BYTES = 256 << 10
 SNAPSHOT_WINDOW_CHUNKS = 8
 SNAPSHOT_META_BYTES_MAX = 64 << 10
-SNAPSHOT_SILENCE_MS = 1_000  # after this time without a reply, the sender repeats its offer
+SNAPSHOT_SILENCE_MS = 1_000  # how long the sender waits for a reply before offering the file again
 SNAPSHOT_STALL_MS = 15_000  # after this time without progress, the sender gives up
-SNAPSHOT_CLOSE_MS = 5_000  # how long a stopping node waits for work on a snapshot file
+SNAPSHOT_CLOSE_MS = 5_000  # how long a stopping node waits for each snapshot thread to finish
 
 # Backups.
 BACKUP_PIECE_BYTES_MAX = 256 << 10
 
 # Connections.
 RECONNECT_MS = 20
-RECONNECT_MS_MAX = 40  # short, because a restarted node waits up to this long for its peers
+RECONNECT_MS_MAX = 40  # maximum reconnect backoff; short, so peers reach a restarted node quickly
 CONNECT_TIMEOUT_MS = 1_000  # limits the wait if the network drops the first packet (SYN)
 HANDSHAKE_TIMEOUT_MS = 2_000  # a connection is closed if its ZMTP handshake takes longer
 # libzmq reports this timeout like a wrong key, so only the duration shows that a node hangs. The
 # two sides do not start their timers together.
 HANDSHAKE_SLOW_S = 0.9 * HANDSHAKE_TIMEOUT_MS / 1000
-UNACKNOWLEDGED_MS_MAX = 3_000  # TCP gives up on a silent peer, instead of retrying for minutes
+UNACKNOWLEDGED_MS_MAX = 3_000  # TCP drops a connection if data stays unacknowledged this long
 KEEPALIVE_IDLE_SECONDS = 5
 KEEPALIVE_INTERVAL_SECONDS = 2
 KEEPALIVE_COUNT = 3
@@ -112,8 +112,8 @@ class RequestLimits(NamedTuple):
     A node checks these limits before a request reaches the log. Nothing after that point may depend
     on them, because the members can have different values."""
 
-    size_bytes: int = 1536 << 10  # the setting request_bytes_max
-    txn_operations: int = 128  # the setting txn_operations_max
+    size_bytes: int = 1536 << 10  # maximum request size, from the `request_bytes_max` setting
+    txn_operations: int = 128  # from the `txn_operations_max` setting
 
     @property
     def encoded_bytes(self) -> int:

@@ -37,7 +37,7 @@ class PolledSocket:
     def __init__(self, socket: Socket) -> None:
         self.socket = socket
         self.descriptor = cast("int", socket.getsockopt(zmq.FD))
-        self.was_used = True  # True if used since libzmq last reported that no message is waiting
+        self.was_used = True  # if True, the Poller checks the socket's readiness before waiting
         self.awaits_capacity = False
 
     def send(self, frames: Sequence[bytes]) -> None:

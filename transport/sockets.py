@@ -78,7 +78,7 @@ def has_message(socket: Socket) -> bool:
 def receive_with_key(socket: Socket) -> tuple[list[bytes], str]:
     """Receives one message without waiting. Returns its frames and the public key (Z85) of its
     connection, or "" if the connection has no key. Raises zmq.Again if no message is available."""
-    first = socket.recv(NOBLOCK, copy=False)  # only a zmq.Frame contains the key of its connection
+    first = socket.recv(NOBLOCK, copy=False)  # returns a zmq.Frame, which carries the public key
     parts = [first.bytes]
     if first.more:  # all frames of a message become available together
         parts += socket.recv_multipart(NOBLOCK)
@@ -106,7 +106,8 @@ def _set_common(
     socket.setsockopt(zmq.SNDHWM, send_max)
     socket.setsockopt(zmq.RCVHWM, receive_max)
     # If a frame is too large, libzmq closes the connection before reading the frame into memory.
-    overhead = limits.CURVE_OVERHEAD_BYTES if is_encrypted else 0  # libzmq counts encrypted bytes
+    # The limit applies to the encrypted frame, so it must include the encryption overhead.
+    overhead = limits.CURVE_OVERHEAD_BYTES if is_encrypted else 0
     socket.setsockopt(zmq.MAXMSGSIZE, frame_bytes_max + overhead)
     socket.setsockopt(zmq.HANDSHAKE_IVL, limits.HANDSHAKE_TIMEOUT_MS)
     set_tcp_limits(socket)

@@ -100,9 +100,9 @@ class StatusServer:
         envelope = parts[:2] if len(parts) > 1 and parts[1] == b"" else parts[:1]
         if self._is_known(key):
             reply = self._reply_to(parts[len(envelope) :])
-        else:  # the key is unknown or revoked; this socket's handshake accepts any key
+        else:  # reject unknown or revoked keys here, because the handshake accepts any key
             reply = self._error(PERMISSION_DENIED, NO_LONGER_KNOWN)
-        with suppress(zmq.ZMQError):  # the client has disconnected, or does not read
+        with suppress(zmq.ZMQError):  # drop the reply if the client is gone or is not reading
             self._router.send_multipart([*envelope, reply], zmq.NOBLOCK)
 
     def _reply_to(self, body: list[bytes]) -> bytes:

@@ -119,14 +119,16 @@ class PeerConnection:
         self._endpoint = endpoint
         self._dialed_at = now
         self._connected_at = now  # when the connection was last seen open; initially the dial time
-        self._is_in_handshake = False  # True during a handshake, unless the previous one failed
+        # True while a handshake is in progress, which extends the timeout in `tick`. Stays False
+        # if the previous connection failed or was closed.
+        self._is_in_handshake = False
         self._is_reached = False  # whether any process has accepted a TCP connection
         self._has_failed = False
         self._question_sent_at = now - ASK_EVERY_S  # makes the first QUESTION due at once
         self._has_answered = True
         self.is_connected = False
         self.refusal: PeerRefusal | None = None
-        self.refused_since = math.inf  # when the peer began refusing this node; inf if it does not
+        self.refused_since = math.inf  # when the peer began refusing this node; inf if not refused
         self._sends_until_check = _SENDS_PER_VERDICT_CHECK
         self.monitor_descriptor = cast("int", monitor.getsockopt(zmq.FD))
         self._read_monitor()  # drain the monitor, because its descriptor is edge-triggered

@@ -31,7 +31,7 @@ class PeerRefusal(StrEnum):
     OVERSIZED = "oversized"
     REMOVED = "removed"  # the sender was permanently removed from the cluster
     LOST_DATA = "lost data"  # the sender's data directory is not the one in the member list
-    WRONG_NODE = "wrong node"  # the message is for another member, which had this address before
+    WRONG_NODE = "wrong node"  # the message is addressed to a node id other than the receiver's
     # The sender's log comes from a separately bootstrapped cluster.
     OTHER_BOOTSTRAP = "other bootstrap"
 
@@ -144,7 +144,7 @@ class PeerVerifier:
         self._refused: dict[bytes, None] = {}
         self._bootstrap: BootstrapId | None = NO_BOOTSTRAP
         self.speaks_for = NO_BOOTSTRAP  # the bootstrap ID that this node sends in its headers
-        self.knows_bootstrap = True  # False on an empty node until a member sends its bootstrap ID
+        self.knows_bootstrap = True  # False while an empty node has yet to learn the bootstrap ID
         self.accepted: dict[bytes, int] = {}
         self.restarted: set[int] = set()  # peers that have restarted; the caller empties this set
         self.set_members(directories, ())
@@ -178,7 +178,7 @@ class PeerVerifier:
         if bootstrap != self._bootstrap:
             self._bootstrap = bootstrap
             self.knows_bootstrap = bootstrap is not None
-            self.accepted.clear()  # every peer is checked again
+            self.accepted.clear()  # check every peer again, against the new bootstrap ID
         if bootstrap is not None:
             self.speaks_for = bootstrap
 
@@ -211,8 +211,10 @@ class PeerVerifier:
             return PeerRefusal.FOREIGN_CLUSTER
         if header.node_id == self._node_id:
             return PeerRefusal.DUPLICATE_NODE
+        # Checked before the refusals below, so that a removed node learns of its removal
+        # instead of retrying.
         if header.node_id in self._removed:
-            return PeerRefusal.REMOVED  # checked early: a removed node must not just wait and retry
+            return PeerRefusal.REMOVED
         # Logs of two bootstraps can have entries with equal index and term but different contents.
         if self._bootstrap is not None and not self._bootstrap.fits(header.bootstrap):
             return PeerRefusal.OTHER_BOOTSTRAP

@@ -109,8 +109,8 @@ class PeerTransport:
         self._sent: dict[int, int] = {}
         self._received: dict[int, int] = {}
         self._logged: set[tuple[int, PeerRefusal]] = set()
-        self._refused_by: dict[int, PeerRefusal] = {}  # {peer: its refusal that was logged last}
-        self._asked: dict[int, float] = {}  # {peer: time of its last QUESTION}
+        self._refused_by: dict[int, PeerRefusal] = {}  # {peer: the last refusal logged for it}
+        self._asked: dict[int, float] = {}  # {peer: when it last asked whether it is accepted}
         # {peer: first and last time at which an older process with this node id was refused}
         self._outdated: dict[int, tuple[float, float]] = {}
         self.foreign_message: tuple[int, bytes] | None = None

@@ -12,7 +12,7 @@ from metastore.transport.protocol.auth_ops import Permission
 from metastore.transport.protocol.operations import Alarm, AlarmChange, Operation, Unquarantine
 
 EVENT = "administration"  # the event name of all audit log lines
-SHOWN_MAX = 64  # names and keys are truncated to this length, so that the log line is not cut off
+SHOWN_MAX = 64  # maximum length of a name or key in an audit log line
 GRANTS_SHOWN_MAX = 4
 
 # The action in the log, and the fields that are shown, by the class of an operation or a change.

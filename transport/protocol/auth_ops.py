@@ -25,7 +25,7 @@ class Need(IntEnum):
 
     READ = 1  # permission to read the range
     WRITE = 2  # permission to write the range
-    ADMIN = 3  # the role root; key and range_end are ignored
+    ADMIN = 3  # requires the `root` role; `key` and `range_end` are ignored
 
 
 class Permission(IntEnum):

@@ -58,7 +58,7 @@ class ErrorCode(StrEnum):
 
 class ReadLevel(IntEnum):
     LINEARIZABLE = 0
-    PROVISIONAL = 1  # linearizable, but the client may have to confirm the leader with a quorum
+    PROVISIONAL = 1  # linearizable, but the client may have to ask a quorum to confirm the leader
     LOCAL = 2
 
 
@@ -165,7 +165,7 @@ class Confirmation(Frame, frozen=True):
 
 class Error(Frame, frozen=True):
     kind = Kind.ERROR
-    code: str  # an ErrorCode, or a code of a later release
+    code: str  # an ErrorCode value; newer releases may send other codes
     message: str
     leader_id: int = 0
 
@@ -194,7 +194,7 @@ class WatchRequest(Frame, frozen=True):
     key: bytes
     range_end: bytes = b""  # as in a RANGE operation
     start_revision: _Number = 0  # 0 means only future changes
-    flags: Annotated[int, Meta(ge=0, le=ALL_FLAGS)] = 0  # WatchFlag values, or'ed
+    flags: Annotated[int, Meta(ge=0, le=ALL_FLAGS)] = 0  # a bitmask of WatchFlag values
     credit: _Number = 0
 
 
@@ -223,7 +223,7 @@ class Watched(Frame, frozen=True):
 class Events(Frame, frozen=True):
     kind = Kind.CREDIT
     revision: _Number
-    events: bytes = b""  # still encoded, see decode_event_list; b"" if there are none
+    events: bytes = b""  # the encoded events (see decode_event_list); b"" if there are none
     is_fragment: bool = False  # if false, all events up to and including `revision` have been sent
 
 

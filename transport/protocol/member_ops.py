@@ -34,7 +34,7 @@ class MemberState(StrEnum):
 
     MEMBER = "member"  # the member has reached its intended role
     JOINING = "joining"  # a learner that will vote once it has caught up
-    AWAITED = "awaited"  # announced, but not part of the configuration yet
+    AWAITED = "awaited"  # in the member list, but not yet a Raft voter or learner
     LEAVING = "leaving"  # votes only in the old half of a joint configuration
 
 
@@ -105,7 +105,7 @@ class Enrollment(_Change, frozen=True, tag=6):
     status: _Text
     snapshot: _Text
     directory_id: Unsigned
-    position: Unsigned  # the node's ID according to the setting `members`; 0 if it has none
+    position: Unsigned  # the node's ID according to the `members` setting; 0 if it has none
     list_digest: Unsigned  # a hash of the setting `members`; 0 if the node may only join a cluster
 
 

@@ -55,7 +55,7 @@ from metastore.transport.protocol.operations import (
 from metastore.transport.protocol.results import Failure, Result, StoreOk, TxnOk
 from metastore.transport.protocol.rules import NESTING_MAX, OPERATIONS_MAX
 
-PROBLEM_CHARACTERS_MAX = 200  # truncates the reason in an error, which can quote a large value
+PROBLEM_CHARACTERS_MAX = 200  # maximum length of a validation message, which may quote a value
 
 StoreOperation: TypeAlias = DataOperation | AuthOperation | CallerHeader
 
@@ -69,7 +69,7 @@ class UnknownOperation(MalformedRequest):
 
     def __init__(self, code: int, *, is_sole: bool) -> None:
         super().__init__(f"unknown operation {code}")
-        self.sole_code = code if is_sole else None  # None if the request has other operations
+        self.sole_code = code if is_sole else None  # set only for a single-operation request
 
 
 class MalformedResults(ValueError):
@@ -214,7 +214,7 @@ _HEADER_PAIRS = (
 # The shortest encoding of an array header and of a code other than 5, which is Txn.
 _START_OF_NON_TXN = re.compile(rb"[\x91-\x9f][\x00-\x04\x06-\x7f]")
 _TXN_CODE = code_of(Txn)
-_NESTED_TXN_ITEMS = 4  # a nested transaction takes as long as this many other operations
+_NESTED_TXN_ITEMS = 4  # a nested transaction counts as this many items towards the limit
 _TOO_DEEP = f"transactions nested more than {NESTING_MAX} deep"
 
 
@@ -368,7 +368,7 @@ def _explain(
     """Returns the refusal for an invalid request. An explanation must never stop a node."""
     try:
         return _name_problem(error, data, kinds)
-    except (*DECODE_ERRORS, LookupError):  # msgspec can decode deeper nesting than msgpack can skip
+    except (*DECODE_ERRORS, LookupError):  # for example, nesting that is too deep for msgpack
         return MalformedRequest(describe(error))
 
 
