@@ -16,7 +16,7 @@ COMPOUND_OPERATION_NS = 50_000
 CHANGE_NS = 5_000  # the cost of putting or deleting one key
 
 # What an entry takes in addition to its data. The renewal of a lease has only about 20 bytes.
-ENTRY_DISK_BYTES = 60  # the overhead of the entry's log record, plus half a commit record
+ENTRY_DISK_BYTES = 60  # log record headers, assuming a hard state record for every two entries
 ENTRY_MEMORY_BYTES = 220  # the Python objects that hold the entry during startup
 
 # Snapshots. Writing includes the verification.

@@ -18,7 +18,7 @@ from metastore.transport.protocol.operations import prefix_end
 LEASED_ROW = b"leased/"
 LEASED_ROWS_END = prefix_end(LEASED_ROW)
 LEASE_ID = struct.Struct(">q")
-KEY_OFFSET = len(LEASED_ROW) + LEASE_ID.size  # where the key starts within a row's name
+KEY_OFFSET = len(LEASED_ROW) + LEASE_ID.size  # where the attached key starts in a row's name
 
 # Above this many keys, a lease's plain list of keys becomes a SortedList.
 LISTED_KEYS_MAX = 20_000

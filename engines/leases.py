@@ -117,7 +117,9 @@ class Leases:
         # {lease id: seconds left, or 0 if the lease is gone}, in the order of the last changes. The
         # lease clock of the node takes these changes.
         self.changes: dict[int, int] = {}
-        self.changed_rows: dict[bytes, bytes | None] | None = None  # None if changes are untracked
+        # Metadata rows to write, by name (None deletes the row). The attribute itself is None
+        # unless the engine tracks changes.
+        self.changed_rows: dict[bytes, bytes | None] | None = None
         # A heap that includes every lease that was created for a key's TTL and now has no key.
         self.emptied: list[int] = []
         self.next_owner: str | None = None  # the owner that new leases will get

@@ -48,7 +48,9 @@ class Cursor(NamedTuple):
     revision: int
     position: bytes
     skipped: int
-    freed: tuple[bytes, ...]  # sorted index keys that were added or released behind the cursor
+    # Index keys before `position` that were added or released after a search had passed them, in
+    # ascending order.
+    freed: tuple[bytes, ...]
 
     @property
     def changes_max(self) -> int:
@@ -64,7 +66,9 @@ class Cursors:
 
     def __init__(self) -> None:
         self._cursors: dict[bytes, Cursor] = {}
-        self.changed_rows: dict[bytes, bytes | None] | None = None  # None if changes are untracked
+        # Metadata rows to write, by name (None deletes the row). The attribute itself is None
+        # unless the engine tracks changes.
+        self.changed_rows: dict[bytes, bytes | None] | None = None
 
     def get(self, name: bytes) -> Cursor | None:
         return self._cursors.get(name)
@@ -99,7 +103,7 @@ class Cursors:
 class FreeIndexKey(NamedTuple):
     record: KeyValue
     index_key: bytes
-    message_id: bytes  # empty if the key is not a valid index key
+    message_id: bytes  # empty if `index_key` is malformed
     due_ms: int
     priority: int
 

@@ -140,7 +140,8 @@ class Index:
         """Adds an index key. `expires_ms` is a future time on the leader's clock."""
         due_ms = expires_ms + self._offset_ms
         key = b"%s%016d%s" % (self._key, due_ms, name)
-        if self._keys.metered.get(key) is None:  # a deleted counter may have left this key behind
+        # The index key can already exist if a client deleted an earlier counter with this name.
+        if self._keys.metered.get(key) is None:
             self._keys.put_at(Put(key, b"", 0, 0), self._revision)
             self._entries += 1
             self._first_ms = min(self._first_ms, due_ms)

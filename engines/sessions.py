@@ -62,7 +62,9 @@ class SessionTable:
         self._sessions: OrderedDict[int, StoredSession] = OrderedDict()
         self.bytes_kept = 0
         self._moment = 0
-        self.changed_rows: dict[bytes, bytes | None] | None = None  # None if changes are untracked
+        # The rows to write to disk, by name; a value of None deletes the row. The attribute is None
+        # unless the store tracks changes.
+        self.changed_rows: dict[bytes, bytes | None] | None = None
 
     def __len__(self) -> int:
         return len(self._sessions)

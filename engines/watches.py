@@ -76,7 +76,7 @@ class WatchedRanges(Generic[T]):
         self._keys: dict[bytes, T] = {}
         # Ranges, grouped by the common prefix of their bounds. No group is empty.
         self._groups: dict[bytes, dict[Range, T]] = {}
-        self._lengths: Counter[int] = Counter()  # prefix length -> number of groups
+        self._lengths: Counter[int] = Counter()  # prefix length -> number of such prefixes
         self.comparisons = 0
 
     def __iter__(self) -> Iterator[T]:
@@ -296,7 +296,9 @@ class WatchTable:
 
     def _leave_to_history(self, events: Sequence[Event], first: int, revision: int) -> None:
         """Lets the synced watches of these events, which begin at `first`, fall behind."""
-        self.published = first - 1  # a large delete may already have advanced `published`
+        # `publish` advances `published` early for a large delete. Reset it, so that the watches
+        # resume at `first` and do not skip these events.
+        self.published = first - 1
         index = _EventIndex(events)
         touched = (one for one in self._watched_ranges if one.synced and index.span(one.watched))
         self._fall_behind(touched, revision)

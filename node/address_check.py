@@ -46,7 +46,7 @@ class AddressCheck:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._stopping.set()  # no join, so that a slow DNS lookup cannot delay the shutdown
+        self._stopping.set()  # do not join the thread: a slow DNS lookup would delay the shutdown
 
     def check(self) -> None:
         """Raises AddressChanged if the thread has found a change."""

@@ -36,11 +36,11 @@ class NodeExitCode(IntEnum):
     OK = 0  # the node was asked to stop, and shut down cleanly
     CONFIGURATION = 2  # a setting is unknown, unusable or contradicts another
     STORAGE = 3  # a write or sync failed, damage was found, or a later release wrote the data
-    INVARIANT = 4  # an impossible state, caused by a bug; keep the data directory for the report
+    INVARIANT = 4  # a bug caused an impossible state; keep the data directory for a bug report
     NETWORK = 5  # the node cannot listen, its address changed, or an address or route is missing
     IDENTITY = 6  # the data directory is locked, or does not match this node or its cluster
     REMOVED = 7  # this node is no longer a member; its node id must not be used again
-    DISK_FULL = 8  # the data are intact; the node runs again when there is free space
+    DISK_FULL = 8  # the data are intact; free some disk space, then restart the node
     DESCRIPTORS = 9  # the process could open no more files; the data are intact
     INTERNAL = 70  # an unexpected error; a traceback is printed before the final message
 
@@ -54,7 +54,7 @@ _EXITS: tuple[tuple[NodeExitCode, tuple[type[BaseException], ...]], ...] = (
     (
         NodeExitCode.NETWORK,
         (ListenFailed, NetworkMissing, AddressChanged),
-    ),  # must precede the entry for the base class NodeSettingsInvalid
+    ),  # must precede CONFIGURATION, because NetworkMissing is a subclass of NodeSettingsInvalid
     (
         NodeExitCode.CONFIGURATION,
         (

@@ -149,7 +149,7 @@ def run_node(
     """Runs the node until SIGTERM or SIGINT. Calls `on_open` when the sockets listen, and again if
     the node is opened a second time, and `on_turn` after each turn of the loop. `local` has the
     clients of a folder. Raises the errors that exit_codes.py describes."""
-    with suppress(OSError, ValueError):  # standard error may be unusable
+    with suppress(OSError, ValueError):  # faulthandler needs a stderr with a file descriptor
         faulthandler.enable()
     service = ServiceState(ServiceManager(variables), has_gateway=bool(settings.etcd))
     log_lines.configure(settings.log_level, settings.log_format)

@@ -35,7 +35,7 @@ class DecodedRequest(Struct, frozen=True):
     waiter: Waiter
     data: bytes  # the encoded operations; for a write, these bytes go into the log entry
     operations: Sequence[Operation]
-    single: Operation | None  # the request's only operation, ignoring headers; None for a batch
+    single: Operation | None  # the only operation apart from headers; None if there are several
     arrival_s: float
 
     @property

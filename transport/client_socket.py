@@ -42,7 +42,9 @@ CHOSE_ITS_ID = "metastore: a connection may not choose this id; set no ZeroMQ ro
 
 # Placeholder public key for the node's own gateway when encryption is off.
 OWN_GATEWAY = "own gateway"
-FOLDER_USER = "folder user"  # placeholder public key for clients of a folder's Unix socket
+# Placeholder public key for clients that connect through the Unix socket in a folder opened with
+# `metastore.open`.
+FOLDER_USER = "folder user"
 
 _ASSIGNED_IDS = b"\0"  # the first byte of all connection ids that libzmq assigns
 _ASSIGNED_ID_BYTES = 5

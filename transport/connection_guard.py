@@ -41,7 +41,8 @@ class ConnectionGuard:
         self._clock = clock
         self._endpoint = b""
         self._open: set[int] = set()
-        self._unfinished: dict[int, tuple[str, float]] = {}  # {descriptor: (address, accepted at)}
+        # The connections with an unfinished handshake: {descriptor: (IP address, time accepted)}.
+        self._unfinished: dict[int, tuple[str, float]] = {}
         # Opened in advance, because the guard must work when the process has no free descriptor.
         self._null = os.open(os.devnull, os.O_RDONLY)
         self._spare = os.dup(self._null)

@@ -23,7 +23,9 @@ FRESH_S = 0.5  # how long the result of a DNS lookup is reused
 SLOW_LOOKUP_S = 0.5
 
 LOOKUP_S_MAX = 1.0  # seconds that `connect_socket` waits for the lookup of a host name
-REACH_S_MAX = 0.3  # the timeout for trying each address of a host name, except the last address
+# The TCP connect timeout for probing a host name's IP addresses. If only one address is left, it is
+# used without a probe.
+REACH_S_MAX = 0.3
 
 
 class Lookup:

@@ -15,7 +15,8 @@ _PICK_ATTEMPTS_MAX = 10_000
 
 def bind_error_or_none(port: int) -> OSError | None:
     with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as libzmq does
+        # libzmq also sets this option, so a port in TIME_WAIT must count as free.
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind((HOST, port))
         except OSError as error:

@@ -59,7 +59,7 @@ _EVENTS = (
     | zmq.EVENT_HANDSHAKE_FAILED_AUTH
     | zmq.EVENT_DISCONNECTED
 )
-_EVENT = struct.Struct("=HI")  # event number and value, in libzmq's layout
+_EVENT = struct.Struct("=HI")  # a libzmq socket monitor event: its number and its value
 # From zmq.h. These two errors concern the mechanism itself, not the format of its messages.
 _CRYPTOGRAPHIC = 0x11000001
 _MECHANISM_MISMATCH = 0x11000002
@@ -164,7 +164,7 @@ class WatchedSocket:
         self._has_keys = has_keys
         self._domain = domain
         self._refusals = refusals
-        self._logged: set[str] = set()  # reasons that were already logged for some connection
+        self._logged: set[str] = set()  # the handshake failure reasons logged so far
         self._key_count = 0
         self._failure: str | None = None
         # {file descriptor: (remote address, `_key_count` when the connection was accepted)}. The
@@ -376,7 +376,7 @@ class ZapHandler:
         """Returns "" if the key is allowed, else logs and returns the reason of the refusal."""
         try:
             reason = self._allow(domain, key)
-        except Exception:  # if the check fails, the key is refused, and the thread continues
+        except Exception:  # refuse the key, and keep the thread alive for other handshakes
             _log.exception("the key check for the %s socket failed", domain)
             reason = BROKEN
         if reason:

@@ -17,7 +17,7 @@ APPEND_BYTES_MAX = 1 << 20
 PEER_PAYLOAD_BYTES_MAX = (10 << 20) + (512 << 10)
 PEER_SEND_QUEUE_MAX = 128
 PEER_RECEIVE_QUEUE_MAX = 256
-PEER_DRAIN_BYTES_MAX = 16 << 20  # drain() stops once its messages add up to this size
+PEER_DRAIN_BYTES_MAX = 16 << 20  # PeerTransport.drain() stops after receiving this many bytes
 VERDICT_QUEUE_MAX = 16  # maximum queued verdicts (replies that accept or refuse a peer)
 
 # Clients. The limits of a request are settings of each node, see RequestLimits.
@@ -113,7 +113,7 @@ class RequestLimits(NamedTuple):
     on them, because the members can have different values."""
 
     size_bytes: int = 1536 << 10  # maximum request size, from the `request_bytes_max` setting
-    txn_operations: int = 128  # from the `txn_operations_max` setting
+    txn_operations: int = 128  # maximum operations per transaction branch (`txn_operations_max`)
 
     @property
     def encoded_bytes(self) -> int:

@@ -143,7 +143,7 @@ class RequestClient:
         try:
             request_id = self.send(make_frame)
         except zmq.Again:
-            return None  # the connection was lost after the check
+            return None  # the connection was lost after `_is_ready` returned
         while True:
             with suppress(Malformed):  # a malformed frame does not count as a reply
                 return self._receive(request_id, deadline, ends_at_event=True)

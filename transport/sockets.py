@@ -62,7 +62,7 @@ def send_frames(socket: Socket, frames: Sequence[bytes]) -> None:
 def receive(socket: Socket) -> list[bytes]:
     """Receives one message without waiting, and returns its frames. Raises zmq.Again if no message
     is available. Takes two thirds of the time of recv_multipart."""
-    frame = socket.recv(NOBLOCK, copy=False)  # a zmq.Frame knows whether more frames follow
+    frame = socket.recv(NOBLOCK, copy=False)  # copy=False returns a zmq.Frame, which has `more`
     parts = [frame.bytes]
     while frame.more:
         frame = socket.recv(NOBLOCK, copy=False)
@@ -80,7 +80,7 @@ def receive_with_key(socket: Socket) -> tuple[list[bytes], str]:
     connection, or "" if the connection has no key. Raises zmq.Again if no message is available."""
     first = socket.recv(NOBLOCK, copy=False)  # returns a zmq.Frame, which carries the public key
     parts = [first.bytes]
-    if first.more:  # all frames of a message become available together
+    if first.more:  # all frames of a message arrive together, so NOBLOCK is safe below
         parts += socket.recv_multipart(NOBLOCK)
     try:
         return parts, str(first.get("User-Id"))

@@ -67,7 +67,8 @@ class KeySet:
         """Returns whether the set contains the whole range.
 
         For an empty range, returns whether the set contains `key`."""
-        position = bisect_right(self._starts, key or b"\0") - 1  # b"\0" is the smallest valid key
+        # An empty `key` is treated as b"\0", the smallest valid key.
+        position = bisect_right(self._starts, key or b"\0") - 1
         if position < 0:
             return False
         has_end = self._ends[position]

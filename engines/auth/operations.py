@@ -79,7 +79,7 @@ class AuthOperations:
     # Auth as a whole
 
     def _enable(self, operation: AuthEnable) -> Result:
-        root = self._tables.users.get(ROOT)  # the root user always exists while auth is on
+        root = self._tables.users.get(ROOT)  # auth cannot be enabled without a root user
         if root is None:
             return Reason.ROOT_NOT_FOUND.failure
         if ROOT not in root.roles:

@@ -57,7 +57,9 @@ class AuthTables:
         self.users: dict[str, User] = {}
         self.roles: dict[str, Role] = {}
         self.tokens: dict[str, StoredToken] = {}
-        self.changed_rows: dict[bytes, bytes | None] | None = None  # None if changes are untracked
+        # Metadata rows to write, by name (None deletes the row). The attribute itself is None
+        # unless the engine tracks changes.
+        self.changed_rows: dict[bytes, bytes | None] | None = None
         self._size_bytes = 0
 
     # Changes. For a new auth revision after changes of the tables, the caller calls `advance`.

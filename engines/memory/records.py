@@ -38,7 +38,7 @@ from metastore.engines.snapshots.snapshot_format import Order
 # this.
 UNSORTED_KEYS_MAX = 4096
 
-DISSOLVED_AT_ONCE = 1000  # records freed per step, which takes well below a millisecond
+DISSOLVED_AT_ONCE = 1000  # records that `dissolve` frees per step; a step takes well under 1 ms
 
 _FORGOTTEN = tombstone(b"", 0)  # the placeholder for a change that compaction has removed
 

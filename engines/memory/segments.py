@@ -30,7 +30,7 @@ FORMAT_VERSION = 1
 RECORD_BYTES_MAX = 256 << 20  # maximum size of one record's payload
 MAGIC = b"\xa9MSL"
 SEGMENT_MAGIC = b"metastore-log\x00"
-SECTOR_BYTES = 512  # a disk writes each sector as a whole
+SECTOR_BYTES = 512  # the unit that a disk is assumed to write atomically
 # The step in which the newest segment grows. It is small because a copy of a running node's log
 # has a gap if the copy reads padding, and then records that were written behind that padding.
 BLOCK_BYTES = 4096

@@ -114,7 +114,7 @@ class MemoryStore(Store):
         self._snapshots = SnapshotDirectory(Path(directory), self._files)
         self._prepared: _Prepared | None = None
         self._work: Work = work if work is not None else BackgroundWork()
-        self._pauses_lock = Lock()  # `compaction_pauses += 1` is not atomic
+        self._pauses_lock = Lock()  # guards `compaction_pauses`, which several threads update
         # Records of replaced states that a background thread still reads, by id(KeySpace).
         self._abandoned: dict[int, MemoryRecords] = {}
         try:

@@ -80,7 +80,7 @@ class RangeCounts:
         was_cached = self._counts.pop((start, end), None) is not None
         if (count if was_cached else scanned.keys) >= cached_min:
             self.add(start, end, count)
-        elif count < cached_min:  # too small to cache, so also evict subranges with the same end
+        elif count < cached_min:  # too few keys to cache, so evict the range's suffixes as well
             for part in [one for one in self._counts if one[1] == end and one[0] > start]:
                 del self._counts[part]
         return count

@@ -24,7 +24,7 @@ from metastore.transport.protocol.operations import (
 )
 from metastore.transport.protocol.results import Code, RangeOk, Result
 
-_RECORD_START = {0x96}  # the first byte of a msgpack array with six elements
+_RECORD_START = {0x96}  # the first byte of every encoded record (a six-element msgpack array)
 # The packer is shared by all threads, because no other thread can run during a call.
 _array_start: Callable[[int], bytes] = msgpack.Packer().pack_array_header
 

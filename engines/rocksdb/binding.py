@@ -30,7 +30,7 @@ report no gaps."""
 BINDINGS = ("rocksdict", "rocksdb")
 CACHE_BYTES = 64 << 20  # the cache for blocks, indexes and filters of all column families
 WRITE_BUFFER_BYTES = 16 << 20  # RocksDB flushes a column family's buffer at this size
-CHECKPOINT_BUFFERS_BYTES = 8 << 20  # the cache size and write buffer size for opened checkpoints
+CHECKPOINT_BUFFERS_BYTES = 8 << 20  # an open checkpoint's cache and write buffer each get this size
 # Limits for RocksDB's use of memory, processor and disk. The values suit small keys and values that
 # are read by key or in short ranges. Most of the processor time and memory remains for the node.
 WRITE_BUFFERS_MAX = 4  # the memory limit for all column families, counted in write buffers
@@ -51,7 +51,7 @@ BYTES_PER_SYNC = 1 << 20  # a file is synced in steps of this size, so its final
 # A column family counts as fragmented if it has more files than FAMILY_FILES_MAX plus one file per
 # BYTES_PER_EXTRA_FILE of data.
 FAMILY_FILES_MAX, BYTES_PER_EXTRA_FILE = 16, 1 << 20
-LEVELS = 7  # RocksDB's default
+LEVELS = 7  # the number of levels in the LSM tree (RocksDB's default)
 # RocksDB's log does not record how much of it was synced.
 WAL_LIMITS = (
     "corruption of the last write in the RocksDB WAL cannot be distinguished from an interrupted "

@@ -170,7 +170,7 @@ class RocksLog(DurableLog):
         for key, value in self._binding.iterate(LOG_FAMILY, b"", None):
             what = f"the entry after {self._terms.last_index}"
             payload = _verified(key, value, _ENTRY.size, what)
-            (index,) = _INDEX.unpack(key)  # the checksum verified above also covers the key
+            (index,) = _INDEX.unpack(key)  # cannot fail, because the checksum also covers the key
             term, type_ = _ENTRY.unpack_from(payload)
             last_index = self._terms.last_index
             if index != last_index + 1:

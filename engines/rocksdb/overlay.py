@@ -38,7 +38,7 @@ class OverlaidFamily:
         self._gaps = Gaps()
         self._looked_to = b""  # the `end` of the last range that `look_for_gap` examined
         self._written: dict[bytes, bytes | None] = {}
-        self._order: SortedList | None = None  # the written keys in order; built when first needed
+        self._order: SortedList | None = None  # the sorted keys of `_written`, built on demand
 
     def get(self, key: bytes) -> bytes | None:
         if key in self._written:

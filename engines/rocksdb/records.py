@@ -49,7 +49,7 @@ CHANGES_PER_ROW = 128  # kept small, because reading one change decodes its whol
 # also loads the values that follow it.
 OLD_PAGE_BYTES = 8 << 20
 _NEWEST = 1 << 64
-_LAST_REVISION = (0xFF << 56) - 1  # the largest revision that `past_key` can encode
+_LAST_REVISION = (0xFF << 56) - 1  # the largest revision for which `past_key` sorts correctly
 # A put needs the previous record of its key. Keys that are written once are often written again
 # soon, so their records stay in memory. The limits allow about 15 MB.
 RECENT_KEYS_MAX = 16_384
@@ -250,7 +250,9 @@ class RocksRecords:
             changed, _, key, older_revision, _, is_deletion = change
             if start <= key and (end is None or key < end):
                 is_creation = not older_revision
-                if older_revision == UNKNOWN:  # changes loaded from a snapshot lack these details
+                # A change loaded from a snapshot does not say whether it created or deleted its
+                # key, so read the record.
+                if older_revision == UNKNOWN:
                     own = self._version(key, changed)
                     loaded += record_bytes(own)
                     is_creation, is_deletion = own[CREATE] == changed, is_tombstone(own)

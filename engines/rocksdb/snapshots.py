@@ -28,7 +28,8 @@ from metastore.engines.snapshots.snapshot_format import (
     write_snapshot,
 )
 
-_DATABASE, _FROZEN = "database", "frozen"  # entries in a snapshot's directory
+# The names of the RocksDB checkpoint and the metadata file within a snapshot's folder.
+_DATABASE, _FROZEN = "database", "frozen"
 
 
 class Checkpoints(SnapshotDirectory):

@@ -87,9 +87,10 @@ class RocksStore(Store):
         self._files = files if files is not None else Files()
         self._work: Work = work if work is not None else BackgroundWork()
         self._iterators = OpenIterators()
-        self._loading = Lock()  # held while a received snapshot is prepared
+        self._loading = Lock()  # held while a received snapshot is loaded or discarded
         self._prepared: Prepared | None = None
-        self._installs = 0  # the number of snapshot installations that have begun
+        # Counts snapshot installations, so that a snapshot writer can detect that one has begun.
+        self._installs = 0
         self._failure: str | None = None
         self._has_slices = False  # True while a batch is only partly written (see UNFINISHED_ROW)
         try:

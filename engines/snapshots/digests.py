@@ -51,7 +51,7 @@ class FrozenState(Struct, frozen=True):
     """The input of a digest or a hash. Only the thread that computes it may read the iterables."""
 
     applied: SnapshotMeta
-    versions: Iterable[KeyValue]  # in the order that Records.versions yields
+    versions: Iterable[KeyValue]  # sorted by key, then by mod_revision
     meta_rows: Iterable[MetaRow]  # sorted by name
     compacted: int
     revision: int

@@ -31,7 +31,7 @@ def verify(path: Path, files: Files, pause: Callable[[], None] = lambda: None) -
         header = reader.header
         # By revision, the sum of the hashes of its changed keys. It stands for the set of keys.
         sums: dict[int, int] = {}
-        in_use: set[int] = set()  # the leases of the live keys
+        in_use: set[int] = set()  # IDs of the leases that existing keys are attached to
         for record, is_newest in mark_newest(_with_pauses(reader.versions(), pause)):
             key, _, _, revision, version, lease = record
             if revision >= header.compacted_revision:

@@ -47,7 +47,7 @@ from metastore.transport.protocol.schema import MalformedRequest
 HELD_BYTES_MAX: Final = 16 << 20
 FRAME_BYTES: Final = 1 << 10  # estimated memory per held frame, excluding its request and keys
 _AS_ROOT = (PermissionCheck(Need.ADMIN, b"", b""),)
-IDLE_MS_MAX: Final = 60_000  # a connection that is idle this long no longer counts as open
+IDLE_MS_MAX: Final = 60_000  # a connection idle for longer does not count toward connections_max
 IDLE_CHECKS_MIN: Final = 256  # minimum number of connections that one tick checks for idleness
 # Maximum number of users with their own refusal counters; further users are counted as OTHERS.
 REFUSED_MAX: Final = 256
@@ -194,7 +194,8 @@ class RequestAdmission:
         self._has_watches = has_watches
         self._log = logger
         self._tick = 0
-        self._connections: dict[bytes, _Connection] = {}  # a round-robin queue for idle checks
+        # The connections by identity, in the order in which `tick` checks them for idleness.
+        self._connections: dict[bytes, _Connection] = {}
         self._refused: dict[str, dict[str, int]] = {}  # user -> reason -> number of refusals
 
     def admit(

@@ -73,7 +73,7 @@ def _registration_or_none(
 ) -> MemberChange | None:
     node_id, addresses, directory_id = change.node_id, addresses_in(change), change.directory_id
     if not membership.index:
-        return change  # a new cluster uses the addresses in its settings, not in this request
+        return change  # safe, because a new cluster takes its addresses from its settings
     if isinstance(change, Enrollment):
         if any(member.directory_id == directory_id != 0 for member in membership.members):
             return change  # an existing member is only asking for its node ID

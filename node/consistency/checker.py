@@ -41,7 +41,7 @@ from metastore.transport.protocol.operations import (
     QuarantineChange,
 )
 
-TIMEOUT_MS = 60_000  # how long to wait for the replicas' digests; OWN_DURATIONS extends it
+TIMEOUT_MS = 60_000  # the base timeout for receiving the replicas' digests
 # The timeout is TIMEOUT_MS plus this multiple of the time this node needed for its own digest.
 OWN_DURATIONS = 3
 # Minimum interval before a check that only starting nodes have requested.
@@ -87,7 +87,7 @@ class ConsistencyChecker:
         self._last_digest_tick = 0
         self._proposed_tick = 0  # tick of the last ComputeDigest that this node proposed
         self._comparison: ReplicaComparison | None = None  # the latest comparison; leader only
-        self._is_settled = True  # True if `_comparison` needs no more replies
+        self._is_settled = True  # False while `_comparison` is in progress
         # Replicas that may not have computed a digest for `_comparison`.
         self._skipped_by: set[int] = set()
         self._own_digest_ticks: int | None = None  # how long this node's own digest took
@@ -213,7 +213,7 @@ class ConsistencyChecker:
             return True
         elapsed_ticks = self._tick - max(self._last_digest_tick, self._proposed_tick)
         if len(replicas_of(self._members.membership)[0]) < 2:
-            return False  # there is no other replica
+            return False  # there is no other replica to compare with
         if self._is_requested and elapsed_ticks >= self._requested_interval_ticks:
             return True
         return 0 < self._interval_ticks <= elapsed_ticks

@@ -47,7 +47,8 @@ class ForwardedClients:
         self._core = core
         self._send = send
         self._senders: dict[int, _Sender] = {}
-        self._answers: dict[tuple[int, bytes], list[bytes]] = {}  # keyed by (node ID, instance ID)
+        # Unsent replies, keyed by the (node ID, instance ID) of the forwarding process.
+        self._answers: dict[tuple[int, bytes], list[bytes]] = {}
 
     def accept(self, node_id: int, requests: codec.ForwardedRequests) -> list[ClientMessage]:
         """Returns the requests that must be carried out now.

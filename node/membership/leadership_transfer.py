@@ -16,7 +16,9 @@ from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import MoveOk
 
-TRANSFER_TIMEOUTS = 2  # election timeouts to wait for a transfer; Raft itself aborts after one
+# How long to wait for a transfer, in election timeouts. Raft itself aborts a transfer after one
+# election timeout.
+TRANSFER_TIMEOUTS = 2
 
 
 class LeadershipTransfer:

@@ -21,7 +21,7 @@ class Presence:
         self._core = core
         self._timeout_ticks = election_timeout_ticks
         self._tick = 0
-        self._last_message_ticks: dict[int, int] = {}  # tick of the last message, by node id
+        self._last_message_ticks: dict[int, int] = {}  # node ID -> tick of its last message
         # Like `_last_message_ticks`, but ignores vote requests that arrive while this node leads.
         self._last_work_ticks: dict[int, int] = {}
         # Since when this node expects messages: tick and data directory, by node id.

@@ -189,7 +189,7 @@ PROBE_S = 1.0  # how long to wait for one address to reply to a probe
 # leader.
 QUIET_S = 5.0
 ADDRESSES_MAX = 64  # maximum number of addresses to try per round, or to remember from replies
-REASONS_MAX = 16  # how many failure reasons are remembered, so that each is logged only once
+REASONS_MAX = 16  # maximum number of distinct failure reasons logged per registration
 CLOSE_S = 2.0
 
 NO_NODE_REPLIES = "no node is reachable"
@@ -452,7 +452,7 @@ class Registrar:
                     return self._on_welcome(greeting, client)
             except BadAddress:
                 return _NotAccepted("the address is not valid")
-            except zmq.ZMQError as error:  # usually because no descriptors are free
+            except zmq.ZMQError as error:  # usually because the process is out of file descriptors
                 return _NotAccepted(f"this node cannot open a connection ({error.strerror})")
         return _NotAccepted(reason)
 

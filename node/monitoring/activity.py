@@ -37,9 +37,9 @@ from metastore.transport.protocol.results import RangeOk
 SURVEY_S = 15  # minimum pause between two surveys (scans of all jobs, queues and locks)
 # The pause grows with the loop turns that a survey took, to keep CPU use near 1 % of a core.
 REST_S_PER_TURN, REST_S_MAX = 0.2, 240
-SEARCH_S = 300  # the interval between searches for namespaces; each can read 40,000 keys
+SEARCH_S = 300  # minimum interval between namespace searches; a search reads up to 40,000 keys
 VALID_S = 600  # survey results older than this are not reported
-SLICE_KEYS = 500  # keys processed per turn of the loop, which takes a few milliseconds
+SLICE_KEYS = 500  # the key budget per turn of the loop; this many keys take a few milliseconds
 STEP_KEYS = 10  # each read or processing step counts as this many keys towards SLICE_KEYS
 SLICE_S = 0.01  # the time budget per turn of the loop, in case large values make reads slow
 # The Meter's slice size for counting keys. Its unit is deleted keys: deleting 100 keys costs as
@@ -73,9 +73,9 @@ class ActivityMonitor:
         self._namespaces = Namespaces(frozenset())
         self._summary = ActivitySummary()
         self._gauges: QueueGauges | None = None
-        self._read_count = 0  # the value of `board.read_count` when the last survey ended
+        self._read_count = 0  # how many times the status had been read when the last survey ended
         self._surveyed_s = self._searched_s = -math.inf
-        self._turns_count = 0  # how many turns of the loop the last survey took
+        self._turns_count = 0  # turns of the loop used by the current or most recent survey
 
     def summary(self) -> ActivitySummary:
         """Returns the number of findings for each rule, and whether something was left out. Returns
@@ -139,7 +139,7 @@ class _SlicedReader:
 
     def __init__(self, store: Store, clock: Callable[[], float]) -> None:
         self._store, self._clock = store, clock
-        self._keys_count = 0  # keys processed since the last pause
+        self._keys_count = 0  # keys counted towards SLICE_KEYS in the current turn of the loop
         self._slice_end_s = clock() + SLICE_S
         self._bytes_left = SURVEY_BYTES_MAX
         self._count_meter = Meter(slice_keys=COUNT_SLICE_KEYS)

@@ -12,7 +12,7 @@ from metastore.node.raft.messages import ReadIndex
 
 class PendingRead(Struct, frozen=True):
     sequence: int
-    read_index: int  # the commit index when the leader received the read
+    read_index: int  # the commit index when the read was added to `ReadQueue.pending`
     request: ReadIndex
 
 

@@ -69,7 +69,7 @@ class _Backup(Struct):
     is_waiting: bool = True
     exported: BackupFile | None = None
     idle_ticks: int = 0
-    reading: set[int] = field(default_factory=set)  # request IDs of the chunks being read
+    reading: set[int] = field(default_factory=set)  # IDs of the FETCH requests in progress
     is_dropped: bool = False
 
 
@@ -146,7 +146,7 @@ class Backups:
     def tick(self) -> None:
         for name, backup in list(self._backups.items()):
             if backup.exported is None:
-                continue  # the export is still running, so the client is not idle
+                continue  # the client is waiting for the export, so it is not idle
             backup.idle_ticks += 1
             if backup.idle_ticks > self._idle_ticks_max:
                 self._drop(name, backup)

@@ -42,10 +42,11 @@ class EarlyRenewals:
         self._store = store
         self._reply = reply
         self._read_to = 0  # the index of the last entry that was read ahead
-        self._ending: set[int] = set()  # leases that may be ended by the entries read ahead
+        self._ending: set[int] = set()  # leases that the read-ahead entries may revoke or expire
         # Whether the read-ahead entries may end any lease, or change users and permissions.
         self._may_end_all = self._may_change_users = False
-        self._attached: dict[int, set[str | None]] = {}  # lease -> users who attach keys to it
+        # Lease ID -> the users who attach keys to that lease in the read-ahead entries.
+        self._attached: dict[int, set[str | None]] = {}
 
     def read_ahead(self) -> None:
         """Must be called between the slices of a delete."""
@@ -84,7 +85,9 @@ class EarlyRenewals:
             return ()
         if header is not None:
             refusal = self._store.refusal_or_none(header, renewals)
-            if refusal == OLD_REVISION:  # the gateway will look up the user again and retry
+            if refusal == OLD_REVISION:
+                # The request's auth revision is stale, so the gateway will look up the user again
+                # and retry.
                 return [OLD_REVISION] * len(renewals)
             if self._may_change_users or refusal:
                 return ()

@@ -208,7 +208,8 @@ class WriteAdmission:
                 copied_bytes += size_bytes
                 # An earlier write, or this one, may still replace the value.
                 self._copied_bytes += max(size_bytes, self.largest_bytes, len(request.data))
-                if copied_bytes >= rules.READ_BYTES_MAX:  # the most that one request may copy
+                # The store refuses a request that copies more, so stop counting.
+                if copied_bytes >= rules.READ_BYTES_MAX:
                     break
         return len(request.data) + copied_bytes
 

@@ -62,7 +62,8 @@ class MemberConnections:
         bootstrap = book.bootstrap
         self._sockets.peers.set_bootstrap(bootstrap)
         self._sockets.receiver.set_bootstrap(bootstrap)
-        if bootstrap is not None:  # a node without a log has no snapshot to send
+        # `bootstrap` is None while the node has no log, and therefore no snapshot to send.
+        if bootstrap is not None:
             self._sockets.sender.set_bootstrap(bootstrap)
         if self._is_isolated():
             return

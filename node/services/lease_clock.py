@@ -137,7 +137,7 @@ class LeaseClock:
         """Returns a number of seconds in which no further lease expires. It can be infinity."""
         if self._expired:
             return 0.0
-        if not self._leases or not self._queue:  # the queue may still contain deleted leases
+        if not self._leases or not self._queue:  # if no lease exists, all heap items are outdated
             return math.inf
         return max(0.0, self._queue[0][0] - self._clock())
 

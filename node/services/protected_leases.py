@@ -18,7 +18,7 @@ from metastore.transport.lease_marks import Marks
 from metastore.transport.protocol.operations import LeaseEvict, Stamp
 
 DELAY_S = 1.0  # how long a protected lease's expiry is postponed each time it is due
-DELAYS_MAX = 3600  # limits the postponement to one hour of the node's running time
+DELAYS_MAX = 3600  # maximum postponements without a renewal; about one hour in total
 
 
 def is_sole_voter(core: RaftCore) -> bool:

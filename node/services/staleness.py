@@ -34,7 +34,8 @@ class Staleness:
         self._valid_ticks = VALID_TIMEOUTS * self._timeout_ticks
         self._tick = self._entered_at = 0
         self._stale_at = self._valid_ticks  # the tick from which this node counts as stale
-        self._tickets: dict[int, Ticket] = {}  # read barrier tickets, keyed by their start tick
+        # Read barrier tickets, keyed by the tick at which each ticket was taken.
+        self._tickets: dict[int, Ticket] = {}
 
     def on_tick(self) -> None:
         hears_leader = self._core.hears_leader

@@ -64,7 +64,7 @@ class WatchClient:
         self.identity = identity
         self.watches: dict[int, OwnedWatch] = {}  # keyed by request ID
         self.replies: list[bytes] = []  # unsent replies; must be sent before any other frame
-        self.has_capacity = True  # False after the socket refused frames
+        self.has_capacity = True  # False while the client is too slow to accept more frames
 
 
 class OwnedWatch:
@@ -86,7 +86,7 @@ class OwnedWatch:
         self.needs_current = needs_current
         self.request_id = request_id
         self.wants_progress = False
-        self.had_traffic = False  # True if a frame was sent in the current progress interval
+        self.had_traffic = False  # True if events were sent in the current progress interval
 
     @property
     def has_ended(self) -> bool:

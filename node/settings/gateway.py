@@ -143,19 +143,19 @@ class EtcdSettings:
         (),
         item="URL",
     )
-    etcd_cert_file: Path | None = setting(  # noqa: RUF009 - a field(), not a shared default
+    etcd_cert_file: Path | None = setting(  # noqa: RUF009 - setting() returns a field()
         parse_path_or_nothing,
         "The gateway's TLS certificate for https. It is reloaded when the file changes.",
         "Clients that do not trust the certificate cannot connect.",
         None,
     )
-    etcd_key_file: Path | None = setting(  # noqa: RUF009 - a field(), not a shared default
+    etcd_key_file: Path | None = setting(  # noqa: RUF009 - setting() returns a field()
         parse_path_or_nothing,
         "The private key for `etcd_cert_file`.",
         "See `etcd_cert_file`.",
         None,
     )
-    etcd_trusted_ca_file: Path | None = setting(  # noqa: RUF009 - a field(), not a shared default
+    etcd_trusted_ca_file: Path | None = setting(  # noqa: RUF009 - setting() returns a field()
         parse_path_or_nothing,
         "The CA certificates used to verify client certificates.",
         "With the wrong file, all clients are rejected, or unintended ones accepted.",

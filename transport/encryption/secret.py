@@ -105,9 +105,9 @@ class SecretFile:
     """The last valid content of a secret file. The constructor raises SecretFileInvalid."""
 
     def __init__(self, path: FilePath) -> None:
-        self.path = Path(path).absolute()  # the working directory may change later
+        self.path = Path(path).absolute()  # stays valid if the working directory changes
         self.secrets = read_secret_file(path)
-        self.problem = ""  # the error from the last reload, or "" if there was none
+        self.problem = ""  # why the last reload failed, or "" if it did not fail
 
     def reload(self) -> None:
         """Reads the file again. An invalid file changes only `problem`. Any thread may call

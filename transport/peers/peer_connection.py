@@ -122,7 +122,7 @@ class PeerConnection:
         # True while a handshake is in progress, which extends the timeout in `tick`. Stays False
         # if the previous connection failed or was closed.
         self._is_in_handshake = False
-        self._is_reached = False  # whether any process has accepted a TCP connection
+        self._is_reached = False  # whether a TCP connection was established since this dial
         self._has_failed = False
         self._question_sent_at = now - ASK_EVERY_S  # makes the first QUESTION due at once
         self._has_answered = True

@@ -30,7 +30,8 @@ class PeerRefusal(StrEnum):
     OLD_INCARNATION = "old incarnation"
     OVERSIZED = "oversized"
     REMOVED = "removed"  # the sender was permanently removed from the cluster
-    LOST_DATA = "lost data"  # the sender's data directory is not the one in the member list
+    # The sender's data directory ID differs from the ID recorded in the member list.
+    LOST_DATA = "lost data"
     WRONG_NODE = "wrong node"  # the message is addressed to a node id other than the receiver's
     # The sender's log comes from a separately bootstrapped cluster.
     OTHER_BOOTSTRAP = "other bootstrap"
@@ -146,7 +147,7 @@ class PeerVerifier:
         self.speaks_for = NO_BOOTSTRAP  # the bootstrap ID that this node sends in its headers
         self.knows_bootstrap = True  # False while an empty node has yet to learn the bootstrap ID
         self.accepted: dict[bytes, int] = {}
-        self.restarted: set[int] = set()  # peers that have restarted; the caller empties this set
+        self.restarted: set[int] = set()  # peers that restarted since PeerTransport last checked
         self.set_members(directories, ())
 
     def set_members(self, directories: Mapping[int, int], removed: Collection[int]) -> None:

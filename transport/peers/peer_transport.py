@@ -109,12 +109,14 @@ class PeerTransport:
         self._sent: dict[int, int] = {}
         self._received: dict[int, int] = {}
         self._logged: set[tuple[int, PeerRefusal]] = set()
-        self._refused_by: dict[int, PeerRefusal] = {}  # {peer: the last refusal logged for it}
-        self._asked: dict[int, float] = {}  # {peer: when it last asked whether it is accepted}
+        # {peer: the last logged reason why that peer refuses this node}
+        self._refused_by: dict[int, PeerRefusal] = {}
+        # {peer: when the peer last asked whether this node accepts it}
+        self._asked: dict[int, float] = {}
         # {peer: first and last time at which an older process with this node id was refused}
         self._outdated: dict[int, tuple[float, float]] = {}
         self.foreign_message: tuple[int, bytes] | None = None
-        self._must_update_links = False  # True if a connection still needs its peer's new addresses
+        self._must_update_links = False  # True if opening a socket failed, so `tick` must retry
         self._has_lacked_sockets = False
         # When an unknown node first sent a message after the last `set_members`.
         self._unknown_since = math.inf
@@ -128,7 +130,8 @@ class PeerTransport:
             watch=watch,
             takes_over=True,  # a peer may reconnect with the routing id of its dead connection
         )
-        self.pollable = PolledSocket(self._router)  # only `drain` receives from this socket
+        # The loop waits on this socket, but only `drain` receives from it.
+        self.pollable = PolledSocket(self._router)
 
     # Sending
 

@@ -12,7 +12,7 @@ from metastore.transport.protocol.auth_ops import Permission
 from metastore.transport.protocol.operations import Alarm, AlarmChange, Operation, Unquarantine
 
 EVENT = "administration"  # the event name of all audit log lines
-SHOWN_MAX = 64  # maximum length of a name or key in an audit log line
+SHOWN_MAX = 64  # names and keys in audit log lines are truncated to this length
 GRANTS_SHOWN_MAX = 4
 
 # The action in the log, and the fields that are shown, by the class of an operation or a change.
@@ -48,7 +48,7 @@ def actions_of(operation: Operation) -> Iterator[dict[str, Any]]:
         if type(part) in _ACTIONS:
             action, names = _ACTIONS[type(part)]
             fields = {name: _shown(name, getattr(part, name)) for name in names}
-            if "node_id" in fields:  # log lines already use `node_id` for the logging node
+            if "node_id" in fields:  # `node_id` is reserved for the node that writes the log line
                 fields["member"] = fields.pop("node_id")
             yield {"action": action, **fields}
 

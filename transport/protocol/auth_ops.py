@@ -23,8 +23,8 @@ from metastore.transport.protocol.rules import (
 class Need(IntEnum):
     """The permission that a PermissionCheck asks about."""
 
-    READ = 1  # permission to read the range
-    WRITE = 2  # permission to write the range
+    READ = 1
+    WRITE = 2
     ADMIN = 3  # requires the `root` role; `key` and `range_end` are ignored
 
 
@@ -103,7 +103,8 @@ class CredentialsOk(StoreOk, frozen=True):
     is_enabled: bool
     auth_revision: int
     password_hash: bytes  # b"" if the user has no password
-    password_revision: int  # 0 if the user does not exist
+    # The auth revision at which the password was set; 0 if the user does not exist.
+    password_revision: int
     token_secret: bytes
 
 
@@ -112,7 +113,7 @@ class NamesOk(StoreOk, frozen=True):
 
 
 class GrantsOk(StoreOk, frozen=True):
-    grants: tuple[tuple[int, bytes, bytes], ...]  # sorted by key
+    grants: tuple[tuple[int, bytes, bytes], ...]  # (permission, key, range_end), sorted by key
 
 
 class TokenRecord(NamedTuple):

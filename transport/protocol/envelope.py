@@ -106,7 +106,8 @@ class TimelineId(NamedTuple):
     """Identifies the timeline of a store. A restore or a recovery keeps the `lineage`."""
 
     lineage: Unsigned
-    began_us: Unsigned  # Unix time at which the timeline began; 0 if the store was never restored
+    # The Unix time of the last restore or recovery, in microseconds; 0 if there was none.
+    began_us: Unsigned
 
 
 NO_TIMELINE = TimelineId(0, 0)
@@ -121,7 +122,7 @@ class Welcome(Frame, frozen=True):
     timeline: TimelineId = NO_TIMELINE  # valid only if `refusal` is empty
     refusal: str = ""  # if set, why the node currently serves only member and alarm requests
     request_limits: limits.RequestLimits = limits.DEFAULT_LIMITS
-    voters: tuple[int, ...] = ()  # a hint about which nodes can confirm a provisional read
+    voters: tuple[int, ...] = ()  # the voters' node IDs, so clients know where to send Confirm
 
 
 class Results(Frame, frozen=True):
@@ -192,7 +193,7 @@ ALL_FLAGS = sum(WatchFlag)
 class WatchRequest(Frame, frozen=True):
     kind = Kind.WATCH
     key: bytes
-    range_end: bytes = b""  # as in a RANGE operation
+    range_end: bytes = b""  # same meaning as in etcd; see operations.py
     start_revision: _Number = 0  # 0 means only future changes
     flags: Annotated[int, Meta(ge=0, le=ALL_FLAGS)] = 0  # a bitmask of WatchFlag values
     credit: _Number = 0
@@ -200,7 +201,7 @@ class WatchRequest(Frame, frozen=True):
 
 class Credit(Frame, frozen=True):
     kind = Kind.CREDIT
-    credit: _Number  # how many more Events frames the node may send
+    credit: _Number  # added to the number of Events frames that the node may send
 
 
 class Cancel(Frame, frozen=True):
@@ -222,14 +223,16 @@ class Watched(Frame, frozen=True):
 
 class Events(Frame, frozen=True):
     kind = Kind.CREDIT
-    revision: _Number
+    revision: _Number  # all events up to and including this revision have been sent
     events: bytes = b""  # the encoded events (see decode_event_list); b"" if there are none
-    is_fragment: bool = False  # if false, all events up to and including `revision` have been sent
+    # True if the frame ends partway through a revision, which the next frame continues.
+    is_fragment: bool = False
 
 
 class Canceled(Frame, frozen=True):
     kind = Kind.CANCEL
-    compact_revision: _Number = 0  # 0 if a compaction was not the reason
+    # The store's compacted revision if a compaction canceled the watch; otherwise 0.
+    compact_revision: _Number = 0
     reason: str = ""
     is_full: bool = False  # True if the node or this connection has reached a limit on watches
 

@@ -52,7 +52,7 @@ class MemberInfo(NamedTuple):
     client: str
     status: str
     snapshot: str
-    directory_id: int  # 0 before the node's first registration
+    directory_id: int  # the data directory's random ID; 0 until the node first registers
     priority: int
     name: str
     client_urls: str
@@ -93,7 +93,9 @@ class JoinRequest(_Change, frozen=True, tag=2):
     client_urls: _Text
     peer_urls: _Text
     version_max: Unsigned  # the highest cluster version that the node supports
-    bootstrap: tuple[Unsigned, Unsigned] | None  # the BootstrapId of the node's store
+    # Identifies the cluster bootstrap that the node's log comes from (see BootstrapId in
+    # peers/peer_handshake.py).
+    bootstrap: tuple[Unsigned, Unsigned] | None
 
 
 class Enrollment(_Change, frozen=True, tag=6):
@@ -106,7 +108,8 @@ class Enrollment(_Change, frozen=True, tag=6):
     snapshot: _Text
     directory_id: Unsigned
     position: Unsigned  # the node's ID according to the `members` setting; 0 if it has none
-    list_digest: Unsigned  # a hash of the setting `members`; 0 if the node may only join a cluster
+    # A hash of the `members` setting; 0 if the node cannot bootstrap a cluster and must join one.
+    list_digest: Unsigned
 
 
 class Probe(_Change, frozen=True, tag=7):
@@ -132,11 +135,14 @@ class Relation(IntEnum):
 class ProbeReply(NamedTuple):
     relation: Relation
     node_id: Unsigned
-    peers: tuple[_Text, ...]  # peer addresses of the active members; empty without a leader
+    # The peer addresses of all voters and learners; empty unless the replying node is the leader or
+    # is in contact with the leader.
+    peers: tuple[_Text, ...]
     # True if the replying node has the same `members` setting as the sender, and a majority of
     # those members has belonged to its store.
     has_confirmed: bool
-    began_us: Unsigned  # when the replying node's timeline began
+    # The Unix time at which the replying node's store was last restored or recovered; 0 if never.
+    began_us: Unsigned
     # The time since the replying node last heard from a peer with the probing node's ID. None if it
     # has not heard from one recently.
     heard_ms: Unsigned | None
@@ -195,7 +201,8 @@ class MoveOk(Ok, frozen=True):
 class ReplicasOk(Ok, frozen=True):
     leader_id: int
     index: int  # the log index at which the replicas were compared
-    replicas: tuple[tuple[int, str, bytes], ...]  # (node id, verdict, digest)
+    # (node id, verdict such as "agrees" or "differs", hash of the replica's data)
+    replicas: tuple[tuple[int, str, bytes], ...]
 
 
 # Operations

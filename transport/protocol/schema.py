@@ -55,7 +55,7 @@ from metastore.transport.protocol.operations import (
 from metastore.transport.protocol.results import Failure, Result, StoreOk, TxnOk
 from metastore.transport.protocol.rules import NESTING_MAX, OPERATIONS_MAX
 
-PROBLEM_CHARACTERS_MAX = 200  # maximum length of a validation message, which may quote a value
+PROBLEM_CHARACTERS_MAX = 200  # validation messages are truncated, as they may quote a long value
 
 StoreOperation: TypeAlias = DataOperation | AuthOperation | CallerHeader
 
@@ -214,7 +214,7 @@ _HEADER_PAIRS = (
 # The shortest encoding of an array header and of a code other than 5, which is Txn.
 _START_OF_NON_TXN = re.compile(rb"[\x91-\x9f][\x00-\x04\x06-\x7f]")
 _TXN_CODE = code_of(Txn)
-_NESTED_TXN_ITEMS = 4  # a nested transaction counts as this many items towards the limit
+_NESTED_TXN_ITEMS = 4  # a nested transaction counts as this many items towards `txn_items_max`
 _TOO_DEEP = f"transactions nested more than {NESTING_MAX} deep"
 
 
@@ -235,7 +235,7 @@ def decode_client_request(
 ) -> Sequence[Operation]:
     """Does the same as `decode_request`, but also accepts one MemberOperation. Refuses a request
     whose transactions together have more than `txn_items_max` comparisons and operations."""
-    if len(data) > txn_items_max:  # a shorter request cannot contain too many items
+    if len(data) > txn_items_max:  # every item takes at least one byte
         _TxnItemCounter(data, txn_items_max).check()
     try:
         return decode_request(data)

@@ -77,7 +77,7 @@ class SnapshotSender:
             self._idle.pop(peer).close()
         for peer, address in addresses.items():
             endpoints = [PeerEndpoint(address, self._curve)]
-            with suppress(zmq.ZMQError):  # no descriptors are free; the next call tries again
+            with suppress(zmq.ZMQError):  # if file descriptors run out, the next call tries again
                 if peer not in self._idle:
                     header = encode_header(self._header._replace(to=peer))
                     self._idle[peer] = PeerConnection(self._context, header, endpoints, now)

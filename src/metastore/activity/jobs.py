@@ -55,7 +55,7 @@ class Run(Stored, frozen=True, kw_only=True):
 
     number: int  # 1 for the job's first run, 2 for its second run, and so on
     tick_ms: int
-    attempt: int  # the attempt number for this scheduled time, starting at 1
+    attempt: int  # 1 for the first attempt, 2 for the first retry, and so on
     host: str
     pid: int
     started_ms: int
@@ -91,7 +91,7 @@ class Record(Stored, frozen=True, kw_only=True):
     settled_tick_ms: int = 0  # the latest scheduled time whose run has succeeded or failed
     usual_ms: int = 0  # the duration of the last run that has succeeded
     is_paused: bool = False
-    is_requested: bool = False  # a run requested with `run_now` has not started yet
+    is_requested: bool = False  # True while a run requested with `run_now` is waiting to start
 
     @property
     def is_done(self) -> bool:

@@ -26,10 +26,10 @@ class Label(NamedTuple):
     because the value of an election belongs to the application."""
 
     role: str  # "lock", "election" and so on
-    capacity: int  # how many participants can be holders at a time
+    capacity: int  # how many holders are allowed at a time; for a queue consumer, its concurrency
     host: str
     pid: int
-    since_ms: int  # Unix time, according to the participant's clock
+    since_ms: int  # when the participant joined, as Unix time on its own clock
 
     def encode(self) -> bytes:
         capacity = "" if self.capacity == 1 else self.capacity

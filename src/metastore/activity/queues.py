@@ -83,7 +83,9 @@ class AttemptRecord(Stored, frozen=True, kw_only=True):
     no_result: bool = False  # True if the last attempt was interrupted
     rejections: int = 0  # how many times consumers have rejected the message
     failures: tuple[FailedAttempt, ...] = ()  # the most recent failures, oldest first
-    postponements: int = 0  # how often RetryAfter was raised; not counted as attempts or failures
+    # How many times a worker has postponed the message by raising RetryAfter. A postponement counts
+    # as neither an attempt nor a failure.
+    postponements: int = 0
     postponed_reason: str = ""  # why the message was last postponed; cleared by the next failure
 
     @property
@@ -150,7 +152,7 @@ def _short(reason: str) -> str:
 class ConsumerRecord(Stored, frozen=True, kw_only=True):
     """The value of the key of a consumer."""
 
-    function: str  # the function's module and qualified name
+    function: str  # the module and qualified name of the function that handles the messages
     late_after_s: int  # a consumer that holds a message for longer than this is probably stuck
     limit: int | None = None  # the queue's concurrency limit, as configured in this consumer
 

@@ -108,7 +108,7 @@ def _new_file(directory: int, name: str) -> tuple[str, BinaryIO]:
             file_locks.lock(file.fileno())
         if os.fstat(file.fileno()).st_nlink:
             return temporary, file
-        file.close()  # another process removed the file before the lock was set
+        file.close()  # retry, because another process removed the file before it was locked
 
 
 def _remove_left_over(directory: int, name: str) -> None:

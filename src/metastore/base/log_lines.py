@@ -45,7 +45,7 @@ class LossyWriter:
             data = b"\n" + data
         if len(data) > LINE_BYTES_MAX:
             data = data[: LINE_BYTES_MAX - 4] + b"...\n"
-        with suppress(OSError):  # the stream is closed or its disk is full; nothing can be reported
+        with suppress(OSError):  # if the stream is closed or the disk is full, the line is lost
             while data and self._is_writable():
                 data = data[os.write(self._descriptor, data[: select.PIPE_BUF]) :]
                 self._is_line_cut = bool(data)

@@ -41,7 +41,7 @@ class _File:
         return False
 
     def __del__(self) -> None:
-        with suppress(Exception):  # at interpreter exit, the modules can be gone
+        with suppress(Exception):  # at interpreter exit, modules such as `os` may be torn down
             if self.is_open():
                 os.close(self.descriptor)
 

@@ -42,7 +42,7 @@ from metastore.transport.encryption.tokens import Token, Url, format_url, is_url
 from metastore.transport.errors import SecretFileInvalid
 from metastore.transport.protocol.detailed_status import DetailedStatus
 
-NOTICE_AFTER_S = 5.0  # tell the user after waiting this long for a folder's node
+NOTICE_AFTER_S = 5.0  # print a notice after waiting this long for the --dir folder's node
 DIAGNOSIS_S = 3.0  # `status` and `doctor` report a node that makes no progress for this long
 CLUSTER_FILE = "cluster.json"
 

@@ -38,7 +38,7 @@ from metastore.client.errors import LeaseLost, TimedOut
 from metastore.client.recipes.acquisition import Acquisition
 from metastore.client.recipes.contender import TTL_S
 
-STOP_S_MAX = 5.0  # seconds between SIGTERM and SIGKILL for a command that has lost its lock
+STOP_S_MAX = 5.0  # maximum delay between SIGTERM and SIGKILL when the command is stopped
 STOPS_PER_TTL = 4  # limits the delay between SIGTERM and SIGKILL to a quarter of the lease's TTL
 COMMAND_NOT_FOUND = 127  # the exit code that shells use
 SIGNAL_EXIT = 128  # as in shells, a command killed by signal N exits with 128 + N

@@ -57,10 +57,10 @@ class GlobalOptions:
 
     endpoints: tuple[str, ...]
     cluster: str | None
-    folder: Path | None  # an absolute path
+    folder: Path | None  # the value of --dir, as an absolute path
     secret_file: str | None
     timeout_s: float
-    reached: ReachedFolder | None = None  # the folder's node; set by `reach_folder`
+    reached: ReachedFolder | None = None  # how to connect to `folder`; cached by `reach_folder`
 
 
 def global_options(ctx: click.Context) -> GlobalOptions:

@@ -70,7 +70,8 @@ class Subject:
     def _neighbour(self, operand: object, step: int) -> object:
         """Returns the next lower or higher number, because the protocol has no operator for `>=`
         and `<=`."""
-        if self._target is CompareTarget.VALUE:  # `step` cannot be added to a bytes value
+        # Values are bytes, so `>= x` cannot be rewritten as `> x - 1`.
+        if self._target is CompareTarget.VALUE:
             raise InvalidRequest("a value can only be compared with ==, !=, > or <")
         number: object = getattr(operand, "id", operand)  # a Lease is compared by its ID
         return number + step if isinstance(number, int) else operand

@@ -116,7 +116,7 @@ class Future(ProcessBound, Generic[Value]):
 
     def exception(self) -> MetastoreError | None:
         """Waits for the request to complete, then returns its error, or None if it succeeded."""
-        self.is_done()  # in a forked process, raise here instead of returning the error
+        self.is_done()  # raises ClientMisused after a fork, which the `try` below would catch
         try:
             self.result()
         except MetastoreError as error:

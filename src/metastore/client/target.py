@@ -21,7 +21,7 @@ URL_VARIABLE = "METASTORE_URL"
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    endpoints: Sequence[str]  # the client sockets of the nodes; at least one
+    endpoints: Sequence[str]  # the node addresses that clients connect to; never empty
     security: ClientSecurity | None  # None if the connections are unencrypted
 
 

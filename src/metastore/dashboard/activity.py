@@ -30,10 +30,10 @@ INNER_ROWS_MAX = 20  # maximum length of a list within a row, such as a lock's w
 # The maximum number of reads for one page of messages. Finding ready messages can require skipping
 # many taken ones.
 PAGE_READS_MAX = 50
-SEARCHED_KEYS_MAX = 50_000  # maximum number of keys scanned to find a prefix's leases
+SEARCHED_KEYS_MAX = 50_000  # maximum number of keys scanned to find the leases used under a prefix
 SHOWN_BYTES_MAX = 2000  # names and values are truncated to this size
 TRACEBACK_CHARACTERS_MAX = 20_000
-SEARCH_KEPT_FACTOR = 50  # a search result is cached this many times as long as the search took
+SEARCH_KEPT_FACTOR = 50  # a search result is cached for the search's duration times this factor
 SEARCH_KEPT_S_MAX = 60.0
 SEARCHES_KEPT_MAX = 100
 
@@ -179,7 +179,8 @@ def _plain(value: Any, name: str = "") -> Any:
         rows = value[: INNER_ROWS_MAX if name else ROWS_MAX]
         return {"count": len(value), "rows": list(map(_plain, rows))}
     if isinstance(value, str) and name in ("namespace", "name"):
-        value = encode_name(value)  # the page sends names back, so they must round-trip
+        # Send names losslessly as Base64, because the browser uses them in later requests.
+        value = encode_name(value)
     if isinstance(value, bytes):
         return text_of(value[:SHOWN_BYTES_MAX])
     if isinstance(value, str):

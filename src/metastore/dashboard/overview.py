@@ -37,7 +37,7 @@ class Overview:
         reports that only for a gateway that it started itself."""
         self._is_open = is_open
         self._link = link
-        self._addresses: dict[int, str] = {}  # status addresses by node id
+        self._addresses: dict[int, str] = {}  # the address of each node's status socket, by node id
         self._task: asyncio.Task[dict[str, Any]] | None = None
         self._read_at = 0.0
 

@@ -53,7 +53,8 @@ START_LOCK_S_MAX = 2.0  # the maximum time to wait for another process to finish
 POLL_INTERVAL_S = 0.005  # how often a waiting process retries the start lock
 # After this many connection attempts, a process stops relying on others to start the node.
 SHARED_ATTEMPTS_MAX = 3
-FORK_S_MAX = 0.1  # how long a new connection waits for a forked process to attach to the node
+# After a fork, how long opening a connection waits for this process to reattach to the node.
+FORK_S_MAX = 0.1
 RESTART_S_MIN = 1.0  # the minimum interval between restarts of a node that keeps failing
 RESTART_S_MAX = 30.0  # the delay before retrying a failed start; a client call ends the wait early
 LAUNCHER = "metastore.embedded.launcher"
@@ -132,7 +133,7 @@ class Attachment(ForkAware):
         self._reset_in = os.getpid()
 
     def _restart(self) -> None:
-        if self._reset_in != os.getpid():  # reset only once, even if an interrupted call is retried
+        if self._reset_in != os.getpid():  # reset once per fork, even if `_restart` is retried
             abandon(self._link)
             self._reset({}, self.machine.start.known)
         self._keep_attached()
@@ -348,7 +349,7 @@ def _start_lock(folder: Path) -> Iterator[bool]:
                 has_waited = True
                 time.sleep(POLL_INTERVAL_S)
             stack.callback(file_locks.unlock, descriptor)
-        except OSError as error:  # the folder is new, or its file system has no locks
+        except OSError as error:  # the log does not exist yet, or the file system has no locks
             if error.errno is None:  # an error without errno was raised by a signal handler
                 raise
         yield has_waited and time.monotonic() < deadline

@@ -246,7 +246,7 @@ class Control:
                 link.close()
                 return
             user = FolderUser(link, links.Reader(link), peer_process_id(link), watch_peer_end(link))
-        except OSError:  # the process has sent nothing, or has already exited
+        except OSError:  # the client has sent nothing, or has already exited
             link.close()
             return
         self._users.add(user)

@@ -26,7 +26,9 @@ SOCKET, STATUS = FOLDER_SOCKET, FOLDER_STATUS
 # Users lock ranges of this empty file. Their processes must open it only with base/record_locks.py.
 ALIVE = FOLDER_ALIVE
 DATA = "node"  # the data directory
-REFUSAL = "node/refused.json"  # inside the data directory, so deleting the data clears the refusal
+# Records that the cluster has refused this node. The file is in the data directory, so that
+# deleting the data also clears the refusal.
+REFUSAL = "node/refused.json"
 SECRET = "secret"  # the default secret file; created only if the node has a network address
 LAST_START = "last-start.json"
 LOG, OLD_LOG = "node.log", "node.log.1"

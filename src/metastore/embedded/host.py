@@ -225,7 +225,9 @@ def _merged(last: files.LastStart, start: Start) -> dict[str, str]:
     has_lost_list = _only(_OF_CLUSTER, start.known) and remembered.keys().isdisjoint(_OF_CLUSTER)
     if is_forgotten or has_lost_list or not Path(files.LAST_START).exists():
         remembered = remembered | start.known
-    elif remembered.keys() <= {*_OF_DATA, "engine"}:  # a restored folder has no other settings
+    elif remembered.keys() <= {*_OF_DATA, "engine"}:
+        # A folder restored from a backup remembers only its IDs and engine, so take the other
+        # settings from the client.
         remembered = remembered | {n: v for n, v in start.known.items() if n not in _OF_DATA}
     if engine == "rocksdb":  # the remembered engine may predate a conversion to RocksDB
         remembered = remembered | {"engine": engine}
@@ -287,7 +289,8 @@ def _load(given: dict[str, str], config: dict[str, Any] | None) -> Settings:
     has_address = not named.isdisjoint(_ADDRESSING)
     defaults = {"secret_file": files.SECRET}
     if not has_address:
-        defaults["listen"] = "127.0.0.1:0"  # the etcd gateway reaches the node through ZeroMQ
+        # The etcd gateway, if enabled, needs a TCP address to connect to the node.
+        defaults["listen"] = "127.0.0.1:0"
     settings = combine([("default", defaults), *sources, ("folder", {"data_dir": files.DATA})])
     if not has_address and not settings.etcd:
         settings = without_network(settings)

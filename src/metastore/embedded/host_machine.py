@@ -22,7 +22,7 @@ LINGER_S = 5.0
 class State(Enum):
     LOCKING = auto()  # waits for the folder's lock, and then listens
     REQUESTING = auto()  # checks its settings, and asks the running node for the lock and socket
-    SUCCEEDING = auto()  # has the lock and the socket, and waits for the old node to exit
+    SUCCEEDING = auto()  # has taken over the lock and socket; waits for the old node to exit
     STARTING = auto()  # reads the snapshot and the log, while clients wait on the socket
     REPLAYING = auto()  # applies the log entries, while clients still wait
     SERVING = auto()

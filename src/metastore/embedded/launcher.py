@@ -141,7 +141,7 @@ class NodeProcess:
 
                 host = Host(self._folder, self._machine, self._lock, self._listener, progress)
                 failure, self._users = host.run()
-        except Exception as error:  # for example an incomplete installation
+        except Exception as error:  # for example, an ImportError from an incomplete installation
             traceback.print_exc()
             failure = Failed(repr(error))
         if (failure := self._machine.on_end(failure)) is not None:

@@ -71,7 +71,7 @@ class Launch(Message, frozen=True):
 
     start: Start
     replaces: Outdated | None  # the reply from the node to be replaced; None for a normal start
-    wait_s: float  # how long to wait for the lock, or for the running node's reply
+    wait_s: float  # how long to wait for the folder's lock, or for the running node's reply
     owner: int  # the user ID of the folder's owner, as the launching process saw it
     import_path: list[str]
 
@@ -100,7 +100,7 @@ class Stop(Message, frozen=True):
 class Stopping(Message, frozen=True):
     """From the node: the reply to Stop. All users also get it when a stop begins."""
 
-    users: list[int]  # the IDs of the processes that use the folder
+    users: list[int]  # PIDs of the processes that use the folder; empty except in a reply to Stop
 
 
 class Failed(Message, frozen=True):

@@ -136,7 +136,8 @@ def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, 
     if secret_file := settings.get("secret_file"):
         _warn_of_another_secret(path, secret_file)
         if Path(secret_file).resolve() == path.resolve() / files.SECRET:
-            settings["secret_file"] = files.SECRET  # a relative path survives renaming the folder
+            # A relative path stays valid if the folder is renamed.
+            settings["secret_file"] = files.SECRET
     environment = FolderEnvironment(Attachment(path, settings))
     return environment.target, environment
 

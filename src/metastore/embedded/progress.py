@@ -53,7 +53,7 @@ class Reporter:
         self.killed_count = count_starts(Path())
         self.is_waiting = False
         self._is_closed = threading.Event()
-        with suppress(OSError), ExitStack() as undo:  # the node must also start on a full disk
+        with suppress(OSError), ExitStack() as undo:  # a full disk must not prevent startup
             # Remove any old file first, because it could be a link to a file outside the folder.
             Path(LOADING).unlink(missing_ok=True)
             descriptor = os.open(LOADING, os.O_WRONLY | os.O_CREAT | os.O_EXCL, FILE_MODE)

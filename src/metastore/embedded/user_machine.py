@@ -25,15 +25,15 @@ _ERRORS = {error.__name__: error for error in (SettingsInvalid, BindFailed, Node
 
 
 class State(Enum):
-    CONNECTING = auto()  # connects to the socket
+    CONNECTING = auto()  # connects to the node's Unix socket in the folder
     STARTING = auto()  # launches a node process, and waits until a node listens on the socket
     ASKING = auto()  # sends Attach, and waits for the reply
     LOADING = auto()  # keeps waiting for the reply, while the node loads its data
-    REPLACING = auto()  # starts a successor, and waits until the node has handed over
-    GIVING_UP = auto()  # looks in the log for the reason why no node has replied
-    ATTACHED = auto()  # reports its leases, and waits until the node fails or exits
-    FAILED = auto()  # waits until a call needs the node
-    REFUSED = auto()  # marks its leases as lost, and waits until the refusal file is deleted
+    REPLACING = auto()  # launches a new node, and waits until it takes over from the running node
+    GIVING_UP = auto()  # reads the node's log to explain why all connection attempts failed
+    ATTACHED = auto()  # sends its lease IDs to the node, and waits until the node fails or exits
+    FAILED = auto()  # waits to retry until a client call needs the node or the retry delay ends
+    REFUSED = auto()  # marks its leases as lost, and waits until files.REFUSAL is deleted
     DETACHED = auto()  # waits until the minimum interval between node restarts has passed
 
 
@@ -97,14 +97,17 @@ class UserMachine:
     # Compares the node's release with this process's; see `judge_release`.
     judge: Callable[[str, dict[str, Any]], Finding | None]
     has_host: Callable[[str], bool]  # returns whether a host name refers to this machine
-    count_starts: Callable[[], int]  # returns how many node starts have not finished loading
+    # Returns the number of consecutive attempts to start the node, including the current attempt,
+    # in which the node has not finished loading its data.
+    count_starts: Callable[[], int]
     start: Start  # the start request that Attach and Launch messages carry
     state: State = State.CONNECTING
     replaces: Outdated | None = None  # the old node's reply; set only in the state REPLACING
     attempts: int = 1  # connection attempts so far; reset on leaving the DETACHED state
     error: MetastoreError | None = None  # why the previous node exited or did not start
     warning: str = ""  # a message that Attachment logs once
-    is_refused: bool = False  # True from a refusal until a node accepts this process again
+    # True after the cluster refuses the node, until this process attaches to a node again.
+    is_refused: bool = False
     _attached_at: float | None = None
     _progress_at: float | None = None
 

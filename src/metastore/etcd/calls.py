@@ -124,7 +124,7 @@ class UserIdentity(NamedTuple):
     user: str
     auth_revision: int
     token_key: str = ""
-    flags: int = 0  # passed to the node in the request's UserHeader
+    flags: int = 0  # UserFlag bits, passed to the node in the request's UserHeader
 
     @property
     def header(self) -> Operation:

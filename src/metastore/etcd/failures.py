@@ -21,7 +21,7 @@ OTHER_CLUSTER = (
     "metastore: this gateway's node now belongs to a different cluster; restart the gateway"
 )
 TOO_MANY_WATCHES = "metastore: too many watches"
-_SOURCES = ("etcdserver", "metastore")  # the prefixes that error messages start with
+_SOURCES = ("etcdserver", "metastore")  # error message prefixes that are not node addresses
 
 
 class WatchCompacted(ApiError):

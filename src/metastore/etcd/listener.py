@@ -259,7 +259,7 @@ class Listener:
         self._listen = listen
         self._tls = None if tls is None else Tls(tls)
         self._servers: list[asyncio.Server] = []
-        self._socket_paths: list[str] = []  # removed when the listener stops
+        self._socket_paths: list[str] = []  # Unix socket files to delete when the listener stops
         self._connections: set[AcceptedConnection] = set()
         # The open connections of each client host, oldest first. The inner dict is an ordered set.
         self._by_host: dict[str, dict[AcceptedConnection, None]] = {}

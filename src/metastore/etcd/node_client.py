@@ -51,7 +51,8 @@ REQUEST_TIMEOUT_S = 7.0  # as in etcd: 5 s plus twice the election timeout
 # The timeout for requests that can delete many keys. If the cluster has no leader, the normal
 # request timeout applies instead.
 DELETE_TIMEOUT_S = 600.0
-STALE_ATTEMPTS_MAX = 8  # maximum attempts for a call that is rejected for stale auth data
+# Maximum attempts at a call rejected for an old auth revision or an unknown token.
+STALE_ATTEMPTS_MAX = 8
 # The seconds before the first log line about an unreachable node. Normally a node recovers faster.
 FIRST_REPORT_S = 5.0
 LISTED_S = 5.0  # how long to wait for this node's client URLs to appear in the member list
@@ -59,10 +60,10 @@ LISTED_POLL_S = 0.05
 CATCH_UP_S = 1.0  # how long `current_status` waits for the node to apply acknowledged writes
 CATCH_UP_POLL_S = 0.02
 RENEWALS_TOGETHER_MAX = 1000  # maximum number of keep-alives batched into one request
-SHARED_MAX = 100  # idle SharedRequests are evicted once the cache has this many entries
+SHARED_MAX = 100  # limit on cached SharedRequests objects; idle ones are evicted when it is reached
 POLL_INTERVAL_S = 1.0  # how often to check whether the local node is reachable again
 _log = logging.getLogger("metastore.etcd")
-_PROBE = range_(b"\0")  # a read of one key, which normally does not exist
+_PROBE = range_(b"\0")  # a cheap read, sent only to get a reply from the node
 _OUTDATED = (Reason.AUTH_OLD_REVISION, Reason.UNKNOWN_TOKEN)
 
 
@@ -86,7 +87,7 @@ class NodeClient:
         self.status_address = status_address
         self.term = 0  # the highest term in any reply
         self._revision = 0  # the highest revision in any reply
-        self._compact_revision = 0  # the revision of the last compaction through this gateway
+        self._compact_revision = 0  # the highest revision compacted through this gateway
         self._local_reads = LocalReads(self._send)
         # The cluster ID and timeline at the last reply.
         self._last_store: tuple[int, TimelineId | None] = (0, None)
@@ -445,7 +446,8 @@ class NodeClient:
             raise translated(call.error)
         # A node that is behind may reply with an older term. The stored term never decreases.
         if self._discovery.store != self._last_store:
-            if self._last_store[0]:  # the store was replaced, so revisions and terms may be lower
+            # If the cluster was replaced or restored, its revisions and terms may be lower.
+            if self._last_store[0]:
                 self._revision = self._compact_revision = self.term = self._local_reads.index = 0
             self._last_store = self._discovery.store
         if call.term > self.term:
@@ -480,7 +482,8 @@ class NodeClient:
         """Sends a read to the own node while it is not reachable. Calls can succeed without this
         node. But only its own reply shows that the node is back, perhaps with another id."""
         self._next_look_at = now + POLL_INTERVAL_S
-        with suppress(errors.MetastoreError):  # the call that caused this check reports the error
+        # `_send` gets the same error for the client's request, and raises it.
+        with suppress(errors.MetastoreError):
             self._bridge.send(PendingRequest((_PROBE,), ReadLevel.LOCAL, now + POLL_INTERVAL_S))
 
 

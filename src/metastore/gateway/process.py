@@ -83,7 +83,7 @@ async def _serve(settings: GatewaySettings, manager: ServiceManager) -> None:
         gc.freeze()
         _log.info("ready to serve client requests", extra={"listen": ", ".join(urls)})
         if settings.ready_fd >= 0:
-            with suppress(OSError):  # the node has exited
+            with suppress(OSError):  # the write fails if the node has already exited
                 os.write(settings.ready_fd, b"1")
         manager.notify(READY="1")
         interval_s = manager.watchdog_s / WATCHDOG_SHARE or None
@@ -95,7 +95,7 @@ async def _serve(settings: GatewaySettings, manager: ServiceManager) -> None:
 
 def _beat(descriptor: int) -> None:
     """Shows the node once per second that the event loop runs (node/etcd_gateway.py)."""
-    with suppress(OSError):  # the node is paused, or has exited
+    with suppress(OSError):  # the pipe can be full (node paused) or closed (node exited)
         os.write(descriptor, b".")
     asyncio.get_running_loop().call_later(1.0, _beat, descriptor)
 

@@ -81,7 +81,8 @@ async def start_gateway(settings: GatewaySettings, stack: AsyncExitStack) -> Seq
         await link.wait_until_listed(",".join(settings.etcd_advertise))
     with suppress(ApiError):  # fetch the term and the auth state before the first call
         await authenticator.refresh(ReadLevel.LOCAL)
-    with suppress(ApiError):  # learn the members now, so that dashboard requests can fail over
+    # Allow the other gateways' origins now, so that their dashboards can fail over to this one.
+    with suppress(ApiError):
         rules.learn((await link.status(LEADER_REPLY_S)).members)
     options = {"tls": _tls_of(settings), "connections_max": settings.connections_max}
     listener = await web.listen(stack, settings.etcd, grpc, **options)

@@ -75,7 +75,7 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         jobs = {job.id: job for job in self.get_all_jobs()}
         times: dict[str, datetime] = {}
         for job in jobs.values():
-            if job.id in continued or job.next_run_time is None:  # None: the job is paused
+            if job.id in continued or job.next_run_time is None:  # paused jobs have no next run
                 continue
             if (name := _name_of(job)) in runs.inherited:
                 self._continue_after(job, runs.times[name], now)

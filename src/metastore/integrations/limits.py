@@ -25,7 +25,7 @@ except ModuleNotFoundError as error:
     raise ImportError("this module requires the package limits: pip install limits") from error
 
 PREFIX = "_limits/"
-INDEX = PREFIX + "~"  # key prefix of the counter index; "~" sorts after all counter keys
+INDEX = PREFIX + "~"  # key prefix of the counters' expiry index, which sorts after all counters
 TIMEOUT_S = 0.8  # short, so that web requests do not hang while the cluster has no quorum
 RESET_KEYS_MAX = 1_000  # keys deleted per request; a large delete would block other requests
 OPTIONS = (URL_OPTION, "namespace", "key_prefix", "timeout_s", "counters_max", "wrap_exceptions")

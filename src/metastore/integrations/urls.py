@@ -72,7 +72,7 @@ def _open_in_thread(open_shared: Callable[[], SharedStore], timeout_s: float) ->
 
     try:
         threading.Thread(target=run, name="metastore-open", daemon=True).start()
-    except RuntimeError:  # at interpreter exit, no thread can start
+    except RuntimeError:  # no thread can start at interpreter exit, so open in this thread
         run()
     if not futures.wait([opened], timeout_s).done:
         raise Unavailable(

@@ -72,7 +72,8 @@ class Restored(NamedTuple):
     key_count: int
     largest_bytes: int  # the size of the largest current key-value pair
     has_tokens: bool
-    keys_without_lease: int = 0  # keys of an etcd snapshot whose lease is not in the snapshot
+    # The number of keys restored without a lease, because the etcd snapshot lacks their lease.
+    keys_without_lease: int = 0
 
 
 def new_identity(
@@ -241,7 +242,7 @@ def _restored_rows(
     for alarm in state.alarms.active:
         state.alarms.change(alarm, False)  # the new leader raises the alarm again if necessary
     for node_id, _ in state.alarms.quarantined:
-        state.alarms.unquarantine(node_id)  # none of these replicas is a member of the new cluster
+        state.alarms.unquarantine(node_id)  # the quarantine applied to the old cluster's replica
     yield from state.meta_rows()
 
 

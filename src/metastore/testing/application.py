@@ -27,7 +27,8 @@ class Application:
         self.frozen_s: float | None = None  # the jobs' fake time, while a test controls the clock
         # Client -> the module whose import created it, if any.
         self._clients: dict[AnyClient, ModuleType | None] = {}
-        self._older: set[AnyClient | Dispatcher] = set()  # objects created before the current test
+        # The clients and dispatchers that existed before the current test began.
+        self._older: set[AnyClient | Dispatcher] = set()
         self._held: list[Dispatcher] = []
 
     def adopt(self, client: AnyClient, cluster: LocalCluster, module: ModuleType | None) -> None:

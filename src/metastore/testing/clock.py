@@ -21,7 +21,9 @@ from metastore.client.queues.advancing import advance_messages, delayed_messages
 from metastore.client.queues.retries import Failure
 from metastore.testing.redirection import Redirection
 
-TICKS_MAX = 100  # maximum number of a job's ticks at which one advance() call stops the clock
+# If one advance() call spans many scheduled times (ticks) of a job, the clock stops only at the
+# last TICKS_MAX of them.
+TICKS_MAX = 100
 SILENCE_S_MAX = 60.0  # advance() times out if no run finishes for this long
 # After so many exceptions, the first one is raised even if work is left, as with RetryAfter(0).
 FAILURES_MAX = 100

@@ -95,7 +95,7 @@ class Guardian:
             try:
                 _write(self._process, [line])
                 return
-            except OSError:  # the guardian was killed
+            except OSError:  # the guardian was killed, so start a new one
                 self._process.wait()
         self._process = subprocess.Popen(
             _COMMAND,

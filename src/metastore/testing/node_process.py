@@ -26,8 +26,8 @@ class NodeProcess:
 
     def __init__(self, log: Path) -> None:
         self.log_path = log
-        self._child: LoggedProcess | None = None  # reset to None by `wait`
-        self._last: LoggedProcess | None = None  # the most recently started process
+        self._child: LoggedProcess | None = None  # the current process; None once `wait` reaps it
+        self._last: LoggedProcess | None = None  # like `_child`, but kept after `wait`
 
     def start(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
         """Starts the process without waiting for it. Raises RuntimeError if it is already running.

@@ -44,7 +44,8 @@ class Redirection:
         self._application: Application | None = None
         self._clusters: SharedClusters | None = None
         self._main: LocalCluster | None = None
-        self._probe: Client | None = None  # a client of the main cluster; closed by each reset
+        # The client that checks whether `_main` has keys. Resetting the cluster closes this client.
+        self._probe: Client | None = None
         self._chosen: LocalCluster | None = None  # the cluster that the current test requested
         self._may_have_faults = False  # whether a test could have injected faults into `_main`
         self._has_set_variables = False
@@ -89,7 +90,9 @@ class Redirection:
                 cluster = self._take(options)
             stack.enter_context(self._activated())
             stack.callback(setattr, self, "_chosen", None)
-            stack.callback(self.application.end_test)  # runs before the cluster stops
+            # Callbacks run in reverse order, so the test's jobs and clients stop while the cluster
+            # is still running.
+            stack.callback(self.application.end_test)
             self._chosen = cluster
             self.url()  # exports the cluster's address to child processes
             yield cluster

@@ -23,7 +23,8 @@ class Shape:
 
     def __post_init__(self) -> None:
         names = ("nodes", "engine", "partitions", "etcd", "settings")
-        known = ", ".join((*names, "own"))  # the option `own` is consumed by the pytest plugin
+        # The error also lists `own`, a valid option that the pytest plugin removes beforehand.
+        known = ", ".join((*names, "own"))
         for name in self.options:
             if name not in names:
                 raise ValueError(f"unknown option {name!r}; expected one of {known}")

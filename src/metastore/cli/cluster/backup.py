@@ -69,7 +69,7 @@ def backup(ctx: click.Context, file: Path, is_local: bool, wait_s: float, output
         # Without a majority this request fails at once. Otherwise the command would first wait for
         # every node.
         with open_client(ctx) as client:
-            client.batch([ops.alarms()])  # listing alarms works without any permissions
+            client.batch([ops.alarms()])  # the probe lists alarms, which needs no permissions
     with output_file(file) as target:
         try:
             facts = _fetch_from_any_node(ctx, target, wait_s, is_current=not is_local)

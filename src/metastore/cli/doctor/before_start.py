@@ -103,7 +103,7 @@ def check_start(flags: Mapping[str, Any], environment: Mapping[str, str]) -> Ite
     yield from _check_keys(settings)
     yield from _check_certificate(settings.etcd_cert_file, settings.etcd_key_file)
     yield from _check_certificate(settings.metrics_cert_file, settings.metrics_key_file)
-    if not _is_running(settings.data_dir):  # otherwise, the node itself uses the ports
+    if not _is_running(settings.data_dir):  # a running node has already bound the ports
         yield from check_ports(settings)
     yield from check_reachable(settings)
     yield from _check_descriptors(settings)

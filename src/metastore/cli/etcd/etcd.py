@@ -127,7 +127,7 @@ def _ask_the_cluster(layout: MemberLayout, secret_file: str | None) -> MemberIds
     endpoints = [str(peer.addresses) for peer in layout.others]
     try:
         with Client(endpoints, timeout_s=ASK_S, secret_file=secret_file) as client:
-            client.admin.known_nodes()  # waits for a member that is still starting
+            client.admin.known_nodes()  # blocks until a member replies, in case all are starting
             # Without a secret, only the status sockets show the members that were added.
             replies = client.admin.status(timeout_s=STATUS_S).values()
     except Unavailable as error:

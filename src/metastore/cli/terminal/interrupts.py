@@ -50,7 +50,8 @@ def while_read() -> Iterator[None]:
         has_gone = events.get(STANDARD_OUTPUT, 0) & (select.POLLERR | select.POLLHUP)
         if has_gone and end_reader not in events:
             is_unread.set()
-            signal.pthread_kill(main_thread, signal.SIGINT)  # interrupts a blocking call
+            # Send a real signal, so that the main thread is interrupted even in a blocking call.
+            signal.pthread_kill(main_thread, signal.SIGINT)
 
     thread = threading.Thread(target=look, name="output", daemon=True)
     thread.start()

@@ -93,7 +93,7 @@ def _json_text(value: object) -> str:
 
 
 PIPE_WIDTH = 160
-UNCUT_WIDTH = 1500  # wide enough that addresses are never truncated; the terminal wraps lines
+UNCUT_WIDTH = 1500  # a table width so large that addresses are never truncated
 
 prefix_option = click.option(
     "--prefix", "is_prefix", is_flag=True, help="Select all keys that start with KEY."

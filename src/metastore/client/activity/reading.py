@@ -78,7 +78,8 @@ async def read_activity(
 async def readable_namespaces(reader: RequestReader, prefix: bytes) -> Namespaces:
     try:
         return await find_namespaces(reader, prefix)
-    except PermissionDenied:  # the caller may still have the right to read the jobs and the queues
+    except PermissionDenied:
+        # The caller may still be allowed to read this prefix's jobs and queues.
         return Namespaces(frozenset({prefix}), is_partial=True)
 
 

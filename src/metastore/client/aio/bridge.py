@@ -41,7 +41,8 @@ class WriteWindow:
 
     def __init__(self) -> None:
         self._free_count = UNANSWERED_MAX
-        self._waiting: deque[asyncio.Future[None]] = deque()  # includes cancelled waiters
+        # The writes that wait for a slot. A cancelled future stays here until `_pass_on` skips it.
+        self._waiting: deque[asyncio.Future[None]] = deque()
         self._served_count = 0  # the number of writes that have completed without an error
 
     async def acquire(self, call: PendingRequest) -> None:

@@ -70,7 +70,7 @@ class DriverThread:
         self._wake_ups: SimpleQueue[None] = SimpleQueue()
         # Used only by the thread.
         self._is_stopping = False
-        self._calls_count = 0  # calls that the driver has not finished yet
+        self._calls_count = 0  # submitted calls whose completion callback is not posted yet
         self._streams: set[WatchState] = set()
         self._waits: dict[Wait, None] = {}
         # Watches with updates that have not been passed to the event loop yet.

@@ -46,7 +46,9 @@ from metastore.transport.sockets import HANDSHAKE_FAILURES, use_private_id
 WINDOW_PIECES = 4  # maximum number of backup chunks requested but not yet received
 HELLO_INTERVAL_S = 1.0  # interval between liveness checks (HELLO) while the node creates a backup
 RETRY_S = 0.2  # delay before retrying a node that is lagging or busy
-QUESTION = schema.encode_request([ListAlarms()])  # a read that needs no permissions
+# Sent as a linearizable read to confirm that the node is up to date. Any read would do, but listing
+# the alarms needs no permissions.
+QUESTION = schema.encode_request([ListAlarms()])
 
 
 class BackupFacts(NamedTuple):

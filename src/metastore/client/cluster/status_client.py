@@ -163,7 +163,8 @@ class _Question:
         curves = [] if security is None or address.startswith(IPC) else security.curves()
         self._curve, self._other_curves = next(iter(curves), None), curves[1:]
         self._dialing: Dialing | None = None
-        self._has_tried_next = False  # whether a second IP address of the host name was tried
+        # Whether the request has been retried with the host name's next IP address.
+        self._has_tried_next = False
 
     def is_resolving(self) -> bool:
         """Returns whether the host name is still being resolved. Sends the request as soon as the

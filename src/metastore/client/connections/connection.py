@@ -136,14 +136,16 @@ class PendingRequest:
         # The last connection for which the request was too large, or None. The client asks that
         # node for its current limit and leader before it fails the request.
         self.doubted: object | None = None
-        self.met_quarantine = False  # a quarantined replica has refused the request
+        self.met_quarantine = False  # whether a quarantined replica has refused the request
         self.is_forwarded = False
         self.is_lost = False
         self.is_done = False
-        self.on_done: Callable[[], None] | None = None  # must not block or raise
+        # Called when the request succeeds or fails. Must not block or raise.
+        self.on_done: Callable[[], None] | None = None
         self.results: Sequence[Result] = ()
         self.term = 0  # the term of the node that replied
-        self.index = 0  # a node that has applied the log up to this index has the data in the reply
+        # The reply reflects no changes beyond this index of the Raft log.
+        self.index = 0
         self.error: MetastoreError | None = None
         # Why the request has not been served so far.
         self.reason = "the timeout expired before the request could be sent"
@@ -249,7 +251,7 @@ class Connection:
         self.late: dict[int, PendingRequest] = {}
         self.streams: dict[int, WatchState] = {}  # request ID of the WATCH frame -> watch
         self.hello_ids: set[int] = set()  # request IDs of HELLO frames without a reply
-        self.hello_cluster_id = 0  # the cluster ID in the last HELLO
+        self.hello_cluster_id = 0  # the cluster ID that `send_hello` last sent to the node
         # The HELLO that waits for a new leader: its request ID (0: none), `other_than` and time.
         self.question_id = 0
         self.other_than = 0
@@ -265,7 +267,8 @@ class Connection:
         self.heard_at = self.made_at
         # When the client first sent a request after it last heard from the node (`heard_at`).
         self._unanswered_since = 0.0
-        self._hello_at = 0.0  # when the first HELLO since `heard_at` was queued
+        # When the client first queued a HELLO after it last heard from the node.
+        self._hello_at = 0.0
         self._outbox: deque[tuple[int, bytes]] = deque()
         self._now = now
 

@@ -57,8 +57,12 @@ class Discovery:
         self.given = tuple(dict.fromkeys(endpoints))
         self.is_pinned = is_pinned
         self.cluster_id = 0  # 0 until a node has reported the ID
-        self.timeline: TimelineId | None = None  # None until a node has reported the timeline
-        self.on_new_timeline: Callable[[], None] = lambda: None  # must not block
+        # Identifies the store's history, and changes when the store is restored or recovered. None
+        # until a node has reported it.
+        self.timeline: TimelineId | None = None
+        # Called when the client finds that the store was restored, recovered or replaced. Must not
+        # block, because the driver's lock is held.
+        self.on_new_timeline: Callable[[], None] = lambda: None
         self.leader_id = 0  # 0 if the leader is unknown
         self.known_revision = 0  # the highest revision in any reply so far
         self.members: dict[int, MemberAddresses] = {}

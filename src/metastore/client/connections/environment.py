@@ -11,7 +11,7 @@ from typing import Any, Protocol
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.transport.encryption.curve_keys import CurveClient
 
-Sleep = Callable[[float], Awaitable[object]]  # waits for a number of seconds
+Sleep = Callable[[float], Awaitable[object]]  # an async function like `asyncio.sleep`
 
 
 class CannotConnect(Exception):
@@ -22,7 +22,7 @@ class Channel(Protocol):
     """One connection to one endpoint. Messages arrive complete and in order. A broken channel stays
     broken."""
 
-    is_reached: bool  # a connection was established, perhaps with a process that is not a node
+    is_reached: bool  # whether a connection was established, even if the peer is not a node
     refusal: str  # why the node refused the handshake; empty if it did not
 
     @property

@@ -23,7 +23,7 @@ class LocalChannel:
 
     def __init__(self, path: Path) -> None:
         self._process_id = os.getpid()
-        self._is_drained = False  # set when a read returns frames, to skip the next read
+        self._is_drained = False  # whether to skip the next read, which would likely find nothing
         # True during each use of the stream. If Ctrl-C interrupts one, it is unknown which bytes
         # were transferred, and to continue could send a frame with the wrong contents.
         self._is_torn = False

@@ -15,9 +15,10 @@ from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode
 
-QUESTION_S_MIN = 0.05  # minimum interval between identical leader queries to one node
+# The minimum interval before `ask_for_leader` repeats a query that the node has answered.
+QUESTION_S_MIN = 0.05
 REFRESH_S = 1.0  # seconds between two updates of the member list while there are no errors
-QUESTION_S_MAX = 3.0  # an unanswered leader query is repeated after this long
+QUESTION_S_MAX = 3.0  # `ask_for_leader` repeats an unanswered query after this long
 NEXT_ENDPOINT_S = 0.1  # seconds for an endpoint to answer before the client tries the next one
 FORWARD_AFTER_S = 0.3  # if connecting to the leader takes longer, send requests via another node
 DIRECT_AGAIN_S = 5.0  # how often to try reconnecting to the leader while requests are forwarded
@@ -44,12 +45,14 @@ class ConnectionPool:
         self.on_cluster_replaced: Callable[[Connection], None] = lambda connection: None
         self._environment = environment
         self._security = security
-        self._with_old_key: set[str] = set()  # endpoints whose next connection uses the old secret
+        # Endpoints where the handshake failed during a secret rotation. The next connection to each
+        # tries the old secret.
+        self._with_old_key: set[str] = set()
         self._request_ids = itertools.count(1)
         self._hello_at: dict[str, float] = {}
         # The connection to the node that forwards requests to the leader.
         self._forwarder: Connection | None = None
-        self._avoided = ""  # the endpoint of the last node that could not forward
+        self._avoided = ""  # the endpoint that most recently failed to forward a request
         # The endpoint of a leader that could not be reached, and when to try it again.
         self._unreached_leader = ""
         self._next_dial_at = 0.0

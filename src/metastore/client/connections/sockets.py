@@ -36,7 +36,9 @@ from metastore.transport.sockets import (
 )
 
 ENDINGS = zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED | HANDSHAKE_FAILURES
-UNREACHED_S = 1.0  # if connecting takes this long, the next attempt uses another IP address
+# If a connection attempt is abandoned after more than this many seconds, the next attempt uses
+# another IP address of the host.
+UNREACHED_S = 1.0
 NO_SOCKET = "this process has run out of ZeroMQ sockets ({}); close clients, or share one"
 LOOKUP_POLL_S = 0.002  # polling interval while a host name is being resolved
 # The first socket of a process also needs file descriptors for the context and its threads.

@@ -19,7 +19,7 @@ LOG = SafeLogger("metastore.client.watches")
 
 # Seconds without a frame for a watch; a node sends a progress notification every 5 s.
 SILENCE_S_MAX = 12.0
-RETRY_S = 0.2  # retry delay after every node has dropped a watch
+RETRY_S = 0.2  # retry delay after every node has refused or canceled a watch
 MOVE_S_MAX = 2.0  # log a warning if a watch has been disconnected for this long
 # Seconds that a call waits for an earlier watch. In this time, the client replaces a stopped node.
 DELAY_S_MAX = 2.0
@@ -31,7 +31,7 @@ class WatchManager:
     def __init__(self, nodes: ConnectionPool) -> None:
         self._nodes = nodes
         self.streams: dict[WatchState, None] = {}
-        self.unsettled: dict[WatchState, None] = {}  # watches that no node serves
+        self.unsettled: dict[WatchState, None] = {}  # watches waiting to be sent to a node
         # Watches with a number that no node has accepted yet, in the order of their numbers.
         self._beginning: dict[WatchState, None] = {}
         # Watches that have lost their node and have no other one yet, and since when; oldest first.

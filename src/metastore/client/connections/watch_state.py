@@ -52,21 +52,23 @@ class WatchState:
         self.number = 0
         # When a call first had to wait for this watch to be accepted; 0 if no call has waited.
         self.delays_since = 0.0
-        self.known_revision = 0  # the client's highest known revision when the watch started
+        # The highest revision that the client had seen when it created the watch. A watch without a
+        # start revision starts after this revision, even on a lagging node.
+        self.known_revision = 0
         self.is_created = False  # a node has accepted the watch at least once
         self.is_answered = False  # the current node has accepted the watch
         self.is_outdated = False  # the watch's revisions belong to a cluster that was replaced
-        self.ends_on_reconnect = False  # the watch raises Reconnected instead of resuming
+        self.ends_on_reconnect = False  # whether to raise Reconnected instead of resuming
         self.is_closed = False
         # Raised once the batches that have already arrived are consumed.
         self.error: MetastoreError | None = None
         self.endpoint = ""
-        self.request_id = 0  # identifies the watch on its current connection; 0 if it has none
+        self.request_id = 0  # identifies the watch on its connection while `endpoint` is set
         # The endpoints that failed to serve the watch, the latest one last. Several nodes can be
         # cut off together, so the watch must get to every node in turn.
         self.avoided: list[str] = []
         self.retry_at = 0.0  # the earliest time to retry, as a `now()` timestamp
-        self.heard_at = 0.0  # when the last frame of this watch arrived
+        self.heard_at = 0.0  # when a frame last arrived, or the watch was last sent to a node
         self.stale_reason = "no node has been reached yet"
         self.is_node_full = False  # whether the last node refused because it has too many watches
         self.accepted_revision = 0  # the revision of the node when it accepted the watch

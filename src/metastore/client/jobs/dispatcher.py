@@ -36,7 +36,7 @@ from metastore.client.recipes.backend import Backend, HasBackend
 # This logger has no handler, so Python prints its warnings if the application has not set up
 # logging.
 LOG = SafeLogger("metastore.jobs")
-RETRY_S = 0.2  # retry delay after a request has failed without a result
+RETRY_S = 0.2  # retry delay after a transient failure, such as an outage or a lost lease
 BACKOFF_S_MIN, BACKOFF_S_MAX = 1.0, 60.0  # bounds of the retry delay after `dispatch` has failed
 # Threads cannot be killed, so timed-out calls can keep running. By default, a dispatcher starts no
 # new calls while it has this many of them.
@@ -86,7 +86,7 @@ class Dispatcher(ABC):
             raise InvalidRequest(
                 f"time_limit_s must be a positive number of seconds or None, not {time_limit_s!r}"
             )
-        self._program = client._make_backend()  # also prevents garbage collection of the client
+        self._program = client._make_backend()  # keeps the client from being garbage collected
         self.renewer, self.namespace = self._program.renewer, self._program.namespace
         self.renewer.check_open()
         if not self.renewer.environment.has_threads:
@@ -102,14 +102,16 @@ class Dispatcher(ABC):
         self.is_stopped = False
         # True from just before claiming work until its result is stored; `close` waits meanwhile.
         self.is_busy = False
-        self.awaited_until = math.inf  # when a shutdown stops waiting for the running calls
+        self.awaited_until = math.inf  # a shutdown waits for running calls until this time
         self._on_end: Callable[[], object] = bool
         self.refreshes = 0  # how many times `refresh` was called
         # The value of `refreshes` before the last check that found no work.
         self.idle_after: float = -1
         self._runner: Runner | None = None
         self._is_woken = False
-        self._is_blocked = False  # whether the last call failed to start in time
+        # True while calls cannot start, because the event loop is blocked or thread creation
+        # failed.
+        self._is_blocked = False
         self._backoff_s = BACKOFF_S_MIN
         self._calls: dict[Call, float] = {}  # call -> when to warn that it is still running
         self._abandoned: list[Call] = []
@@ -177,7 +179,7 @@ class Dispatcher(ABC):
                 break
             except Exception as error:
                 await self._back_off(error)
-        for call in self._calls:  # cancel any calls that are still running
+        for call in self._calls:
             call.interrupt(cancels=True)
         if self._runner is not None:
             self._runner.leave()

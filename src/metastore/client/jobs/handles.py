@@ -171,7 +171,7 @@ def finish(stopped: Iterable[Dispatcher], timeout_s: float | None) -> Iterator[f
 
 @atexit.register  # runs before the lease renewer's exit hook, which was registered earlier
 def _finish_at_exit() -> None:
-    with suppress(KeyboardInterrupt):  # after Ctrl-C, unfinished runs count as interrupted
+    with suppress(KeyboardInterrupt):  # Ctrl-C ends the wait without printing a traceback
         for pause_s in finish(dispatchers(), None):
             time.sleep(pause_s)
 

@@ -84,7 +84,8 @@ class Once:
             return
         argument = partial(make_tick, to_datetime(run.tick_ms), self._stored.revision, run.attempt)
         call = self._election.call = Call(self._function, argument, leased)
-        self._renewer.check_open()  # the client may have been closed before `call` was assigned
+        # Check again, because a `close` before the assignment above could not interrupt the call.
+        self._renewer.check_open()
         process_id = os.getpid()
         cancellation = await self._make(call)
         check_process(process_id)  # raises if the function forked and returned in the child

@@ -29,7 +29,7 @@ from metastore.client.jobs.tick import make_tick
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.recipes.backend import Backend, HasBackend
 
-ATTEMPTS_MAX = 3  # maximum number of attempts for one scheduled run
+ATTEMPTS_MAX = 3  # a run that keeps being interrupted fails after this many attempts
 REPEAT_DELAY_S = 1.0  # delay before the second attempt; doubles for each further attempt
 PAUSE_S_MAX = 10.0  # longest sleep before the system clock is checked again
 AHEAD_MS_LOGGED = 1000

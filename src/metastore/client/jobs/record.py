@@ -45,7 +45,7 @@ class Election(Contender):
 
     _kind = _role = "job"
     _not_held = "this process is not the job's leader"
-    _is_loss_logged = False  # the job logs an interrupted run itself, so do not log the loss too
+    _is_loss_logged = False  # do not log lost leadership; the job logs the interrupted run
     call: Call | None = None  # the current call, which is interrupted if leadership is lost
 
     def __init__(self, client: HasBackend, key: bytes, ttl_s: int | timedelta) -> None:
@@ -75,7 +75,7 @@ class Election(Contender):
 
     async def resign(self) -> None:
         if self.call is not None and self.call.has_begun and not self.call.is_done:
-            return  # keep the leadership until the lease ends, so that runs do not overlap
+            return  # the function is still running, so a new leader's run would overlap with it
         leased, self._leased = self._own(self._leased), None
         if leased is not None:
             with suppress(MetastoreError):  # the lease renewer retries a failed release

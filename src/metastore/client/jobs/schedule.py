@@ -20,7 +20,9 @@ NICKNAMES = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
-DAY_S = 86400  # longer than any UTC offset, and shorter than the time between two DST changes
+# The search window for UTC offset changes. A day is longer than any UTC offset, and shorter than
+# the time between two DST changes.
+DAY_S = 86400
 _EPOCH = datetime(1970, 1, 1)
 PERIOD_S_MIN = 0.001
 PERIOD_S_MAX = 100 * 365 * 86400

@@ -18,7 +18,7 @@ from metastore.base import redirection
 from metastore.client.jobs import frameworks
 from metastore.client.jobs.dispatcher import LOG, Dispatcher, dispatchers
 
-UNSTARTED_S = 60.0  # warn if no process has started a declared job after this long
+UNSTARTED_S = 60.0  # warn if no process has started the deferred jobs after this long
 SKIPPED_WARNING = (
     "jobs and consumers that a task imports do not start in a process pool's worker; declare them "
     "in a module that the tasks do not import, or call metastore.start_jobs() in the worker to run "

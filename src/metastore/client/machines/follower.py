@@ -43,8 +43,9 @@ class Follower:
         self.log = CommandLog(backend, name, self.version)
         # Command ID -> outcome, for the commands that this process has submitted.
         self.outcomes: dict[bytes, Outcome | None] = {}
-        self.failed: KeyValue | None = None  # the last command that could not be applied
-        self.save_commands = SAVE_COMMANDS  # must be the same in all processes
+        self.failed: KeyValue | None = None  # the command that last stopped this follower, if any
+        # Must be the same in all processes, so that they choose the same save points.
+        self.save_commands = SAVE_COMMANDS
         self._backend = backend
         self._name = name.decode(errors="backslashreplace")
         self.first_state = encode(machine.snapshot(), "a state")
@@ -125,7 +126,9 @@ class Follower:
             return False
         item = event.item
         if item.mod_revision <= self._revision:
-            pass  # `_load` already read this change, or a save deleted old commands
+            # Either `_load` already read this change, or it is the deletion of an old command by a
+            # save, whose mark has the same revision and was handled first.
+            pass
         elif event.kind == "delete":
             LOG.warning(
                 "reloading state machine because a command was removed: name=%r", self._name

@@ -120,7 +120,8 @@ def encode(value: object, what: str, *, is_canonical: bool = False) -> bytes:
             return item if item.bit_length() < 64 else (_TYPES.index(int), hex(item))
         if kind is str or kind is bytes or kind is bool or item is None:
             return item
-        if kind is float:  # normalize NaN, because its bit pattern depends on the processor
+        if kind is float:
+            # The canonical form normalizes NaN, because its bit pattern depends on the processor.
             return math.nan if is_canonical and math.isnan(item) else item
         if kind not in _BUILDERS:
             raise TypeError(

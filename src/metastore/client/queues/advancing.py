@@ -12,7 +12,9 @@ from metastore.transport.protocol.queue_keys import DELAYS, TIMED, parse_index_k
 
 
 class DelayedMessage(NamedTuple):
-    item: KeyValue  # the index entry as stored; its key is the queue's prefix plus `index_key`
+    # The stored entry that orders the message in its queue. Its key is the queue's prefix followed
+    # by `index_key`.
+    item: KeyValue
     index_key: bytes
     message_id: bytes
     due_ms: int

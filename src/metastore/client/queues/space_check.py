@@ -21,7 +21,7 @@ WARNING_INTERVAL_S = 30.0
 
 
 class SpaceState(Enum):
-    DISABLED = auto()  # this worker never pauses
+    DISABLED = auto()  # the worker takes messages however full the store is
     TAKING = auto()
     PAUSED = auto()  # the store refused the last `probe`
 

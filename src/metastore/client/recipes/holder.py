@@ -26,7 +26,7 @@ class Holder(ProcessBound):
     """An object with at most one LeasedKey at a time."""
 
     _leased: LeasedKey | None = None
-    _kind = ""  # the noun used in logs and errors
+    _kind = ""  # what logs and errors call this object, such as "registration"
     _not_held = ""  # the error message for using the object while it holds no key
     _protects_work = True  # True if an early release could make two processes do the same work
     # Whether a folder's node keeps the lease alive while the key is held (leases/protection.py).

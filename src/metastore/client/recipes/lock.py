@@ -66,7 +66,7 @@ class BaseLock(ProcessBound, Generic[Held]):
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._name!r}>"
 
-    if not TYPE_CHECKING:  # hidden, so that type checkers still reject unknown attributes
+    if not TYPE_CHECKING:  # type checkers would accept any attribute if they saw `__getattr__`
 
         def __getattr__(self, name: str) -> object:
             """Helps those who expect the methods of `threading.Lock`."""

@@ -26,7 +26,7 @@ _LOGIN = "/etcdserverpb.Auth/Authenticate"
 _KV = "etcdserverpb.KV"
 # These methods are not operations of their caller, so the guard checks the login.
 _NEED_LOGIN = ("Status", "MemberList", "MoveLeader", "Downgrade")
-STATUS_WAIT_S = 0.5  # Status waits this long for fresh auth state, then uses the cached state
+STATUS_WAIT_S = 0.5  # how long the Status RPC waits for fresh auth state before using the cache
 
 
 @dataclass(eq=False, slots=True)
@@ -37,7 +37,9 @@ class _Stream:
     rights: frozenset[Any] = frozenset()
     revision: int = 0
     fault: ApiError | None = None
-    waiting: asyncio.Timeout | None = None  # set while the stream waits for its next response
+    # Set while the stream waits for its next response, so that `_end_if_denied` can interrupt the
+    # wait by expiring this timeout.
+    waiting: asyncio.Timeout | None = None
 
 
 class Guard:

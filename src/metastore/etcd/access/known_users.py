@@ -21,7 +21,7 @@ USERS_MAX = 10_000
 _Question = tuple[str, ReadLevel]  # (name of the user, read level)
 
 TOKENS_MAX = 20_000
-REREAD_S = 1.0  # how often the secret file is reread
+REREAD_S = 1.0  # minimum interval between checks of the secret file for a rotated secret
 
 
 class AuthState(NamedTuple):
@@ -57,8 +57,8 @@ class KnownUsers:
         self._link = link
         # Cached users by name; cleared whenever `state` changes.
         self._users: OrderedDict[str, KnownUser] = OrderedDict()
-        self._sent_count = 0  # number of lookups sent so far; provides their sequence numbers
-        self._stored_number = 0  # sequence number of the newest request whose reply was cached
+        self._sent_count = 0  # number of lookups sent, and so the latest lookup's sequence number
+        self._stored_number = 0  # sequence number of the newest lookup whose reply was cached
         self._waiting: dict[_Question, asyncio.Task[Credentials]] = {}  # lookups not sent yet
         self._under_way: dict[_Question, asyncio.Task[Credentials]] = {}
 

@@ -37,7 +37,9 @@ class WebConnection(CallConnection, Protocol):
 class WebRequest(asyncio.Transport):
     """Acts as a call toward the HTTP/2 connection, and as a transport toward the HTTP server."""
 
-    is_stream = requires_leader = False  # the HTTP server handles streams and leader loss itself
+    # Both are False so that RunningCalls does not end this request early on shutdown or leader
+    # loss. The HTTP server handles those cases itself.
+    is_stream = requires_leader = False
 
     def __init__(
         self,
@@ -80,7 +82,7 @@ class WebRequest(asyncio.Transport):
             self.resume_reading()
 
     def lacks_request(self) -> bool:
-        return False  # the HTTP server has its own time limits
+        return False  # the HTTP server times out incomplete requests itself
 
     def on_flushed(self) -> None:
         self._flushed.set()

@@ -208,7 +208,7 @@ class Sending:
     def _forget(self, stream: Stream) -> None:
         """Removes a stream whose response is complete."""
         del self._streams[stream.id]
-        if stream.is_receiving:  # the server does not need the rest of the request
+        if stream.is_receiving:  # tell the client to stop sending the rest of the request
             self.output.append(reset(stream.id, Http2Error.NO_ERROR))
 
 

@@ -65,7 +65,8 @@ async def pages(
             continue
         if not first_revision:
             first_revision, count = part.revision, part.count
-            flags |= Flag.NO_COUNT  # counting would read the whole range for every page
+            # Only the first page needs the count, which scans the whole range.
+            flags |= Flag.NO_COUNT
             revision = revision if revision > 0 else part.revision
         left -= len(part.rows)
         yield RangeOk(first_revision, part.rows, part.more, count)

@@ -31,7 +31,7 @@ VERSION = "3.5.0"  # the etcd storage version of the snapshot file
 BLOB_BYTES = 256 << 10
 HASH_BYTES = 32
 AT_ONCE_MAX = 2  # maximum number of concurrent snapshots; matches the node's limit on backups
-LEADER_S = 2.0  # assume that there is no leader if no reply arrives in this time
+LEADER_S = 2.0  # timeout for the read that checks whether the cluster has a leader
 BACKUP_TIMEOUT_S = 60.0  # time allowed for the node to create its backup
 
 

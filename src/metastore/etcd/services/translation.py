@@ -33,13 +33,14 @@ from metastore.transport.protocol.schema import compare, delete_range, filtered_
 # etcd limits the size that a request has in its log. There it has an envelope of 18 bytes, or up to
 # three bytes less, because one of the ids in the envelope can be shorter.
 ENVELOPE_BYTES = 18
-SMALL_BYTES = 128  # upper bound on the encoded size of a put or delete, without key and value
+# Upper bound on the encoded size of a put or delete, excluding its key, value and range end.
+SMALL_BYTES = 128
 
 _ORDER_MAX, _TARGET_MAX = max(SortOrder), max(SortTarget)
 _RESULT_MAX, _COMPARED_MAX = max(CompareResult), max(CompareTarget)
 # The field of etcd's Compare message that holds the operand, indexed by CompareTarget.
 _OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")
-_NO_VERSION = -1  # no key ever has this version
+_NO_VERSION = -1  # no key has this version, so comparing with it gives a constant result
 
 
 def _refusal(message: str) -> ApiError:
@@ -178,7 +179,8 @@ def _undefined_comparison(result: int, target: int, key: bytes, range_end: bytes
     comparison is always true, and an unknown target is equal to any value."""
     version = CompareTarget.VERSION
     if 0 <= target <= _COMPARED_MAX:
-        if target == CompareTarget.VALUE:  # a value comparison always fails for a missing key
+        # A value comparison fails for a missing key, so test only that the key exists.
+        if target == CompareTarget.VALUE:
             return compare(version, CompareResult.GREATER, key, 0, range_end)
         holds = True
     else:

@@ -31,7 +31,7 @@ DEPTH_MAX = 100  # maximum nesting depth of messages, as in protobuf itself
 _INTEGER = re.compile(r"[ \t\r\n]*(-?(?:0|[1-9][0-9]*))[ \t\r\n]*")
 _SURROGATE = re.compile("[\ud800-\udfff]")
 _REPLACEMENT = "\ufffd"
-_EXACT_FLOAT_MAX = (1 << 53) - 1  # above this value, a float cannot represent every integer
+_EXACT_FLOAT_MAX = (1 << 53) - 1  # the largest integer that a float represents unambiguously
 # The characters are swapped, so that a mixture of the two alphabets stays invalid, as in etcd.
 _FROM_URL_SAFE = str.maketrans("-_+/", "+/-_")
 
@@ -93,7 +93,7 @@ class JsonStream:
         self._pieces: list[str] = []  # the chunks of a partly received JSON value
         self._depth = 0  # number of open brackets in the current value
         self._is_in_text = False
-        self._is_escaped = False  # the last character of the last piece was a backslash
+        self._is_escaped = False  # whether the previous chunk ended with an unescaped backslash
         self.size = 0  # total number of characters in `_pieces`
 
     def add(self, text: str) -> Iterator[Any]:
@@ -320,7 +320,7 @@ def _integer_reader(kind: str, lowest: int, highest: int) -> Read:
 
 
 def _whole_number(literal: FloatLiteral, kind: str) -> int:
-    with suppress(InvalidOperation):  # the exponent is too large for Decimal
+    with suppress(InvalidOperation):  # raised if the exponent is too large for Decimal
         number = Decimal(literal)
         if -_EXACT_FLOAT_MAX <= number <= _EXACT_FLOAT_MAX and number == int(number):
             return int(number)
@@ -335,7 +335,7 @@ def _from_base64(text: str) -> bytes:
         text += "=" * (-len(text) % 4)
     try:
         return base64.b64decode(text, validate=True)
-    except ValueError:  # binascii.Error is a ValueError
+    except ValueError:  # covers both binascii.Error and the error for non-ASCII text
         raise JsonInvalid("illegal base64 data") from None
 
 

@@ -81,7 +81,7 @@ def _binding_or_none(item: KeyValue) -> Binding | None:
     return binding
 
 
-@functools.lru_cache(maxsize=1000)  # warn once, not for every message
+@functools.lru_cache(maxsize=1000)  # warn once per binding, not for every message
 def _warn_of_binding(key: bytes) -> None:
     LOG.warning("ignoring a malformed binding, which should be deleted: key=%r", key)
 

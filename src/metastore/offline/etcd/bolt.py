@@ -111,7 +111,7 @@ _INLINE = -1
 
 class _Element(NamedTuple):
     flags: int  # used only in leaf pages
-    page: int  # the child's page ID in a branch page, or _INLINE in a leaf page
+    page: int  # in a branch page, the child's page ID; in a leaf page, _INLINE
     key: bytes
     value: bytes  # used only in leaf pages
 

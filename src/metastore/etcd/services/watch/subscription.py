@@ -35,7 +35,7 @@ HELD_BYTES_MAX = 64 << 20
 # Keyed by etcd's WatchCreateRequest.FilterType.
 FILTERS = {0: WatchFlag.NO_PUT, 1: WatchFlag.NO_DELETE}
 
-ASKED_MAX = 32  # maximum number of concurrent progress requests per stream
+ASKED_MAX = 32  # maximum number of progress requests that one stream has in flight to the node
 ASK_AGAIN_S = 0.1  # delay before asking a lagging node for its progress again
 
 # One response, or the responses of a large batch, which are encoded as they are sent.
@@ -116,10 +116,11 @@ class Subscription:
     ) -> None:
         self.watch_id = watch_id
         self.spec = spec
-        self.next_revision = spec.start_revision  # 0 until the start revision is known
+        # The next revision that the watch needs; 0 until the start revision is known.
+        self.next_revision = spec.start_revision
         self.created_revision = 0  # the revision at which the watch was accepted; 0 until then
         self.sent_revision = 0  # the client has been sent events up to this revision
-        self.is_announced = False  # the client got the `created` response
+        self.is_announced = False  # whether the `created` response was sent to the client
         self.has_ended = False
         self.refusal = ""  # why the watch could not be created; empty otherwise
         self.asked_at = asyncio.get_running_loop().time()
@@ -275,7 +276,7 @@ class Subscription:
     def _on_update(self) -> None:
         watch = self.node_watch
         if watch is None:
-            return  # the watch on the node is still being opened
+            return  # no watch is open on the node, so there is nothing to read
         if watch.is_accepted and not self.created_revision:
             # The link has a lower revision than before only if another cluster has replaced the old
             # one. Then the old revision says nothing about the events of the new cluster.
@@ -347,8 +348,9 @@ class StreamProgress:
         self._reports = reports
         self._announced = announced
         self._respond = respond
-        self._next_round_count = 0  # progress requests that the next round will answer
-        self._round_count = 0  # progress requests that this round answers; 0 between rounds
+        # Number of client progress requests waiting for the next round of polling the watchers.
+        self._next_round_count = 0
+        self._round_count = 0  # number of requests that this round answers; 0 between rounds
         self._revision = 0  # the revision that all watchers must reach
         self._behind: set[Subscription] = set()
 
