@@ -30,7 +30,7 @@ report no gaps."""
 BINDINGS = ("rocksdict", "rocksdb")
 CACHE_BYTES = 64 << 20  # the cache for blocks, indexes and filters of all column families
 WRITE_BUFFER_BYTES = 16 << 20  # RocksDB flushes a column family's buffer at this size
-CHECKPOINT_BUFFERS_BYTES = 8 << 20  # an open checkpoint's cache and write buffer each get this size
+CHECKPOINT_BUFFERS_BYTES = 8 << 20  # the cache size and the write buffer size of a checkpoint
 # Limits for RocksDB's use of memory, processor and disk. The values suit small keys and values that
 # are read by key or in short ranges. Most of the processor time and memory remains for the node.
 WRITE_BUFFERS_MAX = 4  # the memory limit for all column families, counted in write buffers

@@ -161,7 +161,7 @@ class Counts(NamedTuple):
     """The numbers of the messages of a queue. Each message is in one of them."""
 
     ready: int  # due, and waiting for a worker
-    delayed: int  # not due yet, including messages that wait for a retry
+    delayed: int  # messages that are not due yet, including those that wait for a retry
     taken: int
     dead: int
 

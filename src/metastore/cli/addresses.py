@@ -43,7 +43,8 @@ from metastore.transport.errors import SecretFileInvalid
 from metastore.transport.protocol.detailed_status import DetailedStatus
 
 NOTICE_AFTER_S = 5.0  # print a notice after waiting this long for the --dir folder's node
-DIAGNOSIS_S = 3.0  # `status` and `doctor` report a node that makes no progress for this long
+# By default, `status` and `doctor` wait this long if the --dir folder's node is unresponsive.
+DIAGNOSIS_S = 3.0
 CLUSTER_FILE = "cluster.json"
 
 
