@@ -111,7 +111,7 @@ class SessionTable:
     ) -> bytes | None:
         """Checks whether a command must be applied. Returns None if the command is new; the caller
         then applies it and passes the reply to `keep`. Otherwise returns the encoded reply for the
-        client: the stored reply or an error. `answered_below` means that the client has received
+        client: the stored reply or an error. `answered_below` means that the client no longer needs
         the replies to all lower sequence numbers."""
         session = self._to_change_or_none(session_id)
         if session is None:

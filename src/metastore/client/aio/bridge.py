@@ -35,7 +35,7 @@ Follower: TypeAlias = Callable[[Sequence[EventBatch], MetastoreError | None], No
 class WriteWindow:
     """Limits the writes in flight of one event loop, and admits them in the order of the calls.
 
-    A session can have UNANSWERED_MAX writes without a reply, so later writes wait for a slot. A
+    A session can have UNANSWERED_MAX writes without a reply, so later writes wait for a slot. An
     application can therefore pass any number of writes to `asyncio.gather`.
     """
 
