@@ -61,9 +61,12 @@ AT_ONCE = """
 """
 
 
-# A round starts 33 processes, which takes several seconds on a busy machine.
+# A round starts 33 processes, which takes several seconds on a busy machine. A hundred rounds
+# keep the processors so busy that other tests would time out.
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("rounds", [1, pytest.param(100, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "rounds", [1, pytest.param(100, marks=[pytest.mark.long, pytest.mark.alone])]
+)
 @pytest.mark.smoke
 def test_32_processes_at_once_get_one_node(programs: Programs, rounds: int) -> None:
     program = programs.start(AT_ONCE.format(rounds=rounds))
