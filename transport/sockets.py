@@ -183,6 +183,10 @@ def open_router(
         socket.setsockopt(zmq.USE_FD, listener)
         if curve is not None:
             _set_curve_server(socket, curve)
+        elif address is not None:
+            # With a domain, libzmq refuses ZMTP before 3.0. Version 1.0 has no greeting, so HTTP
+            # would pass for frames, and any web page could send requests to a loopback port.
+            socket.setsockopt(zmq.ZAP_DOMAIN, b"plaintext")
         if watch is not None:
             watch(socket)
         socket.bind(str(address or bind))
