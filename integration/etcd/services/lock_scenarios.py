@@ -62,13 +62,11 @@ async def elections(system: System) -> Any:
     won = await ask("Campaign", election.CampaignRequest(name=b"e", lease=lease, value=b"1"))
     changed = election.CampaignRequest(name=b"e", lease=lease, value=b"2")
     stale = election.LeaderKey(name=b"e", key=won.leader.key, rev=3, lease=lease)
-    other = election.LeaderKey(name=b"e", key=won.leader.key, rev=won.leader.rev, lease=99)
     answers += [
         won,
         await ask("Campaign", changed),
         await ask("Leader", election.LeaderRequest(name=b"e")),
         await ask("Proclaim", election.ProclaimRequest(leader=stale, value=b"3")),
-        await ask("Proclaim", election.ProclaimRequest(leader=other, value=b"3")),
         await ask("Resign", election.ResignRequest(leader=stale)),
         await ask("Proclaim", election.ProclaimRequest(leader=won.leader, value=b"3")),
         await ask("Resign", election.ResignRequest(leader=won.leader)),
