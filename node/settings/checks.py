@@ -75,8 +75,18 @@ def _check_gateway(settings: Settings, origins: Origins) -> None:
     """Rejects settings that the gateway would reject. The start then fails with a clear error.
     Otherwise the gateway would exit again and again, and the reason would only be in the log."""
     for url in () if settings.insecure or settings.insecure_plaintext else settings.etcd:
-        if url.lower().startswith("http:") and not is_loopback(f"tcp://{urlsplit(url).netloc}"):
+        if socket_path_or_none(url) or is_loopback(f"tcp://{urlsplit(url).netloc}"):
+            continue
+        if url.lower().startswith("http:"):
             expected = "https, or a loopback address, or insecure_plaintext = true"
+            raise invalid(origins, "etcd", url, expected)
+        is_guarded = settings.secret_file or settings.etcd_trusted_ca_file
+        if not (is_guarded or settings.etcd_insecure_anonymous):
+            expected = (
+                "a loopback address, or secret_file, or etcd_trusted_ca_file, or "
+                "etcd_insecure_anonymous = true (anyone is an administrator until you run "
+                "`etcdctl auth enable`)"
+            )
             raise invalid(origins, "etcd", url, expected)
     if len(",".join(settings.etcd_peer_urls)) > TEXT_CHARACTERS_MAX:
         expected = f"URLs of at most {TEXT_CHARACTERS_MAX} characters in total"

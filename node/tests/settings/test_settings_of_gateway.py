@@ -32,7 +32,8 @@ def flags(*more: str) -> Settings:
         (["--etcd", f"{LOCAL},http://[::1]:1"], (LOCAL, "http://[::1]:1")),
         (["--etcd", LOCAL, "--etcd", "localhost:1"], (LOCAL, "http://localhost:1")),
         (["--etcd", "http://0.0.0.0:1", "--insecure"], ("http://0.0.0.0:1",)),
-        (["--etcd", "https://0.0.0.0:1", *TLS], ("https://0.0.0.0:1",)),
+        (["--etcd", "https://0.0.0.0:1", "--secret-file", "s", *TLS], ("https://0.0.0.0:1",)),
+        (["--etcd", "https://a:1", "--etcd-insecure-anonymous", *TLS], ("https://a:1",)),
     ],
 )
 def test_gateway_urls_can_be_separated_by_commas_repeated_or_without_http(

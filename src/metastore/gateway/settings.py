@@ -89,6 +89,13 @@ class GatewaySettings(EtcdSettings):
         has_tls = any(url.lower().startswith(TLS_SCHEMES) for url in self.etcd + self.etcd_metrics)
         if has_tls and not (self.etcd_cert_file and self.etcd_key_file):
             raise GatewaySettingsInvalid("https requires --cert-file and --cert-key-file")
+        is_guarded = self.secret_file or self.etcd_trusted_ca_file
+        for url in () if is_guarded or self.insecure or self.etcd_insecure_anonymous else self.etcd:
+            if url.lower().startswith("https:") and not parse_listen_url(url).address.is_loopback:
+                raise GatewaySettingsInvalid(
+                    f"--listen {url}: anyone who can reach this address is an administrator until "
+                    "auth is enabled; pass --secret-file, --trusted-ca-file or --insecure-anonymous"
+                )
         if self.etcd_client_cert_auth and self.etcd_trusted_ca_file is None:
             raise GatewaySettingsInvalid("--client-cert-auth requires --trusted-ca-file")
         if self.etcd_tls_min_version > self.etcd_tls_max_version:
