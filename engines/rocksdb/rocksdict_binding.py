@@ -21,7 +21,6 @@ from rocksdict import (
     CompactOptions,
     DBCompressionType,
     DBRecoveryMode,
-    Env,
     Options,
     Rdict,
     ReadOptions,
@@ -352,11 +351,6 @@ def _options(cache: Any, write_buffer_bytes: int) -> Any:
     options = Options(raw_mode=True)
     if write_buffer_bytes < binding.WRITE_BUFFER_BYTES:
         options.set_level_zero_file_num_compaction_trigger(binding.EAGER_COMPACTION_FILES)
-    else:
-        # Merging files can wait. On a machine with few cores, the requests would wait instead.
-        environment = Env()
-        environment.lower_thread_pool_cpu_priority()
-        options.set_env(environment)
     options.create_if_missing(True)
     options.create_missing_column_families(True)
     # The default mode treats damage in the middle of the WAL as the end of the WAL.
