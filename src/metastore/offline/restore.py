@@ -263,7 +263,8 @@ def opened_engine(data_dir: Path, identity: Identity) -> Iterator[tuple[Store, D
 def install_state(store: Store, log: DurableLog, meta: SnapshotMeta, file: Path) -> None:
     """Replaces the state and the log with a snapshot file, as if it came from a leader."""
     log.recover()
-    store.prepare_snapshot(meta, file)
+    # Two states may not fit in memory. Avoiding that costs a second pass over the file.
+    store.prepare_snapshot(meta, file, has_room=not store.size_bytes)
     store.install_snapshot(meta, file)  # from here on the directory has the new state
     log.append((), (meta.term, NO_NODE, meta.index), meta)
     log.sync()
