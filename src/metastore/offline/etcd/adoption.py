@@ -155,6 +155,8 @@ class _EtcdContent:
         for count, (name, value) in enumerate(reader.items(buckets.KEY)):
             try:
                 revision, _, is_deletion = buckets.decode_revision(name)
+                if not value and not is_deletion and revision <= self.compacted_revision:
+                    continue  # the marker of `etcdutl snapshot restore --bump-revision`
                 record = _decode_record(value)
             except (DecodeError, ValueError) as error:
                 raise self._damaged(name, str(error)) from None
