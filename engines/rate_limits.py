@@ -73,6 +73,10 @@ def hit(keys: KeySpace, operation: Hit) -> Sliced[Result]:
     is_allowed = operation.limit is None or weighted + amount <= operation.limit
     is_counted = is_allowed and amount > 0
     if is_counted:
+        has_slid = stored is not None and counter.start_ms > stored.start_ms
+        if has_slid and counter.window_ms != operation.window_ms:
+            # A counter in constant use never expires, so it would never get the new length.
+            counter = Counter(now_ms, operation.window_ms, now_ms, weighted, 0)
         windows = 1 if operation.limit is None else 2
         counter = counter._replace(
             expires_ms=counter.start_ms + windows * counter.window_ms,

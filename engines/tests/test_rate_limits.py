@@ -162,3 +162,12 @@ def test_counters_expire_after_a_clock_that_was_ahead_is_corrected(is_hit_again:
         codes.append(machine.run(new)[0][0])
     assert codes == [Code.OK if is_hit_again else Code.RESOURCE_EXHAUSTED, Code.OK]
     assert machine.state.keys.repeated_changes == 0
+
+
+def test_a_new_length_applies_from_the_next_window_and_allows_no_burst() -> None:
+    machine = Limited()
+    machine.one(Hit(b"l/", b"n", 10, 500, 10, 9))
+    assert machine.hit(b"n", limit=10) == (False, 10, 0, 500)
+    machine.now_ms += 600
+    assert machine.hit(b"n", amount=3, limit=10) == (False, 0, 10, 400)
+    assert machine.hit(b"n", amount=2, limit=10) == (True, 2, 8, 1000)
