@@ -138,6 +138,7 @@ def test_a_missing_chunk_is_requested_once_and_a_repeated_chunk_is_ignored(
     hand.chunk(3)
     assert hand.hear() == Acknowledged(1, CHUNK, True)
     hand.chunk(0)
+    assert hand.hear() == Acknowledged(1, CHUNK, False)
     hand.chunk(1)
     assert hand.hear() == Acknowledged(1, 2 * CHUNK, False)
 
