@@ -96,8 +96,8 @@ class StatusServer:
             parts, key = receive_with_key(self._router)
         except zmq.Again:
             return
-        # A REQ socket sends [identity, "", body]. Without the empty frame, the reply has none.
-        envelope = parts[:2] if len(parts) > 1 and parts[1] == b"" else parts[:1]
+        # As in a REP socket, the envelope ends with the first empty frame. A DEALER may send none.
+        envelope = parts[: parts.index(b"") + 1] if b"" in parts else parts[:1]
         if self._is_known(key):
             reply = self._reply_to(parts[len(envelope) :])
         else:  # reject unknown or revoked keys here, because the handshake accepts any key
