@@ -368,6 +368,15 @@ def parse_listen_url(text: str) -> HttpUrl:
     return HttpUrl(parts.scheme, address.host, address.port)
 
 
+def bind_address_of(url: str, urls: Sequence[str]) -> Address:
+    """Returns where to listen for `url`, which is one of `urls`. As in ZeroMQ and etcd, [::] also
+    accepts IPv4, unless the port is 0 or another URL needs it."""
+    address = parse_listen_url(url).address
+    ports = [parse_listen_url(one).port for one in urls if socket_path_or_none(one) is None]
+    has_both = address.host == "::" and address.port and ports.count(address.port) == 1
+    return Address("*", address.port) if has_both else address
+
+
 def split_urls(text: str) -> Sequence[str]:
     """Splits a comma-separated list of URLs. Returns each URL once, in the given order.
     Raises BadAddress if one of them is not a valid URL to connect to."""

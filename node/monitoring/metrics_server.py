@@ -22,7 +22,7 @@ from metastore.health.verdict import why_not_alive, why_unhealthy
 from metastore.metrics.node_metrics import CONTENT_TYPE, of_queues, of_status, to_text
 from metastore.node.logs import Logger
 from metastore.node.monitoring.status_board import StatusBoard
-from metastore.transport.addresses import Address, listen, parse_listen_url
+from metastore.transport.addresses import Address, bind_address_of, listen, parse_listen_url
 
 CONNECTIONS_MAX = 16  # beyond this limit, a new connection closes the oldest one
 CONNECTION_S = 10.0  # time limit per connection; matches Prometheus's default scrape timeout
@@ -64,9 +64,10 @@ class MetricsServer:
         self._listeners: list[tuple[socket, Tls | None]] = []
         with ExitStack() as undo:
             undo.callback(self._loop.close)
-            for url in map(parse_listen_url, urls):
-                listener = undo.enter_context(listen(str(url.address)))
-                self._listeners.append((listener, tls if url.scheme == "https" else None))
+            for url in urls:
+                listener = undo.enter_context(listen(str(bind_address_of(url, urls))))
+                is_https = parse_listen_url(url).scheme == "https"
+                self._listeners.append((listener, tls if is_https else None))
             undo.pop_all()
 
     @property

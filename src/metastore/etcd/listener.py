@@ -15,14 +15,18 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
-from urllib.parse import urlsplit
 
 from metastore.base import system
 from metastore.base.etcd_options import CONNECTIONS_MAX
 from metastore.base.tls import Tls, TlsFiles
 from metastore.etcd.calls import Caller
 from metastore.etcd.http2.frames import PREFACE
-from metastore.transport.addresses import TLS_SCHEMES, check_socket_path, socket_path_or_none
+from metastore.transport.addresses import (
+    TLS_SCHEMES,
+    bind_address_of,
+    check_socket_path,
+    socket_path_or_none,
+)
 
 BACKLOG = 1024  # maximum number of connections waiting to be accepted
 # For the headers of the first HTTP/1.1 request, or the preface of HTTP/2. The TLS handshake has the
@@ -371,9 +375,9 @@ class Listener:
             )
             self._socket_paths.append(path)
             return server
-        parts = urlsplit(url)
-        host = None if parts.hostname == "*" else parts.hostname
-        return await _listen(partial(AcceptedConnection, self, tls), host, parts.port or 0)
+        address = bind_address_of(url, self._listen)
+        host = None if address.host == "*" else address.host
+        return await _listen(partial(AcceptedConnection, self, tls), host, address.port)
 
 
 async def _listen(
