@@ -36,7 +36,7 @@ _RENAMED = (
 )
 
 _log = logging.getLogger("metastore.base.tls")
-_Signature = tuple[tuple[int, int, int], ...]
+_Signature = tuple[tuple[int, int, int, int], ...]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -122,9 +122,10 @@ def _signature_of(files: TlsFiles) -> _Signature:
     for path in files.paths:
         try:
             status = os.stat(path)
-            found.append((status.st_mtime_ns, status.st_size, status.st_ino))
+            # A new owner or mode changes only the ctime, which not every file system maintains.
+            found.append((status.st_mtime_ns, status.st_ctime_ns, status.st_size, status.st_ino))
         except OSError:
-            found.append((0, 0, 0))
+            found.append((0, 0, 0, 0))
     return tuple(found)
 
 
