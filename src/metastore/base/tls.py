@@ -51,6 +51,7 @@ class TlsFiles:
     client_cert_auth: bool = False
     versions: tuple[str, ...] = TLS_VERSIONS
     cipher_suites: str = ""
+    protocols: tuple[str, ...] = ALPN  # only those that the server speaks
 
     @property
     def paths(self) -> Sequence[Path]:
@@ -141,7 +142,7 @@ def _context_of(files: TlsFiles) -> ssl.SSLContext:
     context.minimum_version, context.maximum_version = (_VERSIONS[name] for name in files.versions)
     if ciphers := openssl_ciphers(files.cipher_suites):
         context.set_ciphers(ciphers)
-    context.set_alpn_protocols(list(ALPN))
+    context.set_alpn_protocols(list(files.protocols))
     _load_certificate(context, files)
     if files.trusted_ca_file is not None:
         _load_authorities(context, files.trusted_ca_file)
