@@ -37,6 +37,7 @@ from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     Compact,
     DeleteRange,
+    Hash,
     LeaseKeepAlive,
     LeaseRevoke,
     Operation,
@@ -48,9 +49,9 @@ from metastore.transport.protocol.results import Failure, Ok, Result, StoreOk
 from metastore.transport.protocol.schema import range_
 
 REQUEST_TIMEOUT_S = 7.0  # as in etcd: 5 s plus twice the election timeout
-# The timeout for requests that can delete many keys. If the cluster has no leader, the normal
-# request timeout applies instead.
-DELETE_TIMEOUT_S = 600.0
+# The timeout for requests that can hash or delete many keys. If the cluster has no leader, the
+# normal request timeout applies instead.
+LONG_TIMEOUT_S = 600.0
 # Maximum attempts at a call rejected for an old auth revision or an unknown token.
 STALE_ATTEMPTS_MAX = 8
 # The seconds before the first log line about an unreachable node. Normally a node recovers faster.
@@ -431,8 +432,8 @@ class NodeClient:
     ) -> PendingRequest:
         now = clock.now()
         limit_s = self._timeout_s if timeout_s is None else timeout_s
-        may_take_long = timeout_s is None and _may_delete_many(operations[-1])
-        deadline = now + (DELETE_TIMEOUT_S if may_take_long else limit_s)
+        may_take_long = timeout_s is None and _may_take_long(operations[-1])
+        deadline = now + (LONG_TIMEOUT_S if may_take_long else limit_s)
         call = PendingRequest(operations, level, deadline, use_sessions=True)
         if len(call.request) > self.limits.encoded_bytes - HEADER_BYTES_MAX:
             raise ApiError(Status.INVALID_ARGUMENT, TOO_LARGE)
@@ -498,9 +499,9 @@ def _checked(result: Result, _: type[Success]) -> Success:
     return cast(Success, result)
 
 
-def _may_delete_many(operation: Operation) -> bool:
+def _may_take_long(operation: Operation) -> bool:
     if isinstance(operation, Txn):
-        return any(map(_may_delete_many, operation.steps))
+        return any(map(_may_take_long, operation.steps))
     if isinstance(operation, DeleteRange):
         return bool(operation.range_end)
-    return isinstance(operation, LeaseRevoke)
+    return isinstance(operation, Hash | LeaseRevoke)
