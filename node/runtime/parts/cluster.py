@@ -82,15 +82,15 @@ class ClusterParts:
         self.connections.follow(address_book.membership)
 
     def _unfit(self) -> Collection[int]:
-        """Returns the nodes that must not lead: quarantined ones, those that still apply old
-        entries, and this one if its disk hangs."""
+        """Returns the nodes that must not lead: quarantined ones, those that are stopping or still
+        apply old entries, and this one if its disk hangs."""
         unfit = [node_id for node_id, _ in self._resources.store.quarantined]
         unfit += self.follower_reports.nodes_with_backlog()
         if self._is_disk_hanging():
             unfit.append(self._resources.settings.node_id)
         return unfit
 
-    def on_tick(self) -> None:
-        self.follower_reports.on_tick()
+    def on_tick(self, *, is_stopping: bool) -> None:
+        self.follower_reports.on_tick(is_stopping=is_stopping)
         self.members.on_tick()
         self.split_brain_guard.on_tick()
