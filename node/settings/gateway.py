@@ -114,7 +114,8 @@ class EtcdSettings:
         "The URLs on which this node serves etcd clients, each as http://HOST:PORT, "
         "https://HOST:PORT, unix://PATH or unixs://PATH (with TLS). The node starts and "
         "supervises a gateway process for them. Requires the `[etcd]` extra.",
-        "If a port is in use, the node fails to start (exit code 5) and reports the address.",
+        "If a port is in use, a new node fails to start (exit code 5). A node with data keeps "
+        "retrying, logs each failure, and does not become ready.",
         (),
         item="URL",
     )
