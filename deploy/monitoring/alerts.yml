@@ -138,6 +138,14 @@ groups:
           description: "Fault tolerance is reduced while a node is down."
           action: "Read the last line of the node's log, which gives the reason and what to do."
 
+      - alert: MetaStoreManyRestarts
+        expr: changes(process_start_time_seconds{job=~"metastore.*"}[30m]) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: {{ $value }} restarts in 30 minutes"
+          description: "Each restart also resets the timers of the alerts about this node."
+          action: "Read the node's log, and check whether the kernel kills the node for lack of memory."
+
       - alert: MetaStoreManyElections
         # `increase` extrapolates, so three elections give a little more than 3.
         expr: round(max by (job) (increase(etcd_server_leader_changes_seen_total{job=~"metastore.*"}[15m]))) > 3

@@ -83,6 +83,13 @@ CASES: list[tuple[Series, str, str, list[str]]] = [
     (LED | found("c", "link_broken 2,3"), "15s", "3m", ["MetaStoreNeedsAttention 2,3"]),
     (UP | elections(3), "1m", "30m", []),
     (UP | elections(4), "1m", "30m", ["MetaStoreManyElections"]),
+    (UP | {("process_start_time_seconds", "a", ""): "1x9 2 3 4x30"}, "1m", "30m", []),
+    (
+        UP | {("process_start_time_seconds", "a", ""): "1x9 2 3 4 5x30"},
+        "1m",
+        "30m",
+        ["MetaStoreManyRestarts"],
+    ),
     (dict.fromkeys(UP, "1x10 stale"), "15s", "4m", ["MetaStoreJobVanished"]),
     (UP | failing_jobs(1, 1, 2), "15s", "6m", ["MetaStoreJobsNeedAttention"]),
     (UP | failing_jobs(0, 0, 1), "15s", "6m", []),
