@@ -11,7 +11,7 @@ from http.client import HTTPException
 from pathlib import Path
 from types import FrameType
 from typing import Any
-from urllib.request import urlopen
+from urllib.request import ProxyHandler, build_opener
 
 import click
 
@@ -34,7 +34,7 @@ _REPLY_SECONDS = 5.0
 def _lists(node: NodeLayout, urls: Collection[str], security: ClientSecurity | None) -> bool:
     """Returns whether the gateway responds, and its node's member list contains all `urls`."""
     try:
-        urlopen(f"{node.etcd}/version", timeout=_REPLY_SECONDS).close()
+        build_opener(ProxyHandler({})).open(f"{node.etcd}/version", timeout=_REPLY_SECONDS).close()
     except (OSError, HTTPException):
         return False
     (reply,) = status.ask_all([node.status], "status", _REPLY_SECONDS, security)
