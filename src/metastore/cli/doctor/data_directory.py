@@ -64,9 +64,9 @@ def _check_owner(path: Path, settings: Settings) -> Iterator[Finding]:
         identity = identity_of(path)
     except (DataDirectoryForeign, FromLaterRelease, OSError):
         return  # verify_directory reports these errors
-    for name in ("cluster_id", "node_id"):
-        stored, expected = getattr(identity, name), getattr(settings, name)
-        if stored != expected:
+    for name, expected in (("cluster_id", settings.cluster_id), ("node_id", settings.demanded_id)):
+        stored = getattr(identity, name)
+        if stored and expected and stored != expected:  # the cluster can choose the node's ID
             yield Finding(
                 ERROR,
                 f"{path} belongs to {name} {stored}, but the settings specify {expected}",
