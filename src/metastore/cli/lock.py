@@ -22,6 +22,7 @@ from metastore.cli.terminal.interrupts import (
     POLL_INTERVAL_S_MAX,
     hold,
     interrupted_by_sigterm,
+    stop_signals,
     until_interrupted,
     while_read,
 )
@@ -198,7 +199,7 @@ class _Relay:
 def _passing_on_signals() -> "Iterator[_Relay]":
     """Forwards signals instead of ending this process, so that the command decides when to end."""
     relay = _Relay()
-    numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    numbers = stop_signals()
     old_handlers = [signal.signal(number, relay.take) for number in numbers]
     try:
         yield relay

@@ -20,6 +20,7 @@ from metastore.cli.local import folders, processes, status
 from metastore.cli.local import layout as layouts
 from metastore.cli.local.layout import NODES_MAX, ClusterLayout, LayoutFailed, NodeLayout
 from metastore.cli.options import TrustedPath
+from metastore.cli.terminal.interrupts import stop_signals
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.transport.errors import SecretFileInvalid
 from metastore.transport.protocol.detailed_status import newest_members, parse_status
@@ -54,7 +55,7 @@ def interrupt_on_signals() -> None:
     def interrupt(_number: int, _frame: FrameType | None) -> None:
         raise Interrupted
 
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+    for number in stop_signals():
         signal.signal(number, interrupt)
 
 

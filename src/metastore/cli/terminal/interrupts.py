@@ -14,6 +14,12 @@ POLL_INTERVAL_S_MAX = 1.0  # maximum interval between two checks of a lease
 STANDARD_OUTPUT = 1
 
 
+def stop_signals() -> list[signal.Signals]:
+    """Returns the signals that ask a command to end. Under `nohup`, SIGHUP must stay ignored."""
+    is_nohup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
+    return [signal.SIGINT, signal.SIGTERM, *([] if is_nohup else [signal.SIGHUP])]
+
+
 @contextmanager
 def interrupted_by_sigterm() -> Iterator[None]:
     """Converts SIGTERM to KeyboardInterrupt, so that leases are released."""
