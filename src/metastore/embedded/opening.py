@@ -204,6 +204,8 @@ def prepare_folder(folder: Path) -> None:
         folder.parent.mkdir(parents=True, exist_ok=True)
         with suppress(FileExistsError):
             folder.mkdir(DIRECTORY_MODE)
+        if folder.is_file():
+            raise SettingsInvalid(f"{folder} is a file; the store needs a folder of its own")
         permissions.check_user(folder)
         # The node may be writing one of its files right now, or may have been killed meanwhile.
         names = (name for name in os.listdir(folder) if not name.startswith("."))
