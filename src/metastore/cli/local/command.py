@@ -190,7 +190,7 @@ def _table(nodes: Sequence[NodeLayout], replies: Sequence[dict[str, Any]]) -> st
 
 
 def start_command(directory: Path, node_id: int | str) -> str:
-    return f"{tool()} local --data-dir {directory} --start {node_id}"
+    return f"{tool()} local --data-dir {shlex.quote(str(directory))} --start {node_id}"
 
 
 def tool() -> str:
@@ -199,7 +199,7 @@ def tool() -> str:
     found = shutil.which("metastore")
     if found is not None and Path(found) == command:
         return "metastore"
-    return _short(command)
+    return shlex.quote(_short(command))
 
 
 def _short(path: Path) -> str:
@@ -295,7 +295,8 @@ def _launch(session: Launcher, *, keep: bool, detach: bool) -> None:
         click.echo(f"\n{table}\n\n{_next_steps(directory, session.layout)}")
         if detach:
             click.echo(f"\nRestart a killed node: {start_command(directory, 'NODE_ID')}")
-            click.echo(f"Stop the cluster: {tool()} local --data-dir {directory} --stop")
+            quoted = shlex.quote(str(directory))
+            click.echo(f"Stop the cluster: {tool()} local --data-dir {quoted} --stop")
             return
         data = "keeps the data" if keep else "deletes the data; use --data-dir DIR to keep it"
         click.echo(f"\nCtrl-C stops everything and {data}.")
@@ -340,7 +341,7 @@ def _start_one(session: Launcher, node_id: int) -> None:
 
 
 def _next_steps(directory: Path, layout: ClusterLayout) -> str:
-    command = f"  {tool()} --cluster {directory}"
+    command = f"  {tool()} --cluster {shlex.quote(str(directory))}"
     secret_file = shlex.quote(layout.secret_file)
     urls = ",".join(node.etcd for node in layout.nodes if node.etcd)
     login = (

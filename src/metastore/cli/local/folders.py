@@ -4,6 +4,7 @@ The folder is given by the user, is temporary, or belongs to a running cluster. 
 existing folder keeps its IDs and data, and also its ports if they are still free.
 """
 
+import shlex
 import tempfile
 from collections.abc import Sequence
 from dataclasses import replace
@@ -124,7 +125,7 @@ def find_detached(directory: Path | None) -> tuple[Path, ClusterLayout]:
         return found[0]
     if not found:
         raise LayoutFailed("no cluster is running in a temporary folder; specify --data-dir DIR")
-    choices = "\n".join(f"  --data-dir {folder}" for folder, _ in found)
+    choices = "\n".join(f"  --data-dir {shlex.quote(str(folder))}" for folder, _ in found)
     raise LayoutFailed(f"several clusters are running; choose one:\n{choices}")
 
 
