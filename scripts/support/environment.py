@@ -173,6 +173,11 @@ def _run(command: Sequence[str], problem: str, advice: str) -> None:
     )
     if done.returncode:
         tail = "\n".join("  " + line for line in done.stdout.splitlines()[-_PIP_LINES_SHOWN:])
+        if "No matching distribution found for rocksdict" in tail:
+            advice = (
+                f"RocksDB needs Python 3.11 to 3.14 with the GIL. If {_chosen_folder()} has "
+                f"another Python, delete that folder and use one of these; otherwise, {advice}"
+            )
         raise PreparationFailed(f"{problem}:\n{tail}\n{advice}")
 
 
