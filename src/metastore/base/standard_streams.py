@@ -31,6 +31,15 @@ def open_missing_streams() -> None:
         sys.stderr = open(2, "w", closefd=False)  # noqa: SIM115
 
 
+def buffer_output() -> None:
+    """Restores the buffer that PYTHONUNBUFFERED removes. Without it, a write to a full disk can be
+    partial and raise nothing. Text still appears line by line."""
+    old = sys.stdout
+    if isinstance(getattr(old, "buffer", None), io.RawIOBase):
+        buffer = open(old.fileno(), "wb", closefd=False)  # noqa: SIM115
+        sys.stdout = io.TextIOWrapper(buffer, old.encoding, old.errors, line_buffering=True)
+
+
 def is_output_closed() -> bool:
     """Returns whether the caller of this process has closed its standard output."""
     return _is_output_closed

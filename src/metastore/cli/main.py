@@ -20,7 +20,7 @@ from click.shell_completion import CompletionItem
 
 from metastore import __version__
 from metastore.base.private_files import make_new_files_private
-from metastore.base.standard_streams import open_missing_streams
+from metastore.base.standard_streams import buffer_output, open_missing_streams
 from metastore.cli.exit_codes import ExitCode, exit_code_of
 from metastore.cli.folder import folder_hint, use_folder
 from metastore.cli.options import GlobalOptions, TrustedPath
@@ -242,6 +242,7 @@ def cli(
 def main() -> None:
     """Runs the `metastore` console script."""
     open_missing_streams()
+    buffer_output()
     make_new_files_private()
     try:
         cli(prog_name="metastore")

@@ -24,8 +24,18 @@ from metastore.cli.options import TrustedPath
 
 STANDARD_OUTPUT = Path("-")
 _COPY_BYTES = 1 << 20
+_NAMES_OF_OUTPUT = ("/dev/stdout", "/dev/fd/1")
 
-output_argument = TrustedPath(dir_okay=False, path_type=Path, allow_dash=True)
+
+class _OutputPath(TrustedPath):
+    """Treats a redirected /dev/stdout like -, so that no report is appended to the data."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        is_output = value in _NAMES_OF_OUTPUT and not sys.stdout.isatty()
+        return super().convert("-" if is_output else value, param, ctx)
+
+
+output_argument = _OutputPath(dir_okay=False, path_type=Path, allow_dash=True)
 
 
 class InputPath(TrustedPath):
