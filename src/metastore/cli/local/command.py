@@ -270,7 +270,7 @@ def local(
         if stop:
             _stop_detached(*folders.find_detached(data_dir))
         elif start is not None:
-            _start_one(Launcher(*folders.find_detached(data_dir)), start)
+            _start_one(Launcher(*folders.find_detached(data_dir, starts=True)), start)
         else:
             directory = data_dir or folders.temporary()
             layout = folders.prepare(

@@ -4,6 +4,7 @@ The folder is given by the user, is temporary, or belongs to a running cluster. 
 existing folder keeps its IDs and data, and also its ports if they are still free.
 """
 
+import os
 import shlex
 import tempfile
 from collections.abc import Sequence
@@ -67,6 +68,15 @@ def _reuse(
     engine: str | None,
     base_port: int | None,
 ) -> ClusterLayout:
+    origin = _origin_or_none(directory, kept)
+    # On the same ports, the clients and nodes of a copy would reach those of the original.
+    is_copy = origin is not None and _has_cluster(origin)
+    if origin is not None:
+        original = layouts.read(origin) if is_copy else None
+        if original is not None and any(map(is_running, original.nodes)):
+            # A node whose address has changed first looks for itself at the old one.
+            raise LayoutFailed(f"{directory} is a copy of {origin}; stop that cluster first")
+        kept = layouts.relocated(kept, origin, directory)
     running = [str(node.node_id) for node in kept.nodes if is_running(node)]
     if running:
         raise LayoutFailed(
@@ -81,10 +91,24 @@ def _reuse(
                 f"use --{name} {found}, or choose another --data-dir"
             )
     fresh = replace(kept, nodes=[replace(node, pid=0) for node in kept.nodes])
-    if base_port is None and all(is_free(port) for port in layouts.ports_of(kept)):
+    if base_port is None and not is_copy and all(map(is_free, layouts.ports_of(kept))):
         return fresh
     moved = layouts.moved(fresh, _ports(len(kept.nodes), base_port))
     return _with_gateways(moved, base_port) if kept.nodes[0].etcd else moved
+
+
+def _origin_or_none(directory: Path, layout: ClusterLayout) -> Path | None:
+    """Returns the folder from which this one was copied or moved since its last start."""
+    paths = (Path(node.data_dir) for node in layout.nodes)
+    origin = next((path.parent for path in paths if (directory / path.name).exists()), directory)
+    if _has_cluster(origin):
+        return None if origin.samefile(directory) else origin
+    # Nodes that were running during a move are still recognized by their old paths.
+    return None if any(map(is_running, layout.nodes)) else origin
+
+
+def _has_cluster(directory: Path) -> bool:
+    return os.path.exists(directory / "cluster.json")  # unlike Path.exists, this never raises
 
 
 def _ports(nodes: int, base_port: int | None) -> list[int]:
@@ -109,17 +133,22 @@ def temporary() -> Path:
     return Path(tempfile.mkdtemp(prefix=_TEMPORARY_PREFIX))
 
 
-def find_detached(directory: Path | None) -> tuple[Path, ClusterLayout]:
+def find_detached(directory: Path | None, *, starts: bool = False) -> tuple[Path, ClusterLayout]:
     """Returns the cluster for --stop and --start. This is the one in `directory`, or else the only
     running cluster in a temporary folder.
 
-    Raises LayoutFailed if there is no such cluster or more than one.
+    Raises LayoutFailed if there is no such cluster or more than one. With `starts`, it also does so
+    for a folder that was copied or moved.
     """
     if directory is not None:
         layout = layouts.read(directory)
         if layout is None:
             raise LayoutFailed(f"there is no cluster in {directory} (no cluster.json)")
-        return directory, layout
+        if (origin := _origin_or_none(directory, layout)) is None:
+            return directory, layout
+        if starts:
+            raise LayoutFailed(f"{directory} was copied or moved from {origin}; omit --start")
+        return directory, layouts.relocated(layout, origin, directory)
     found = _running_temporaries()
     if len(found) == 1:
         return found[0]

@@ -92,6 +92,19 @@ def moved(layout: ClusterLayout, ports: Sequence[int]) -> ClusterLayout:
     return replace(layout, nodes=nodes)
 
 
+def relocated(layout: ClusterLayout, old: Path, new: Path) -> ClusterLayout:
+    """Returns the cluster, not running, with the files of the folder `old` in the folder `new`."""
+
+    def inside(path: str) -> str:
+        return str(new / Path(path).name) if path and Path(path).parent == old else path
+
+    nodes = [
+        replace(node, pid=0, log=inside(node.log), data_dir=inside(node.data_dir))
+        for node in layout.nodes
+    ]
+    return replace(layout, nodes=nodes, secret_file=inside(layout.secret_file))
+
+
 def ports_of(layout: ClusterLayout) -> Sequence[int]:
     ports = [port for node in layout.nodes for port in parse_node_address(node.address).ports]
     return ports + [int(node.etcd.rpartition(":")[2]) for node in layout.nodes if node.etcd]

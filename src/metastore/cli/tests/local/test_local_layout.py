@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import socket
 from collections.abc import Callable
 from pathlib import Path
@@ -101,6 +102,19 @@ def test_an_existing_cluster_refuses_another_number_of_nodes_or_another_engine(
     folders.prepare(tmp_path, 3, "memory", None)
     with pytest.raises(LayoutFailed, match="holds a cluster with"):
         folders.prepare(tmp_path, nodes, engine, None)
+
+
+@pytest.mark.parametrize("is_copy", [True, False])
+def test_a_copied_or_moved_cluster_uses_its_own_files(tmp_path: Path, is_copy: bool) -> None:
+    old, new = tmp_path / "old", tmp_path / "new"
+    first = folders.prepare(old, 3, None, None, with_secret=True)
+    Path(first.node(1).data_dir).mkdir()
+    (shutil.copytree if is_copy else shutil.move)(old, new)
+    with pytest.raises(LayoutFailed, match="copied or moved"):
+        folders.find_detached(new, starts=True)
+    second = folders.prepare(new, None, None, None)
+    assert str(old) not in (new / "cluster.json").read_text()
+    assert (layout.ports_of(second) != layout.ports_of(first)) == is_copy
 
 
 def test_a_foreign_cluster_json_is_refused_with_its_path(tmp_path: Path) -> None:
