@@ -15,6 +15,7 @@ from metastore.base.trusted_paths import make_directories
 from metastore.cli.local import layout as layouts
 from metastore.cli.local.layout import ClusterLayout, LayoutFailed
 from metastore.cli.local.processes import is_running
+from metastore.node.storage.identity import stored_engine
 from metastore.transport.encryption.secret import create_secret_file
 from metastore.transport.free_ports import HOST, PORTS_PER_NODE, is_free, random_ports
 
@@ -84,6 +85,12 @@ def _reuse(
             f"--data-dir {directory}, use --start NODE_ID to restart a killed node, or --stop to "
             "stop the cluster"
         )
+    # The data decides, because an earlier switch to RocksDB may have failed.
+    stored = {stored_engine(Path(node.data_dir)) for node in kept.nodes}
+    if "rocksdb" in (engine, *stored):  # each node converts its data; there is no way back
+        kept = replace(kept, engine="rocksdb")
+    elif "memory" in (engine, *stored):
+        kept = replace(kept, engine="memory")
     for name, given, found in (("nodes", nodes, len(kept.nodes)), ("engine", engine, kept.engine)):
         if given is not None and given != found:
             raise LayoutFailed(

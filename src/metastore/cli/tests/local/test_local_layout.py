@@ -95,13 +95,23 @@ def test_an_existing_cluster_whose_ports_are_in_use_gets_new_ports_but_keeps_its
     assert not set(layout.ports_of(second)) & {layout.ports_of(first)[0]}
 
 
-@pytest.mark.parametrize(("nodes", "engine"), [(5, None), (None, "rocksdb")])
-def test_an_existing_cluster_refuses_another_number_of_nodes_or_another_engine(
-    tmp_path: Path, nodes: int | None, engine: str | None
+@pytest.mark.parametrize(("nodes", "engine"), [(5, None), (None, "memory")])
+def test_an_existing_cluster_refuses_another_number_of_nodes_or_a_return_to_memory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, nodes: int | None, engine: str | None
 ) -> None:
-    folders.prepare(tmp_path, 3, "memory", None)
+    folders.prepare(tmp_path, 3, "rocksdb", None)
+    monkeypatch.setattr(folders, "stored_engine", lambda _: "rocksdb")
     with pytest.raises(LayoutFailed, match="holds a cluster with"):
         folders.prepare(tmp_path, nodes, engine, None)
+
+
+def test_a_cluster_keeps_its_engine_if_the_switch_to_rocksdb_has_failed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folders.prepare(tmp_path, 3, "memory", None)
+    monkeypatch.setattr(folders, "stored_engine", lambda _: "memory")
+    assert folders.prepare(tmp_path, None, "rocksdb", None).engine == "rocksdb"
+    assert folders.prepare(tmp_path, None, None, None).engine == "memory"
 
 
 @pytest.mark.parametrize("is_copy", [True, False])
