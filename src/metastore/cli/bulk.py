@@ -17,9 +17,10 @@ from typing import IO
 import click
 
 from metastore.cli.addresses import open_client
+from metastore.cli.exit_codes import warn
 from metastore.cli.keys import level_option, scan_one_revision
 from metastore.cli.options import TrustedFile
-from metastore.cli.terminal.json_lines import BadLine, decode_line, encode_line
+from metastore.cli.terminal.json_lines import BadLine, decode_line, encode_line, has_lease
 from metastore.cli.terminal.printing import progress_bar
 from metastore.client.arguments import Level, prefix_range
 from metastore.client.client import Client
@@ -52,9 +53,10 @@ class LoadFailed(InvalidRequest):
     reason."""
 
 
-def read_batches(lines: Iterable[bytes]) -> Iterator[LineBatch]:
+def read_batches(lines: Iterable[bytes], skipped: list[int] | None = None) -> Iterator[LineBatch]:
     """Yields the lines as batches. Raises LoadFailed at the first invalid line. The batch with this
-    line is not yielded."""
+    line is not yielded. With `skipped`, lines with a lease are left out, and it gets their numbers.
+    """
     batch = LineBatch(1)
     end_bytes = 0
     for number, line in enumerate(lines, 1):
@@ -65,6 +67,9 @@ def read_batches(lines: Iterable[bytes]) -> Iterator[LineBatch]:
             key, value = decode_line(line)
         except BadLine as error:
             raise LoadFailed(f"line {number}: {error}") from None
+        if skipped is not None and has_lease(line):
+            skipped.append(number)
+            continue
         size_bytes = len(key) + len(value)
         is_full = len(batch.pairs) >= BATCH_KEYS_MAX
         if batch.pairs and (is_full or batch.size_bytes + size_bytes > BATCH_BYTES_MAX):
@@ -175,9 +180,18 @@ class Loader:
     metavar="SECONDS",
     help="Give up if nothing could be stored for this long.",
 )
+@click.option(
+    "--keep-leased",
+    is_flag=True,
+    help="Also store the keys that had a lease or a TTL. They will never expire.",
+)
 @click.pass_context
 def load(
-    ctx: click.Context, file: IO[bytes], acknowledged: IO[bytes] | None, retry_for_s: float
+    ctx: click.Context,
+    file: IO[bytes],
+    acknowledged: IO[bytes] | None,
+    retry_for_s: float,
+    keep_leased: bool,
 ) -> None:
     """Import keys and values from FILE, or from standard input if FILE is -.
 
@@ -193,7 +207,11 @@ def load(
 
     If the load is interrupted, run it again from the start. An invalid line stops the load; the
     batches before it have been stored.
+
+    Keys that had a lease or a TTL are skipped, because a lock or a claim on a message would never
+    end without its lease. To copy the leases too, use `metastore backup`.
     """
+    skipped: list[int] = []
     started_at, size_bytes = time.monotonic(), 0
     with suppress(OSError):
         size_bytes = os.fstat(file.fileno()).st_size
@@ -209,11 +227,16 @@ def load(
 
         loader = Loader(client, on_stored, retry_for_s)
         try:
-            loader.load(read_batches(file))
+            loader.load(read_batches(file, None if keep_leased else skipped))
         finally:
             seconds = time.monotonic() - started_at
             stack.close()
             click.echo(_report(loader, seconds), err=True)
+    if skipped:
+        warn(
+            f"skipped {len(skipped)} keys that had a lease or a TTL, the first in line "
+            f"{skipped[0]}; --keep-leased stores them permanently"
+        )
 
 
 def _report(loader: Loader, seconds: float) -> str:
@@ -249,4 +272,4 @@ def dump(
     output = sys.stdout.buffer
     with open_client(ctx, is_pinned=endpoint_only, endpoint=node) as client:
         for item in scan_one_revision(client, key, range_end, level=level):
-            output.write(encode_line(item.key, item.value) + b"\n")
+            output.write(encode_line(item.key, item.value, item.lease) + b"\n")

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from typing import Any
 
 FIELDS = ("key", "key_base64", "value", "value_base64")
-# `get -o json` also prints these fields. `load` ignores them, because they belong to the store.
+# `get -o json` also prints these fields. `load` stores none, because they belong to the store.
 FACTS = ("version", "create_revision", "mod_revision", "lease")
 
 
@@ -23,10 +23,16 @@ class BadLine(ValueError):
     reason."""
 
 
-def encode_line(key: bytes, value: bytes | None) -> bytes:
+def encode_line(key: bytes, value: bytes | None, lease: int = 0) -> bytes:
     """Returns the JSON line for a pair, without a newline. If `value` is None, the line contains
     only the key."""
-    return encode_fields(pair_fields(key, value))
+    fields = pair_fields(key, value)
+    return encode_fields(fields | {"lease": f"{lease:x}"} if lease else fields)
+
+
+def has_lease(line: bytes) -> bool:
+    """Returns whether a valid line describes a key that had a lease."""
+    return b'"lease"' in line and json.loads(line).get("lease") not in (None, "", "0", 0)
 
 
 def pair_fields(key: bytes, value: bytes | None) -> dict[str, int | str]:

@@ -301,3 +301,11 @@ def test_the_client_does_not_import_the_node_or_the_engines() -> None:
     )
     done = run_python("-c", script)
     assert (done.returncode, done.stderr) == (0, b"")
+
+
+def test_load_skips_keys_that_had_a_lease_unless_told_to_keep_them(run: Run, cluster: Any) -> None:
+    data = encode_line(b"a", b"1", lease=95) + b'\n{"key":"b","value":"lease","lease":"0"}\n'
+    assert "skipped 1 keys" in run("load", "-", input=data).stderr
+    assert list(cluster.data) == [b"b"]
+    assert "skipped" not in run("load", "-", "--keep-leased", input=data).stderr
+    assert sorted(cluster.data) == [b"a", b"b"]
