@@ -23,7 +23,7 @@ from metastore.base.private_files import make_new_files_private
 from metastore.base.standard_streams import buffer_output, open_missing_streams
 from metastore.cli.exit_codes import ExitCode, exit_code_of
 from metastore.cli.folder import folder_hint, use_folder
-from metastore.cli.options import GlobalOptions, TrustedPath
+from metastore.cli.options import GlobalOptions, TrustedPath, given_globals, warn_of_unused_globals
 from metastore.client.errors import MetastoreError, Unavailable
 from metastore.transport.encryption.tokens import without_secrets, without_tokens
 
@@ -84,6 +84,22 @@ SECTIONS = {
     },
 }
 SUBCOMMANDS = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
+# The global options that a command uses. The other commands are clients, and use all of them.
+_USED_GLOBALS = {
+    "local": (),
+    "serve": ("--secret-file",),
+    "etcd": ("--secret-file",),
+    "gateway": ("--secret-file",),
+    "ready": ("--dir", "--secret-file", "--timeout"),
+    "restore": ("--dir", "--secret-file"),
+    "recover": ("--dir",),
+    "inspect": ("--dir",),
+    "secret": ("--dir",),
+    "stop": ("--dir",),
+    "convert": (),
+}
+# These would start, stop or check another node than the user means, so a warning is not enough.
+_STRICT_COMMANDS = ("local", "serve", "etcd", "gateway", "ready")
 
 
 class LazyGroup(click.Group):
@@ -146,7 +162,8 @@ class LazyGroup(click.Group):
             ctx.exit(ExitCode.INTERRUPTED)
         except click.NoSuchOption as error:
             name = error.option_name
-            if not any(name in option.opts for option in self.params):
+            names = [text for option in self.params for text in option.opts]
+            if name not in _USED_GLOBALS.get(ctx.invoked_subcommand or "", names):
                 raise
             example = f"metastore {name} … {ctx.invoked_subcommand} …"
             raise click.UsageError(f"put {name} before the command: {example}", error.ctx) from None
@@ -237,6 +254,17 @@ def cli(
         if cluster or ctx.get_parameter_source("endpoints") is ParameterSource.COMMANDLINE:
             ctx.fail("--dir cannot be combined with --cluster or --endpoints")
         use_folder(ctx, path)
+    _check_globals(ctx, ctx.invoked_subcommand or "")
+
+
+def _check_globals(ctx: click.Context, command: str) -> None:
+    """Refuses or reports each global option that the command would ignore."""
+    if (used := _USED_GLOBALS.get(command)) is None:
+        return
+    for name in given_globals(ctx):
+        if command in _STRICT_COMMANDS and name not in (*used, "--timeout"):
+            ctx.fail(f"`{command}` does not take {name}; see `metastore {command} --help`")
+    warn_of_unused_globals(ctx, command, used)
 
 
 def main() -> None:

@@ -1,13 +1,15 @@
 """Options that several commands share."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from metastore.base import trusted_paths
+from metastore.cli.exit_codes import warn
 
 
 class TrustedPath(click.Path):
@@ -66,6 +68,36 @@ class GlobalOptions:
 def global_options(ctx: click.Context) -> GlobalOptions:
     options: GlobalOptions = ctx.obj
     return options
+
+
+def given_globals(ctx: click.Context) -> list[str]:
+    """Returns the global options on the command line, such as --endpoints. Variables do not count,
+    because they are set for all commands."""
+    root = ctx.find_root()
+    return [
+        option.opts[0]
+        for option in root.command.params
+        if root.get_parameter_source(option.name or "") is ParameterSource.COMMANDLINE
+    ]
+
+
+def warn_of_unused_globals(ctx: click.Context, command: str, used: Collection[str] = ()) -> None:
+    """This is no error, because a shell alias can add the same options to every command."""
+    if unused := [name for name in given_globals(ctx) if name not in used]:
+        warn(f"`{command}` ignores {', '.join(unused)}")
+
+
+def with_secret_file(ctx: click.Context, flags: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the flags of a node or gateway, with a --secret-file that precedes the command."""
+    if "--secret-file" not in given_globals(ctx):
+        return dict(flags)
+    path = global_options(ctx).secret_file
+    is_repeated = ctx.get_parameter_source("secret_file") is ParameterSource.COMMANDLINE
+    if is_repeated and flags["secret_file"] != path:
+        ctx.fail("--secret-file is given twice, with different files")
+    if not path:
+        ctx.fail("--secret-file is empty")
+    return {**flags, "secret_file": path}
 
 
 class UnlistedOption(click.Option):

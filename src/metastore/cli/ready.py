@@ -13,7 +13,7 @@ import zmq
 
 from metastore.cli.addresses import reach_folder
 from metastore.cli.exit_codes import ExitCode, fail, warn
-from metastore.cli.options import UnlistedOption, global_options
+from metastore.cli.options import UnlistedOption, global_options, with_secret_file
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
@@ -75,7 +75,7 @@ def _find_node(
         if (folder := global_options(ctx).folder) is not None:
             reach_folder(ctx)
             return folder_status(folder), None, 0
-        settings = from_flags(flags, os.environ)
+        settings = from_flags(with_secret_file(ctx, flags), os.environ)
         address = str(parse_bind_address(settings.binds.status).seen_from_here)
         return address, read_security(settings.secret_file), settings.node_id
     except (NodeSettingsInvalid, InvalidRequest) as error:

@@ -4,6 +4,7 @@ from typing import Any
 
 import click
 
+from metastore.cli.options import with_secret_file
 from metastore.node import process
 from metastore.node.settings import sources
 
@@ -21,4 +22,4 @@ def serve(ctx: click.Context, /, **flags: Any) -> None:
     file, in that order of precedence. Use `metastore doctor` to check the settings before you start
     the node.
     """
-    ctx.exit(process.run(flags))
+    ctx.exit(process.run(with_secret_file(ctx, flags)))

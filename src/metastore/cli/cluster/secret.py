@@ -12,9 +12,9 @@ import click
 from click.core import ParameterSource
 
 from metastore.base.trusted_paths import entry_of
-from metastore.cli.exit_codes import fail
+from metastore.cli.exit_codes import fail, warn
 from metastore.cli.folder import enter_folder, last_start
-from metastore.cli.options import TrustedPath
+from metastore.cli.options import TrustedPath, given_globals
 from metastore.cli.terminal.outputs import output_argument, stream_or_none
 from metastore.transport.encryption.secret import (
     begin_rotation,
@@ -42,7 +42,8 @@ def secret() -> None:
 
 @secret.command()
 @click.argument("file", type=output_argument)
-def create(file: Path) -> None:
+@click.pass_context
+def create(ctx: click.Context, file: Path) -> None:
     """Write a new secret to FILE, readable only by you. An existing file is never overwritten.
 
     If FILE is -, the secret is written to standard output, for example to pipe it to a secret
@@ -51,6 +52,8 @@ def create(file: Path) -> None:
     \b
     metastore secret create /etc/metastore/secret
     """
+    if "--dir" in given_globals(ctx):
+        warn("`secret create` ignores --dir")
     with stream_or_none(file) as stream:
         if stream is not None:
             stream.write(file_content([new_secret()]))

@@ -13,7 +13,12 @@ from metastore.cli.cluster.status import EXIT_CODES, judge_cluster, reply_timeou
 from metastore.cli.doctor.before_start import check_start
 from metastore.cli.doctor.data_directory import check_backups, check_directory
 from metastore.cli.doctor.space import check_space
-from metastore.cli.options import TrustedPath, UnlistedOption
+from metastore.cli.options import (
+    TrustedPath,
+    UnlistedOption,
+    warn_of_unused_globals,
+    with_secret_file,
+)
 from metastore.cli.terminal.printing import TABLE, output_option, printable, write_document
 from metastore.client.cluster.certificates import served_ends
 from metastore.client.errors import OperationalError
@@ -76,8 +81,11 @@ def doctor(
     if given_flags(flags):
         if directory is not None:
             ctx.fail("specify either DATA_DIR or the options of `metastore serve`, not both")
+        warn_of_unused_globals(ctx, "doctor OPTIONS_OF_SERVE", ["--secret-file"])
+        flags = with_secret_file(ctx, flags)
         subject, found = "the settings of the node", [*check_start(flags, os.environ)]
     elif directory is not None:
+        warn_of_unused_globals(ctx, "doctor DATA_DIR")
         subject, found = directory, [*check_directory(Path(directory))]
     else:
         subject, found = _check_cluster(ctx)

@@ -20,6 +20,7 @@ from metastore.cli.etcd.etcd_flags import (
     stable_name,
 )
 from metastore.cli.etcd.etcd_mapping import MemberLayout, data_dir, layout_of, node_settings
+from metastore.cli.options import with_secret_file
 from metastore.client.client import Client
 from metastore.client.errors import Unavailable
 from metastore.engines.contract import FromLaterRelease
@@ -30,7 +31,7 @@ from metastore.transport.protocol.detailed_status import DetailedStatus
 ASK_S = 15.0
 STATUS_S = 3.0  # timeout of a status request; an unreachable member delays startup this long
 _NEEDS_TOKENS = (
-    "with METASTORE_SECRET_FILE, clients need a token (`metastore token create`), a password or a "
+    "with a secret file, clients need a token (`metastore token create`), a password or a "
     "certificate, unless METASTORE_ETCD_INSECURE_ANONYMOUS is true"
 )
 
@@ -80,19 +81,21 @@ def etcd(ctx: click.Context, /, **given: tuple[str, ...]) -> None:
 
     Nodes communicate on the peer URL's port and on three ports above it: +3000 for registration,
     +6000 for status, and +9000 for snapshots. With METASTORE_SECRET_FILE, these ports are
-    encrypted, and +3000 also serves MetaStore clients.
+    encrypted, and +3000 also serves MetaStore clients. `metastore --secret-file FILE etcd` has the
+    same effect.
     """
-    flags = read_flags(given, os.environ)
+    secret = with_secret_file(ctx, {})
+    secret_file = secret.get("secret_file") or os.environ.get("METASTORE_SECRET_FILE") or None
+    flags = read_flags(given, os.environ | {"METASTORE_SECRET_FILE": secret_file or ""})
     directory = Path(data_dir(flags))
     layout = layout_of(flags, has_data=(directory / IDENTITY_FILE).exists())
-    secret_file = os.environ.get("METASTORE_SECRET_FILE") or None
     settings = node_settings(flags, layout, *_member_ids(layout, directory, secret_file))
     flags.remarks += _replaced_variables(settings, os.environ)
     if secret_file and not flags["trusted-ca-file"]:
         flags.remarks.append(_NEEDS_TOKENS)
     for remark in flags.remarks:
         click.echo(f"metastore etcd: {remark}", err=True)
-    ctx.exit(process.run(settings))
+    ctx.exit(process.run({**settings, **secret}))
 
 
 def _replaced_variables(settings: Iterable[str], environ: Mapping[str, str]) -> Iterator[str]:

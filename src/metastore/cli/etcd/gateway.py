@@ -4,6 +4,7 @@ from typing import Any
 
 import click
 
+from metastore.cli.options import with_secret_file
 from metastore.client.errors import InvalidRequest
 from metastore.gateway.settings import OPTIONS
 from metastore.node.etcd_gateway import missing_packages
@@ -23,4 +24,4 @@ def gateway(ctx: click.Context, /, **options: Any) -> None:
         raise InvalidRequest(f"the package {missing[0]} is not installed; {INSTALL_HINT}")
     from metastore.gateway.process import run  # imported late: it needs the [etcd] extra
 
-    ctx.exit(run(options))
+    ctx.exit(run(with_secret_file(ctx, options)))

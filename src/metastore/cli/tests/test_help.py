@@ -106,6 +106,23 @@ def test_a_common_option_after_the_command_gets_a_hint(command: list[str]) -> No
     assert "No such option" in unknown.stderr
 
 
+@pytest.mark.parametrize(
+    ("line", "words"),
+    [
+        ("--endpoints other ready", "`ready` does not take --endpoints"),
+        ("--cluster . local --help", "`local` does not take --cluster"),
+        ("--secret-file a local --help", "`local` does not take --secret-file"),
+        ("--secret-file a serve --secret-file b", "given twice"),
+        ("--secret-file no-such-secret ready --data-dir data", "no-such-secret"),
+        ("--endpoints other --timeout 1 inspect", "`inspect` ignores --endpoints, --timeout"),
+        ("--endpoints other doctor no-such-folder", "ignores --endpoints"),
+        ("ready --endpoints other", "No such option"),
+    ],
+)
+def test_no_global_option_is_ignored_silently(line: str, words: str) -> None:
+    assert words in CliRunner().invoke(cli, line.split()).stderr
+
+
 def test_the_guide_names_every_command() -> None:
     guide = (GUIDE / "commands.md").read_text()
     names = cli.list_commands(click.Context(cli))
