@@ -17,7 +17,7 @@ import psutil
 from metastore.base.private_files import inherited_umask
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import ExitCode, fail, warn
-from metastore.cli.process_tree import guard, stop_tree, tree_of
+from metastore.cli.process_tree import Orphans, guard, stop_tree, tree_of, wait_for_tree
 from metastore.cli.terminal.interrupts import (
     POLL_INTERVAL_S_MAX,
     hold,
@@ -104,8 +104,10 @@ def lock(
 
     If the lease is revoked, COMMAND receives SIGTERM immediately and SIGKILL 5 seconds later. These
     signals also reach its descendants, except for daemons that have detached, so run servers in the
-    foreground. SIGTERM and SIGHUP are forwarded to COMMAND, and its descendants are then stopped
-    before the lock is released. SIGINT is ignored, because the terminal sends it to COMMAND.
+    foreground. SIGTERM and SIGHUP are forwarded to COMMAND; SIGINT is not, because the terminal
+    sends it. If COMMAND ends after a signal, its descendants are stopped before the lock is
+    released. On macOS, and if this process is killed, descendants whose parent has already ended
+    are not found.
     """
     with ExitStack() as stack:
         stack.enter_context(interrupted_by_sigterm())
@@ -145,7 +147,7 @@ def _run(command: Sequence[str], held: Acquisition, key: bytes, ttl_s: int) -> i
         "METASTORE_FENCING_TOKEN": str(held.fencing_token),
     }
     stop_s = min(STOP_S_MAX, ttl_s / STOPS_PER_TTL)
-    with _passing_on_signals() as relay, guard(stop_s) as report:
+    with _passing_on_signals() as relay, guard(stop_s) as report, Orphans() as orphans:
         try:
             process = subprocess.Popen(
                 command, env=environment, umask=inherited_umask(), preexec_fn=report
@@ -153,16 +155,21 @@ def _run(command: Sequence[str], held: Acquisition, key: bytes, ttl_s: int) -> i
         except OSError as error:
             warn(f"cannot run {command[0]}: {error.strerror}")
             return COMMAND_NOT_FOUND
+        orphans.start_reaping(process.pid)
         relay.begin(process)
         while (remaining_s := held.remaining()) > stop_s:
             try:
                 code = process.wait(min(remaining_s - stop_s, POLL_INTERVAL_S_MAX))
             except subprocess.TimeoutExpired:
                 continue
+            tree = relay.signalled_tree
+            if signal.SIGINT in relay.received:  # its children got it too, and may be cleaning up
+                tree = wait_for_tree(tree, min(stop_s, held.remaining() - stop_s), orphans.workers)
             # A shell ends at a signal without passing it on, and its children would lose the lock.
-            stop_tree(relay.signalled_tree, min(stop_s, held.remaining()))
+            if relay.received or code < 0:
+                stop_tree(tree, min(stop_s, held.remaining()), orphans.workers)
             return code if code >= 0 else SIGNAL_EXIT - code
-        _stop(process, remaining_s)
+        _stop(process, orphans, remaining_s)
         try:
             held.check()
         except LeaseLost as error:
@@ -177,10 +184,12 @@ class _Relay:
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
         self._early_signals: list[int] = []
+        self.received: set[int] = set()
         # The command's process tree when the last signal was forwarded.
         self.signalled_tree: list[psutil.Process] = []
 
     def take(self, number: int, _: object) -> None:
+        self.received.add(number)
         if number == signal.SIGINT:
             return  # do not forward Ctrl-C, because the terminal already sends it to the command
         if self._process is None:
@@ -208,12 +217,12 @@ def _passing_on_signals() -> "Iterator[_Relay]":
             signal.signal(number, handler)
 
 
-def _stop(process: "subprocess.Popen[bytes]", remaining_s: float) -> None:
+def _stop(process: "subprocess.Popen[bytes]", orphans: Orphans, remaining_s: float) -> None:
     """Stops the command. `remaining_s` is the time in seconds until another client may get the
     lock. If it is 0.0, another client may already have the lock."""
     state = "cannot be renewed" if remaining_s else "was lost"
     warn(f"the lock {state}; stopping the command")
-    stop_tree(tree_of(process.pid), remaining_s or STOP_S_MAX)
+    stop_tree(tree_of(process.pid), remaining_s or STOP_S_MAX, orphans.workers)
     process.wait()
 
 

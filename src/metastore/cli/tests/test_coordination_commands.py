@@ -235,6 +235,18 @@ def test_the_command_and_its_children_end_if_metastore_is_killed(cluster: Any, n
         assert line_of(process) == b"", "the command or one of its children survived"
 
 
+@pytest.mark.linux
+def test_a_signal_stops_orphaned_workers_but_no_daemon(cluster: Any) -> None:
+    use_real_state(cluster)
+    worker = "( (sleep 15; echo worker) & )"
+    daemon = "(setsid sh -c 'echo runs; sleep 3; echo daemon' &)"
+    script = f"{worker}; {daemon}; echo runs; sleep 15"
+    with running(cluster, "lock", "jobs", "--", "sh", "-c", script) as process:
+        assert [line_of(process), line_of(process)] == [b"runs", b"runs"]
+        process.send_signal(signal.SIGTERM)
+        assert [line_of(process), line_of(process)] == [b"daemon", b""]
+
+
 def test_a_lock_without_a_command_is_held_until_ctrl_c(cluster: Any) -> None:
     use_real_state(cluster)
     with running(cluster, "lock", "jobs") as process:
