@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Requests the RaftStatus of nodes with a REQ socket. Prints a table with a verdict, or JSON.
+"""Requests the RaftStatus of nodes with a plain REQ socket, and prints a table or JSON.
 
     python3 scripts/zmq_status.py HOST[:PORT] [ADDRESS ...] [--json] [--watch]
                                   [--secret-file PATH]
@@ -7,29 +7,97 @@
 Each address is a node's address, as in `--members`. The node's status socket is at PORT + 2. You
 can also give the status socket itself, as the launcher prints it: tcp://HOST:PORT.
 
-If the cluster has a secret, pass the secret file or set METASTORE_URL to a token URL. The verdict
-is the same as `metastore status` would give for these nodes. Exit codes: 0 healthy; 1 something
-needs attention, such as a node that did not reply within two seconds; 2 usage error.
+If the cluster has a secret, pass the secret file or set METASTORE_URL to a token URL. Exit codes:
+0 every node replied; 1 a node did not reply within two seconds; 2 usage error. To check the
+cluster's health, use `metastore status`.
 """
 
 import argparse
 import json
 import sys
 import time
-from typing import TYPE_CHECKING
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from socket import gethostbyname
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
 
 from support import environment
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # the packages exist only after environment.enter()
     from metastore.client.connections.client_keys import ClientSecurity
-    from metastore.transport.protocol.detailed_status import StatusOrError
+    from metastore.transport.encryption.curve_keys import CurveClient
 
+TIMEOUT_MS = 2000
 WATCH_SECONDS = 1.0
 NO_REPLY = (
     "No status socket replied at {}.\n"
     "This script expects a node's base port, as in the launcher's \"address\" column, and "
-    "adds 2 to get the status port. To give the status port itself, write tcp://HOST:PORT."
+    "adds 2 to get the status port. To give the status port itself, write tcp://HOST:PORT.\n"
+    "A cluster with a secret replies only if you pass that secret with --secret-file."
 )
+
+
+def request(endpoint: str, method: str = "raft_status", curve: "CurveClient | None" = None) -> Any:
+    """The whole protocol: one msgpack map in each direction. Raises zmq.Again without a reply."""
+    import msgpack
+    import zmq
+
+    with zmq.Context.instance().socket(zmq.REQ) as socket:
+        socket.sndtimeo, socket.rcvtimeo, socket.linger = TIMEOUT_MS, TIMEOUT_MS, 0
+        socket.ipv6 = not has_ipv4(endpoint)
+        if curve is not None:
+            socket.curve_publickey = curve.keys.public.encode()
+            socket.curve_secretkey = curve.keys.secret.encode()
+            socket.curve_serverkey = curve.server_key.encode()
+        socket.connect(endpoint)
+        socket.send(msgpack.packb({"method": method}))
+        return msgpack.unpackb(socket.recv(), strict_map_key=False)
+
+
+def has_ipv4(endpoint: str) -> bool:
+    with suppress(OSError):
+        return bool(gethostbyname(urlsplit(endpoint).hostname or ""))
+    return False
+
+
+def ask(endpoint: str, method: str, security: "ClientSecurity | None") -> dict[str, Any]:
+    """Returns the node's reply, or an error in the same form as the node's own errors."""
+    import zmq
+
+    for curve in security.curves() if security else [None]:  # two keys during a rotation
+        with suppress(zmq.ZMQError, ValueError):  # no reply, or one from another kind of socket
+            if isinstance(reply := request(endpoint, method, curve), dict):
+                return reply
+    return {"error": {"code": "no_reply", "message": f"no reply from {endpoint}"}}
+
+
+def status_socket(address: str) -> str:
+    """Raises BadAddress."""
+    from metastore.transport.addresses import parse_node_address
+
+    node = parse_node_address(address)
+    is_socket = address == node.peer  # it has the form tcp://HOST:PORT
+    return address if is_socket else node.status
+
+
+def show(options: argparse.Namespace, security: "ClientSecurity | None") -> bool:
+    """Prints the status once. Returns whether every node has reported it."""
+    from metastore.cli.local.status import status_table
+
+    method = "status" if options.full else "raft_status"
+    with ThreadPoolExecutor(len(options.sockets)) as pool:  # silent nodes share one timeout
+        replies = list(pool.map(lambda socket: ask(socket, method, security), options.sockets))
+    if options.json:
+        for address, reply in zip(options.addresses, replies, strict=True):
+            fields = {"problem": reply["error"]["message"]} if "error" in reply else reply
+            print(json.dumps({"address": address, **fields}, default=repr), flush=True)
+    else:
+        print(status_table(replies, {"address": options.addresses}), flush=True)
+    errors = [reply["error"]["code"] for reply in replies if "error" in reply]
+    if errors.count("no_reply") == len(replies):
+        print(NO_REPLY.format(", ".join(options.sockets)), file=sys.stderr, flush=True)
+    return not errors
 
 
 def arguments() -> argparse.Namespace:
@@ -56,61 +124,6 @@ def arguments() -> argparse.Namespace:
     return options
 
 
-def status_sockets(addresses: list[str], security: "ClientSecurity | None") -> list[str]:
-    """Returns the status socket for each address. Raises BadAddress.
-
-    tcp://HOST:PORT is the socket itself, unless a node replies only at PORT + 2."""
-    from metastore.cli.local.status import ask_all
-    from metastore.transport.addresses import parse_node_address
-
-    def silent(sockets: list[str]) -> list[str]:
-        replies = ask_all(sockets, security=security)
-        return [socket for socket, reply in zip(sockets, replies, strict=True) if "error" in reply]
-
-    nodes = {text: parse_node_address(text) for text in addresses}
-    ambiguous = [text for text in addresses if text == nodes[text].peer]
-    unanswered = silent(ambiguous)
-    also_silent = silent([nodes[text].status for text in unanswered])
-    bases = {text for text in unanswered if nodes[text].status not in also_silent}
-    literal = set(ambiguous) - bases
-    return [text if text in literal else nodes[text].status for text in addresses]
-
-
-def by_node_id(statuses: "dict[str, StatusOrError]") -> "dict[int, StatusOrError]":
-    """Takes the statuses by socket. A silent node that is in no member list gets its position in
-    the list as its id."""
-    from metastore.transport.protocol.detailed_status import without_errors
-
-    running = without_errors(statuses)
-    ids = {member.status: member.node_id for node in running.values() for member in node.members}
-    ids |= {socket: node.node_id for socket, node in running.items() if node.node_id}
-    return {ids.get(socket, number): statuses[socket] for number, socket in enumerate(statuses, 1)}
-
-
-def show(options: argparse.Namespace, security: "ClientSecurity | None") -> bool:
-    """Prints the status once. Returns whether the cluster is healthy."""
-    from metastore.cli.local import status
-    from metastore.health.verdict import judge
-    from metastore.transport.protocol.detailed_status import StatusError, parse_status
-
-    replies = status.ask_all(options.sockets, "status", security=security)
-    statuses = list(map(parse_status, replies))
-    verdict = judge(by_node_id(dict(zip(options.sockets, statuses, strict=True))))
-    if options.json:
-        for address, reply, node in zip(options.addresses, replies, statuses, strict=True):
-            if isinstance(node, StatusError):
-                fields = {"problem": node.message}
-            else:
-                fields = reply if options.full else {name: reply[name] for name in status.COLUMNS}
-            print(json.dumps({"address": address, **fields}, default=repr), flush=True)
-    else:
-        table = status.status_table(replies, {"address": options.addresses})
-        print(table, *verdict.lines(), sep="\n", flush=True)
-    if all(isinstance(node, StatusError) and node.code == "no_reply" for node in statuses):
-        print(NO_REPLY.format(", ".join(options.sockets)), file=sys.stderr, flush=True)
-    return verdict.health.name == "HEALTHY"
-
-
 def main() -> int:
     options = arguments()
     environment.enter()
@@ -122,20 +135,20 @@ def main() -> int:
         # With both addresses and a secret, METASTORE_URL does not count.
         endpoints = options.addresses if options.secret_file else None
         security = find_target(endpoints, options.secret_file).security
-        options.sockets = status_sockets(options.addresses, security)
+        options.sockets = [status_socket(address) for address in options.addresses]
     except (BadAddress, InvalidRequest) as error:
         print(f"error: {error}", file=sys.stderr)
         return 2
-    is_healthy = show(options, security)
+    have_replied = show(options, security)
     try:
         while options.watch:
             time.sleep(WATCH_SECONDS)
             if not options.json and sys.stdout.isatty():
                 print("\033[H\033[2J", end="")
-            is_healthy = show(options, security)
+            have_replied = show(options, security)
     except KeyboardInterrupt:
         pass
-    return 0 if is_healthy else 1
+    return 0 if have_replied else 1
 
 
 if __name__ == "__main__":

@@ -105,8 +105,9 @@ def test_a_killed_node_of_a_detached_cluster_can_be_restarted_and_the_cluster_st
     assert asked.returncode == 0, asked.stdout
     answers = [json.loads(line) for line in asked.stdout.splitlines()]
     assert len({answer["leader_id"] for answer in answers}) == 1
-    asked = run("zmq_status.py", "--json", again.node(1).status, f"tcp://{again.node(2).address}")
+    asked = run("zmq_status.py", "--json", again.node(1).status, again.node(2).address)
     assert [json.loads(line)["node_id"] for line in asked.stdout.splitlines()] == [1, 2]
+    assert run("zmq_status.py", "127.0.0.1:1", again.node(1).address).returncode == 1
     assert run("launch_local_cluster.py", "--stop", *where).returncode == 0
     assert not any(processes.is_running(node) for node in again.nodes)
     assert run("zmq_status.py", again.node(1).address).returncode == 1
