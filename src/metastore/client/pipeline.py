@@ -222,6 +222,7 @@ class Pipeline(ProcessBound):
     ) -> "Future[list[BatchResult]]":
         """Adds a batch of operations in one request. See Client.batch."""
         check_operations("operations", operations)
+        operations = list(operations)  # the caller may reuse its list before the request is sent
 
         def decode(results: list[BatchResult]) -> list[BatchResult]:
             return results if return_errors else check_batch(operations, results)
