@@ -20,7 +20,7 @@ from metastore.client.cluster.status_client import REFUSED_S, ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.driver import Driver
-from metastore.client.connections.routing import HEADER_BYTES_MAX
+from metastore.client.connections.sessions import HEADER_BYTES_MAX
 from metastore.client.connections.watch_state import WatchState
 from metastore.client.system_environment import SocketEnvironment
 from metastore.etcd.calls import NOBODY, Access, ApiError, Caller, Refused, Status, UserIdentity

@@ -19,7 +19,7 @@ from metastore.base import clock
 from metastore.client.aio.driver_thread import Callback, DriverThread, Lent, Wait
 from metastore.client.connections.connection import PendingRequest, unknown_write
 from metastore.client.connections.driver import Driver, Predicate
-from metastore.client.connections.routing import UNANSWERED_MAX
+from metastore.client.connections.sessions import UNANSWERED_MAX
 from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError, Unavailable
 from metastore.client.process_bound import ForkAware, abandon

@@ -1,7 +1,8 @@
 """A client's connections to the nodes. The threaded and asyncio clients share this code.
 
 driver         sends requests and receives replies, in the threads of the callers
-routing        numbers the writes, and is the only module that decides about retries
+routing        the only module that decides about retries
+sessions       numbers the writes, so that retries are safe
 quorum_reads   collects the confirmations that make a read linearizable in one round trip
 watch_manager  moves a watch to another node if its node fails; watch_state has its position
 pool           the open connections, and the choice of one for a request

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 import pytest
 
 from metastore import ClientMisused, MetastoreError, PutResult, Unavailable
-from metastore.client.connections import driver, routing
+from metastore.client.connections import driver, sessions
 from metastore.client.tests.scripted_watches import client_of
 from metastore.transport.protocol.operations import LeaseGrant
 
@@ -201,8 +201,8 @@ def test_a_client_works_after_ctrl_c_at_the_start_of_any_function(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Two writes that are lost without an end would then stop all later ones.
-    monkeypatch.setattr(routing, "UNANSWERED_MAX", 2)
-    monkeypatch.setattr(routing, "LOST_S", 0.0)
+    monkeypatch.setattr(sessions, "UNANSWERED_MAX", 2)
+    monkeypatch.setattr(sessions, "LOST_S", 0.0)
     with client_of(cluster.leader, timeout_s=20) as client:
         for number in itertools.count():
             client.put("before", "")

@@ -13,9 +13,9 @@ from metastore import (
     RequestRefused,
     Unavailable,
 )
-from metastore.client.connections import routing
+from metastore.client.connections import sessions
 from metastore.client.connections.connection import PendingRequest
-from metastore.client.connections.routing import Session, add_header
+from metastore.client.connections.sessions import Session, add_header
 from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.client.tests.scripted_watches import client_of
 from metastore.transport.protocol import rules, schema
@@ -214,7 +214,7 @@ def test_a_lease_keep_alive_is_repeated_without_a_session_number(cluster: Any) -
 def test_a_write_blocked_by_unanswered_writes_times_out_and_reports_their_count(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(routing, "UNANSWERED_MAX", 1)
+    monkeypatch.setattr(sessions, "UNANSWERED_MAX", 1)
     node = cluster.leader
     with client_of(node) as client:
         client.put("a", "1")
@@ -231,7 +231,7 @@ def test_a_write_blocked_by_unanswered_writes_times_out_and_reports_their_count(
 def test_writes_beyond_the_limit_of_a_session_wait_and_keep_their_order(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(routing, "UNANSWERED_MAX", 4)
+    monkeypatch.setattr(sessions, "UNANSWERED_MAX", 4)
     with client_of(cluster.leader) as client:
         with client.pipeline(window=64) as pipeline:
             futures = [pipeline.put(str(number), "v") for number in range(40)]
@@ -243,7 +243,7 @@ def test_a_session_id_is_not_reused_after_a_failed_opening() -> None:
     """The cluster may have deleted the session before the second request arrives. With the same id,
     this request would open a session without the record of the writes already applied."""
     ids = iter(range(9))
-    opened = routing.Sessions(lambda _: next(ids))
+    opened = sessions.Sessions(lambda _: next(ids))
     first = opened.opening_or_none(0.0)
     assert first is not None
     assert opened.opening_or_none(0.0) is None
@@ -262,7 +262,7 @@ def test_a_session_header_can_be_added_to_an_encoded_request(count: int) -> None
     assert header == SessionHeader(largest, 3, 2)
     assert rest == operations
     overhead = len(framed) - len(schema.encode_request(operations))
-    assert overhead <= routing.HEADER_BYTES_MAX
+    assert overhead <= sessions.HEADER_BYTES_MAX
 
 
 def test_the_user_header_follows_the_session_header_and_needs_no_session_itself() -> None:
@@ -273,7 +273,7 @@ def test_the_user_header_follows_the_session_header_and_needs_no_session_itself(
     ]
     assert [one.is_read for one in named] == [True, False, False]
     assert [one.wants_session for one in named] == [False, False, True]
-    assert routing.Session(1).number(named[2], 0.0)
+    assert sessions.Session(1).number(named[2], 0.0)
     numbered = schema.decode_request(named[2].request)
     assert [type(operation) for operation in numbered] == [SessionHeader, UserHeader, Put]
 
