@@ -137,6 +137,9 @@ class Watch(BaseWatch, AsyncOnly):
             self._stream.rewind(self._untaken_revision)
             self._is_begun = self._is_open = False  # the next read reopens the watch
 
+    def _was_closed(self) -> bool:
+        return self._is_closed  # the driver's thread closes the stream later
+
     def _has_updates(self) -> bool:
         return bool(self._batches) or super()._has_updates()
 
