@@ -59,7 +59,13 @@ class CooperativePoller(Poller):
     def _readable(self, timeout_s: float) -> Iterable[int]:
         if not _is_patched():
             return super()._readable(timeout_s)
-        readable, writable, _ = select.select([*self._by_descriptor], self.writers, (), timeout_s)
+        descriptors = list(self._by_descriptor)
+        try:
+            readable, writable, _ = select.select(descriptors, self.writers, (), timeout_s)
+        except ValueError:
+            # gevent's `select` rejects descriptors above 1023. Its `poll` accepts them, but is
+            # bound to the thread that created it, so it cannot be kept.
+            return Poller(descriptors, self.writers)._readable(timeout_s)
         return {*readable, *writable}
 
 

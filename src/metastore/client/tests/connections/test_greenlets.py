@@ -13,9 +13,11 @@ PATCHES = {
     "eventlet": "import eventlet; eventlet.monkey_patch()",
 }
 PROGRAM = """
-import threading, time
+import os, resource, threading, time
 from metastore import Client
 
+resource.setrlimit(resource.RLIMIT_NOFILE, (2048, 2048))
+others = [os.dup(2) for _ in range({open_count})]
 with Client({address!r}) as client, client.watch("a") as watch:
     waiting = threading.Thread(target=watch.get, args=(10,))
     waiting.start()
@@ -32,9 +34,14 @@ with Client({address!r}) as client, client.watch("a") as watch:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("library", PATCHES)
-def test_a_call_that_waits_lets_other_greenlets_run(cluster: Any, library: str) -> None:
+@pytest.mark.parametrize("open_count", [0, 1100])
+def test_a_call_that_waits_lets_other_greenlets_run(
+    cluster: Any, library: str, open_count: int
+) -> None:
     cluster.answers[LeaseGrant] = [0, 3, 7, 60]
-    program = PATCHES[library] + PROGRAM.format(address=cluster.leader.address)
+    program = PATCHES[library] + PROGRAM.format(
+        address=cluster.leader.address, open_count=open_count
+    )
     done = subprocess.run(
         [sys.executable, "-W", "ignore", "-c", program], capture_output=True, text=True, timeout=60
     )
