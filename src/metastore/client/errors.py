@@ -114,6 +114,11 @@ class FailedItem:
     operations: Sequence[Operation] = field(repr=False)
     error: MetastoreError
 
+    def __post_init__(self) -> None:
+        if isinstance(self.error, BatchError):  # the other operations of that batch were applied
+            failed = [one for inner in self.error.failures for one in inner.operations]
+            object.__setattr__(self, "operations", failed)
+
     def __str__(self) -> str:
         subject = getattr(self.operations[0], "key", getattr(self.operations[0], "queue", None))
         key = ""

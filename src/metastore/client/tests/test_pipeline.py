@@ -125,7 +125,7 @@ def test_a_pipeline_raises_for_a_batch_with_a_refused_operation(cluster: Any) ->
             pipeline.batch([schema.put(b"a", b"1"), refused])
         (failure,) = caught.value.failures
         assert isinstance(failure.error, BatchError)
-        assert failure.error.failures[0].operations == [refused]
+        assert failure.operations == failure.error.failures[0].operations == [refused]
         with client.pipeline() as pipeline:
             pipeline.batch([refused], return_errors=True)
 
