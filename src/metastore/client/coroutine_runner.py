@@ -6,6 +6,7 @@ coroutine while it waits. The backend of the threaded client blocks the thread a
 So `run` is a plain call of the coroutine, and `run_each` is a plain iteration.
 """
 
+import sys
 import threading
 from collections.abc import AsyncGenerator, Coroutine, Generator, Iterator
 from typing import Any, TypeVar
@@ -55,12 +56,20 @@ def run_each(generator: AsyncGenerator[T, None]) -> Iterator[T]:
 
 
 def _each(generator: AsyncGenerator[T, None]) -> Generator[T, None, None]:
+    # At the first `anext`, a running event loop would adopt the generator and later close it.
+    hooks = sys.get_asyncgen_hooks()
+    try:
+        sys.set_asyncgen_hooks(None, None)
+        step = anext(generator)
+    finally:
+        sys.set_asyncgen_hooks(*hooks)
     try:
         while True:
             try:
-                item = run(anext(generator))
+                item = run(step)
             except StopAsyncIteration:
                 return
             yield item
+            step = anext(generator)
     finally:
         run(generator.aclose())
