@@ -11,7 +11,7 @@ from typing import Any, Protocol, TypeVar
 from metastore.client import members, ops, tokens
 from metastore.client.arguments import Level, to_level, to_timeout
 from metastore.client.cluster.node_status import NodeStatus, decode_status
-from metastore.client.cluster.status_client import is_from_wrong_node, replies_by_member
+from metastore.client.cluster.status_client import is_member_list_suspect, replies_by_member
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Predicate
 from metastore.client.coroutine_runner import run
@@ -102,9 +102,9 @@ class BaseAdmin(ProcessBound):
             return replies_by_member(addresses, found)
 
         replies = await ask()
-        if any(map(is_from_wrong_node, replies.values())):
-            # The member list may be outdated: a replaced node can have a new ID. Refresh the list
-            # even if a silent member has used up the time, so that the next call is right.
+        if is_member_list_suspect(replies):
+            # A client that sends no other requests never hears of a change. Refresh the list even
+            # if a silent member has used up the time, so that the next call is right.
             known = dict(discovery.members)
             await self._backend.probe_nodes(lambda: discovery.members != known, REFRESH_S)
             if discovery.members != known and left_s():
@@ -171,8 +171,7 @@ class Admin(BaseAdmin):
         """Returns the status of every member by node ID. Works without a Raft leader.
 
         If a node does not reply in time, or another node replies at its address, its status has
-        `error` set. In the latter case, the call can exceed `timeout_s` by 0.2 seconds to refresh
-        the member list.
+        `error` set. The call can exceed `timeout_s` by 0.2 seconds to refresh the member list.
 
         Raises:
             Unavailable: The client has no member list yet, and no node replied.

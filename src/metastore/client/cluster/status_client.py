@@ -35,6 +35,12 @@ from metastore.health.rules import ADD_ADDRESS, WRONG_NODE
 from metastore.transport.addresses import IPC
 from metastore.transport.dialing import Dialing
 from metastore.transport.poller import PolledSocket
+from metastore.transport.protocol.detailed_status import (
+    newest_members,
+    parse_statuses,
+    without_errors,
+)
+from metastore.transport.protocol.member_ops import MemberState
 from metastore.transport.sockets import HANDSHAKE_FAILURES, close_monitor, open_monitor
 
 # Seconds for a reply. With the handshake, a request takes six round trips, so this is enough for
@@ -107,10 +113,12 @@ def replies_by_member(
     return by_member
 
 
-def is_from_wrong_node(reply: Mapping[str, Any]) -> bool:
-    """Returns whether `replies_by_member` has replaced another node's reply with an error."""
-    error = reply.get("error")
-    return isinstance(error, dict) and error.get("code") == WRONG_NODE
+def is_member_list_suspect(replies: Mapping[int, Mapping[str, Any]]) -> bool:
+    """Returns whether a member has not replied, or the nodes report other members than these."""
+    statuses = without_errors(parse_statuses(replies))
+    members = newest_members(statuses.values())
+    reported = {member.node_id for member in members if member.state != MemberState.AWAITED}
+    return not reported == statuses.keys() == replies.keys()
 
 
 async def ask_raft_status(
