@@ -52,6 +52,10 @@ class FrameStream:
         self._frame_bytes_max = frame_bytes_max
         self._received = bytearray()
 
+    @property
+    def has_partial_frame(self) -> bool:
+        return bool(self._received)
+
     def send(self, frames: Sequence[bytes]) -> None:
         """Sends as much as the socket accepts, and keeps the rest for `flush`. Raises OSError if
         the connection is closed."""

@@ -91,7 +91,7 @@ class SimulatedChannel:
     name_failure = ""  # simulated nodes have no host names
 
     def __init__(self, wire: ClientChannel, on_news: Callable[[], None]) -> None:
-        self.is_reached = False
+        self.is_reached = self.has_partial_frame = False
         self.refusal = ""
         self.has_news = False
         self._wire = wire

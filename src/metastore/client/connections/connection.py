@@ -39,6 +39,8 @@ FRAMES_MAX = 512  # the maximum number of frames in a multipart message
 # The maximum size of a multipart message in bytes, unless a single frame is larger.
 FRAMES_BYTES_MAX = 1 << 20
 RECEIVE_MESSAGES_MAX = 256  # the maximum number of messages received per loop iteration
+# So many unread frames may have filled a buffer, behind which more are waiting.
+BACKLOG_FRAMES_MIN = 64
 # Milliseconds for sending the last message after the connection was closed.
 SESSION_CLOSE_MS_MAX = 200
 # Placeholder ID in the outbox for frames whose reply, if any, does not count for `is_slow`.
@@ -369,6 +371,10 @@ class Connection:
                 return
             self.heard_at = self._now()
             yield from frames
+
+    def may_have_backlog(self, received_count: int) -> bool:
+        """Returns whether more may be waiting behind the frames that `receive` has just yielded."""
+        return received_count >= BACKLOG_FRAMES_MIN or self.channel.has_partial_frame
 
     def has_forwarded(self) -> bool:
         """Returns whether the node is forwarding calls to the leader."""

@@ -30,6 +30,11 @@ class Channel(Protocol):
         """The reason why the host name of the endpoint cannot be resolved, or ""."""
         ...
 
+    @property
+    def has_partial_frame(self) -> bool:
+        """Whether the rest of a frame arrives only if the client keeps reading."""
+        ...
+
     def send(self, frames: Sequence[bytes]) -> bool:
         """Sends one message. Returns False if the channel accepts no more now. Then no part of the
         message was sent, and `Poll.wait` returns when the channel may accept messages again."""

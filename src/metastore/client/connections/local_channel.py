@@ -47,6 +47,10 @@ class LocalChannel:
         """Whether the poll must also wait until the socket accepts more data."""
         return bool(self._stream.unsent)
 
+    @property
+    def has_partial_frame(self) -> bool:
+        return self._stream.has_partial_frame
+
     def send(self, frames: Sequence[bytes]) -> bool:
         if self.check_broken() or self._stream.unsent:
             return False

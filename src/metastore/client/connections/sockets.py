@@ -81,6 +81,8 @@ def _is_patched() -> bool:
 class SocketChannel:
     """A connection to one node. The object is used for only one TCP connection."""
 
+    has_partial_frame = False  # the thread of libzmq completes the frames
+
     def __init__(
         self,
         context: "zmq.Context[zmq.Socket[bytes]]",
