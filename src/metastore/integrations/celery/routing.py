@@ -56,7 +56,7 @@ def pattern_of(exchange_type: str, routing_key: str) -> str:
 
 def _matches(pattern: str, routing_key: str) -> bool:
     if not pattern.startswith("~"):
-        return pattern == f"={routing_key}"
+        return pattern == pattern_of("direct", routing_key)
     words = routing_key.split(".")
     # The pattern so far matches `words[:n]` for each n in this set.
     counts = {0}
