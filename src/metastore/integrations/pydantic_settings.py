@@ -5,7 +5,8 @@ import threading
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import timedelta
-from typing import Generic, Self, TypeVar
+from inspect import getattr_static
+from typing import Any, Generic, Self, TypeVar
 
 from metastore.client.client import Client
 from metastore.client.errors import InvalidRequest, OperationalError
@@ -94,6 +95,7 @@ class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
         _check_arguments(store, prefix)
         super().__init__()
         self._class, self._prefix, self._lock = settings_cls, prefix, threading.RLock()
+        self._builder = _with_arguments_first(settings_cls)
         self._mirror = store.mirror(prefix, timeout_s=timeout_s)
         try:
             self._items = list(self._mirror.values())
@@ -140,7 +142,24 @@ class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
         self._lock = threading.RLock()
 
     def _parse(self, items: list[KeyValue]) -> Settings:
-        return self._class(**_KeySource(self._class, items, self._prefix)())
+        settings = self._builder(**_KeySource(self._class, items, self._prefix)())
+        object.__setattr__(settings, "__class__", self._class)  # for `==` and pickle
+        return settings
+
+
+def _with_arguments_first(settings_cls: type[Settings]) -> type[Settings]:
+    """Returns a class whose arguments override all sources. A class that chooses its own sources
+    can rank its arguments lower, or ignore them, so it needs a subclass."""
+    hook = "settings_customise_sources"
+    if getattr_static(settings_cls, hook) is getattr_static(BaseSettings, hook):
+        return settings_cls
+
+    def sources(_: object, **usual: Any) -> tuple[object, ...]:
+        chosen = settings_cls.settings_customise_sources(settings_cls, **usual)
+        return tuple(dict.fromkeys([usual["init_settings"], *chosen]))
+
+    body = {"__module__": settings_cls.__module__, hook: staticmethod(sources)}
+    return type(settings_cls.__name__, (settings_cls,), body)
 
 
 def _check_arguments(store: Client, prefix: str) -> None:
