@@ -13,6 +13,7 @@ from datetime import timedelta
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
+from metastore.base import redirection
 from metastore.client.aio.client import Client as AsyncClient
 from metastore.client.client import TIMEOUT_S, Client, Scope
 from metastore.client.errors import SettingsInvalid, Unavailable
@@ -98,7 +99,7 @@ def open_store(
     variables and the folder count as for `metastore.open`, whose errors this function raises."""
     if folder := folder_or_none(url, cluster):
         return opening.open(folder, timeout_s=timeout_s)
-    return Client(cluster or None, timeout_s=timeout_s)
+    return Client(_endpoints_or_none(cluster), timeout_s=timeout_s)
 
 
 def open_async_store(
@@ -107,7 +108,12 @@ def open_async_store(
     """Returns an asyncio client, as `open_store`."""
     if folder := folder_or_none(url, cluster):
         return aio.open(folder, timeout_s=timeout_s)
-    return AsyncClient(cluster or None, timeout_s=timeout_s)
+    return AsyncClient(_endpoints_or_none(cluster), timeout_s=timeout_s)
+
+
+def _endpoints_or_none(cluster: str | None) -> str | None:
+    """Tests load the application's settings, but must not reach the cluster that they name."""
+    return None if redirection.active else cluster or None
 
 
 def folder_or_none(url: str, cluster: str | None) -> str | None:
