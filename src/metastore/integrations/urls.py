@@ -35,7 +35,7 @@ class SharedStore(NamedTuple):
         return SharedStore(Client(scope, timeout_s=timeout_s), self.leases)
 
 
-_shared: dict[tuple[str, str, str], SharedStore] = {}
+_shared: dict[tuple[str, str, str, bool], SharedStore] = {}
 
 
 def shared_store(
@@ -45,13 +45,14 @@ def shared_store(
     connection. Do not keep it: the test kit closes it after each test.
 
     With `open_s`, raises Unavailable if the store is not open after this number of seconds."""
-    key = (url, cluster, namespace)
+    # A redirected test must not get the real store that an earlier test has opened.
+    key = (url, cluster, namespace, redirection.active is not None)
     if (found := _shared.get(key)) is not None:
         if not found.client.is_closed:
             return found
         _shared.pop(key, None)
     if open_s is not None:
-        return _open_in_thread(functools.partial(shared_store, *key), open_s)
+        return _open_in_thread(functools.partial(shared_store, url, cluster, namespace), open_s)
     origin = open_store(pinned(url), cluster)
     client = origin.namespace(namespace) if namespace else origin
     found = _shared.setdefault(key, SharedStore(client, SharedLeases(client)))
