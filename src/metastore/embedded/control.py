@@ -28,7 +28,7 @@ from pathlib import Path
 import zmq
 
 from metastore.base.private_files import share_new_files
-from metastore.base.system import peer_process_id, receive_first_byte, watch_peer_end
+from metastore.base.system import peer_process_id, receive_first_byte, version_of, watch_peer_end
 from metastore.client.client import Client
 from metastore.client.connections.client_keys import read_security
 from metastore.client.errors import MetastoreError, RequestRefused
@@ -48,6 +48,7 @@ from metastore.transport.status_socket import StatusServer
 LOG = logging.getLogger("metastore.folder")
 LOG_BYTES_MAX = 5 << 20
 POLL_INTERVAL_S = 1.0  # how often the folder's files are checked
+TOOL_S = 0.5  # time for a running `chown -R` or `shutil.rmtree`, which fails if a socket vanishes
 # Maximum number of disconnected processes that are still watched for their exit. The leases of
 # older ones are left to expire.
 CLOSED_USERS_MAX = 256
@@ -112,6 +113,7 @@ class Control:
         )
         if self._machine.state is State.REPLAYING:
             files.correct_modes(Path())
+            self._identity_version = _identity_version_or_none()
             self._client = Client(
                 Target([folder_endpoint(Path())], read_security(started.secret_file))
             )
@@ -128,6 +130,21 @@ class Control:
                     user.knows_of_stop = True
                     links.send(user.link, messages.Stopping([]))
 
+    def exit_if_overwritten(self) -> None:
+        """Ends an unused node whose identity file has changed. Any thread may call this method.
+
+        Whoever has stopped the application expects no node, and may copy a backup over the folder.
+        A false alarm, as after `chown`, only ends a node that was about to stop."""
+        if self._is_needed() or self._machine.state is not State.SERVING:
+            return
+        if _identity_version_or_none() != self._identity_version:
+            LOG.info("the unused node is exiting, because its files were changed")
+            time.sleep(TOOL_S)  # the node's loop and the control thread both wait here
+            for name in (files.SOCKET, files.STATUS):
+                with suppress(OSError):
+                    os.unlink(name)
+            os._exit(0)  # an orderly stop would write to the new files
+
     def close(self) -> list[socket.socket]:
         """Ends the thread's use of the machine and the sockets. Returns the links of the users."""
         with self._lock:
@@ -142,6 +159,9 @@ class Control:
                 with self._lock:
                     if self._is_closed:
                         return
+                    if not ready and self._is_needed():  # forget a `chmod` of a folder in use
+                        self._identity_version = _identity_version_or_none()
+                    self.exit_if_overwritten()
                     if time.monotonic() >= next_look_at:
                         self._look_after_folder()
                         self._limit_silent()
@@ -154,10 +174,13 @@ class Control:
 
     # The folder
 
+    def _is_needed(self) -> bool:
+        return bool(self._users or self._others) or self._board.members_count > 1
+
     def _look_after_folder(self) -> None:
         if self._machine.state is not State.SERVING:
             return
-        is_needed = bool(self._users or self._others) or self._board.members_count > 1
+        is_needed = self._is_needed()
         is_saving = not is_needed and self._finish_snapshot()
         if self._machine.on_tick(time.monotonic(), is_needed=is_needed, is_saving=is_saving):
             self._stop("no process is using the folder")
@@ -328,6 +351,12 @@ def is_displaced(folder: Path) -> bool:
     with suppress(OSError):
         return not os.path.samefile(folder, ".") and (folder / files.DATA / IDENTITY_FILE).exists()
     return False
+
+
+def _identity_version_or_none() -> tuple[int, ...] | None:
+    with suppress(OSError):
+        return version_of(os.stat(f"{files.DATA}/{IDENTITY_FILE}"))
+    return None
 
 
 def _on_failed_thread(error: BaseException) -> None:

@@ -168,6 +168,7 @@ class Host:
         self._last = started
         if self._control is not None:
             self._control.serve(started, self._missing_host, loop.node.status_board)
+            loop.before_turn = self._control.exit_if_overwritten
         elif self._machine.state is State.STARTING:
             self._machine.handle(Event.OPENED)
 
@@ -189,6 +190,8 @@ class Host:
                 self._finish_snapshot,
             )
             self._control.serve(self._last, self._missing_host, self._loop.node.status_board)
+            # Even an unused node writes, for example when a key expires.
+            self._loop.before_turn = self._control.exit_if_overwritten
 
     def _finish_snapshot(self) -> bool:
         """Stops throttling the snapshot that is being saved. Returns whether there is one."""
