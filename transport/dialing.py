@@ -17,6 +17,7 @@ from metastore.base import clock
 from metastore.transport.addresses import Address, parse_connect_address
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import BadAddress
+from metastore.transport.limits import CONNECT_TIMEOUT_MS
 
 FRESH_S = 0.5  # how long the result of a DNS lookup is reused
 # Seconds of a lookup after which the addresses of the previous lookup are used.
@@ -163,6 +164,8 @@ class Dialing:
             self._dialed = names.choose(self._address.host, addresses)
             address = Address(self._dialed, self._address.port)
             self._socket.setsockopt(zmq.IPV6, int(address.is_ipv6))
+            if len(addresses) > 1:  # a firewall can drop the packets to one of them
+                self._socket.setsockopt(zmq.CONNECT_TIMEOUT, CONNECT_TIMEOUT_MS)
             self._connect(str(address))
 
     @property
