@@ -7,7 +7,6 @@ why a node refused the connection.
 """
 
 import math
-import time
 from collections.abc import Iterable, Mapping
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
@@ -17,6 +16,7 @@ import msgpack
 import zmq
 from zmq.utils.monitor import recv_monitor_message
 
+from metastore.base import clock
 from metastore.base.decoding import unpack
 from metastore.base.system import short_path
 from metastore.client.connections.client_keys import (
@@ -66,7 +66,7 @@ def ask_statuses(
     """Returns the replies by address. If a node does not reply within `timeout_s` seconds in total,
     its value is {"error": …}. The wait ends after `refused_s` seconds if all remaining nodes refuse
     connections."""
-    started_s, limit_s = time.monotonic(), timeout_s
+    started_s, limit_s = clock.now(), timeout_s
     questions = [
         _Question(context, address, security, method) for address in dict.fromkeys(addresses)
     ]
@@ -76,7 +76,7 @@ def ask_statuses(
         while unanswered := [question for question in questions if question.reply is None]:
             are_closed = all(question.is_closed for question in unanswered)
             limit_s = min(timeout_s, refused_s) if are_closed else timeout_s
-            remaining_s = started_s + limit_s - time.monotonic()
+            remaining_s = started_s + limit_s - clock.now()
             if remaining_s <= 0:
                 break
             sockets = [socket for question in unanswered for socket in question.sockets]
@@ -133,11 +133,11 @@ async def ask_raft_status(
 
     Polls instead of blocking a thread, so that the request ends with the call, even if a coroutine
     is cancelled or its client is closed."""
-    deadline, pause_s = time.monotonic() + timeout_s, POLL_S_MIN
+    deadline, pause_s = clock.now() + timeout_s, POLL_S_MIN
     with closing(_Question(context, address, security, "raft_status")) as question:
         question.ask()
         while question.reply is None:
-            if question.is_closed or time.monotonic() >= deadline:
+            if question.is_closed or clock.now() >= deadline:
                 return _error("no_reply", f"no reply{question.failure_hint}")
             await sleep(pause_s)
             pause_s = min(2 * pause_s, POLL_S_MAX)
@@ -205,7 +205,7 @@ class _Question:
         if self.is_closed:
             self._on_not_connected()
         elif failure["event"] == zmq.EVENT_CONNECTED:
-            self._connected_s = time.monotonic()
+            self._connected_s = clock.now()
         else:
             self._on_failed(failure["event"])
 
@@ -225,7 +225,7 @@ class _Question:
         if not has_descriptors():
             self.reply = _error("no_descriptors", NO_DESCRIPTORS)
             return
-        self.is_closed, self._connected_s = False, time.monotonic()
+        self.is_closed, self._connected_s = False, clock.now()
         try:
             with ExitStack() as undo:
                 request = undo.enter_context(self._context.socket(zmq.REQ))
@@ -260,7 +260,7 @@ class _Question:
             self.ask()
 
     def _on_failed(self, event: int) -> None:
-        reason = why_failed(event, self._curve, time.monotonic() - self._connected_s)
+        reason = why_failed(event, self._curve, clock.now() - self._connected_s)
         if reason == TOO_SLOW:
             self.failure_hint = f"; {reason}"
             self.close()
