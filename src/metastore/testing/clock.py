@@ -170,7 +170,8 @@ class Clock:
         """Goes to this time, or only to the next delayed message."""
         # The nodes keep the real time, so the messages move instead. They are read before the next
         # run can begin, whose messages must keep their whole delay.
-        messages, real_ms = run(delayed_messages(self._backend)), int(time.time() * 1000)
+        messages = run(delayed_messages(self._backend))
+        real_ms = int(time.clock_gettime(time.CLOCK_REALTIME) * 1000)  # freezegun patches time.time
         delays_ms = [one.due_ms - real_ms for one in messages if one.due_ms > real_ms]
         step_ms = min([next_ms - self._now_ms, *delays_ms])
         self._set(self._now_ms + step_ms)
