@@ -49,6 +49,9 @@ class _Party(Contender):
                 with suppress(OperationalError):
                     await self._end(leased, ops.delete(leased.key))
 
+    async def _is_full(self) -> bool:
+        return False  # a party can pass however many others have arrived
+
     async def _wait(self, leased: LeasedKey, view: QueueView, deadline: float) -> bool:
         key = self._state_key
         while True:

@@ -130,7 +130,7 @@ def test_a_failed_acquire_does_not_look_for_the_holder(client: Client) -> None:
     enter(client, 1, 0)
     requests = count_requests(client)
     assert client.lock("jobs").acquire(blocking=False) is None
-    assert requests() == 2
+    assert requests() == 1
 
 
 @pytest.mark.parametrize(

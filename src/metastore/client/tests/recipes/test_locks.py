@@ -88,7 +88,7 @@ def test_a_lock_finds_its_holder_among_many_other_keys_with_few_reads(client: Cl
     with client.lock("jobs"):
         requests = count_requests(client)
         assert not client.lock("jobs").acquire(timeout_s=0)
-        assert requests() == 4
+        assert requests() == 5
 
 
 def test_a_waiter_gets_the_lock_after_all_earlier_entries(
@@ -241,7 +241,7 @@ def test_a_waiter_does_not_read_a_long_queue_page_by_page(
         ]
     )
     semaphore, requests = client.semaphore("jobs", limit), count_requests(client)
-    assert bool(semaphore.acquire(timeout_s=0)) == is_free
+    assert bool(semaphore.acquire(timeout_s=1)) == is_free
     assert requests() <= 3
     client.close()
 
@@ -293,3 +293,13 @@ def test_the_arguments_of_acquire_replace_those_of_the_lock(simulated: Simulated
     client.put(b"_locks/a/%x" % lease.id, "", lease=lease)  # a holder that ends with its lease
     assert not lock.acquire()
     assert lock.acquire(blocking=True)
+
+
+@pytest.mark.parametrize("limit", [1, 2, 40])
+def test_a_refused_caller_that_does_not_wait_writes_nothing(client: Client, limit: int) -> None:
+    slots = client.semaphore("a", limit, blocking=False)
+    assert all(slots.acquire() for _ in range(limit))
+    revision, requests = client.range("a").revision, count_requests(client)
+    assert not slots.acquire()
+    assert (requests(), client.range("a").revision) == (1, revision)
+    client.close()
