@@ -303,3 +303,17 @@ def test_a_refused_caller_that_does_not_wait_writes_nothing(client: Client, limi
     assert not slots.acquire()
     assert (requests(), client.range("a").revision) == (1, revision)
     client.close()
+
+
+def test_a_former_leader_campaigns_again_within_its_timeout(simulated: SimulatedCluster) -> None:
+    chief = simulated.client(timeout_s=30).election("chief")
+    assert chief.campaign()
+    simulated.kill(1)
+    simulated.run_for(11)
+    began_at = simulated.now
+    with pytest.raises(Unavailable):
+        chief.campaign(timeout_s=2)
+    assert simulated.now - began_at < 2.5
+    simulated.start(1)
+    assert chief.campaign(timeout_s=5)
+    chief.resign()
