@@ -13,13 +13,19 @@ class FreshConnections:
     """Treats a run like a request: closes broken and old database connections before and after it.
     Otherwise, a job would keep failing after the database restarts."""
 
+    def __init__(self, *, is_in_caller: bool) -> None:
+        self._is_in_caller = is_in_caller
+
     @contextmanager
     def around_function(self) -> Iterator[None]:
-        _close_old()
+        # The caller of `once` may still need its connections, for example for `iterator()`.
+        callers = _outside_transactions() if self._is_in_caller else []
+        in_use = [one for one in callers if one.connection is not None and one.is_usable()]
+        _close_old(in_use)
         try:
             yield
         finally:
-            _close_old()
+            _close_old(in_use)
 
     @asynccontextmanager
     async def around_coroutine(self) -> AsyncIterator[None]:
@@ -31,9 +37,10 @@ class FreshConnections:
                 await sync_to_async(_close_all)()
 
 
-def _close_old() -> None:
+def _close_old(in_use: list[Any]) -> None:
     for connection in _outside_transactions():
-        connection.close_if_unusable_or_obsolete()
+        if connection not in in_use:
+            connection.close_if_unusable_or_obsolete()
 
 
 def _close_all() -> None:
