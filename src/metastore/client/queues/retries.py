@@ -1,12 +1,11 @@
 """The exceptions with which an application decides when a failed message is retried, if at all."""
 
-from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any, NamedTuple
 
 from metastore.client.arguments import to_delay_s, to_seconds
 from metastore.client.errors import MetastoreError
-from metastore.client.jobs.calls import reason_of, traceback_of
+from metastore.client.jobs.calls import leaves_of, reason_of, traceback_of
 
 # A year. A longer delay is probably a timestamp, and would hide the message for decades.
 RETRY_AFTER_S_MAX = 366 * 86400
@@ -90,7 +89,7 @@ class Failure(NamedTuple):
             return cls(cause.__name__, is_final=True, is_expected=True)
         if not isinstance(cause, BaseException):
             return cls(str(cause))
-        errors = list(_leaves(cause))
+        errors = list(leaves_of(cause))
         finals = [error for error in errors if isinstance(error, DoNotRetry)]
         retries = [error for error in errors if isinstance(error, RetryAfter)]
         is_expected = all(isinstance(error, DoNotRetry | RetryAfter) for error in errors)
@@ -103,15 +102,6 @@ class Failure(NamedTuple):
             return cls(_reason(longest), delay_s=longest._delay_s, is_expected=True)
         other = next(error for error in errors if not isinstance(error, RetryAfter))
         return cls(reason_of(other), traceback_of(cause), delay_s=longest._delay_s)
-
-
-def _leaves(error: BaseException) -> Iterator[BaseException]:
-    pending = [error]
-    while pending:
-        if isinstance(error := pending.pop(), BaseExceptionGroup):
-            pending += reversed(error.exceptions)
-        else:
-            yield error
 
 
 def _reason(error: BaseException) -> str:
