@@ -1,6 +1,7 @@
 """The function of a job or a consumer: its name, and whether it takes an argument."""
 
 import inspect
+import os
 import sys
 import traceback
 from collections.abc import Callable
@@ -72,11 +73,20 @@ class Function:
         Closures, methods and partials are not: they can share their code, but not their data."""
         if self.given is old.given or not all(map(inspect.isfunction, (self.given, old.given))):
             return False
-        code = getattr(inspect.unwrap(old.given), "__code__", None)
+        new_inner, old_inner = inspect.unwrap(self.given), inspect.unwrap(old.given)
+        if new_inner is old_inner:  # two wrappers, which can also differ in their data
+            return False
+        if self.origin != old.origin and _file_of(new_inner) != _file_of(old_inner):
+            return False  # `tasks` and `billing.tasks` are two modules
+        code = getattr(old_inner, "__code__", None)
         # A file that defines one name twice, perhaps in a loop, means two functions.
         running = (frame.f_code for frame, _ in traceback.walk_stack(sys._getframe()))
         is_same_file = any(code is constant for one in running for constant in one.co_consts)
         return self.has_origin(old.origin) and "<" not in self.origin and not is_same_file
+
+
+def _file_of(function: object) -> str:
+    return os.path.realpath(getattr(getattr(function, "__code__", None), "co_filename", ""))
 
 
 def _origin_of(function: object) -> str:
