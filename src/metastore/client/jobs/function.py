@@ -5,6 +5,7 @@ import os
 import sys
 import traceback
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import PurePath
 
@@ -100,22 +101,33 @@ def _origin_of(function: object) -> str:
     return f"{module}:{getattr(named, '__qualname__', '')}"
 
 
+def _call_signature(function: Callable[..., object]) -> inspect.Signature:
+    """Returns a wrapper's own signature if it takes a fixed number of arguments, because it may
+    supply others. Otherwise, the wrapped function decides."""
+    with suppress(ValueError):  # some built-in wrappers have no signature
+        own = _signature(function, follow_wrapped=False)
+        parameters = own.parameters.values()
+        if all(one.default is one.empty and one.kind != one.VAR_POSITIONAL for one in parameters):
+            return own
+    return _signature(function)
+
+
 def _check_takes_message(function: Callable[..., object]) -> None:
     try:
-        _signature(function).bind(None)
+        _call_signature(function).bind(None)
     except ValueError:  # some built-in functions have no signature
         pass
     except TypeError:
         raise InvalidRequest(
             "a consumer function must take the message as its only argument, but its signature "
-            f"is {_signature(function)}; bind other arguments with functools.partial"
+            f"is {_call_signature(function)}; bind other arguments with functools.partial"
         ) from None
 
 
 def _takes_tick(function: Callable[..., object]) -> bool:
     """An optional parameter keeps its default, as in `lambda i=i: ...`, unless it is `tick`."""
     try:
-        signature = _signature(function)
+        signature = _call_signature(function)
     except ValueError:  # some built-in functions have no signature
         return False
     is_named = next(iter(signature.parameters), "") == "tick"

@@ -63,6 +63,8 @@ def test_a_function_without_a_name_needs_one(function: Any) -> None:
         (lambda *arguments: arguments, ()),
         (partial(lambda region, now: now, "north"), "tick"),
         (wraps(Reports().send)(lambda *arguments: arguments), ("tick",)),
+        (wraps(Reports().send)(lambda given=None: given), "tick"),
+        (wraps(Reports().send)(lambda: "supplied"), "supplied"),
         (dict, {}),
     ],
 )
@@ -99,3 +101,10 @@ def test_annotations_are_not_evaluated() -> None:
         assert Function(given)("tick") == Function(given, takes_message=True)("tick") == "tick"
     with pytest.raises(InvalidRequest, match="only argument"):
         Function(partial(run, 1), takes_message=True)
+
+
+def test_a_wrapper_of_a_consumer_supplies_arguments_unless_it_only_forwards_them() -> None:
+    wrap = wraps(lambda order, session: None)
+    assert Function(wrap(lambda message: message), takes_message=True)("message") == "message"
+    with pytest.raises(InvalidRequest, match="only argument"):
+        Function(wrap(lambda *arguments: None), takes_message=True)
