@@ -352,8 +352,7 @@ class Dispatcher(ABC):
         if not self.can_begin and len(self._abandoned) >= self.abandoned_max:
             text = (
                 "leaving %s to other processes: name=%r reason=%d runs are still running after "
-                "their time_limit_s; make the function return when `stop` is set, or restart the "
-                "process"
+                "their time_limit_s; call `check` regularly in the function, or restart the process"
             )
             LOG.error(text, self.kind, self.name, len(self._abandoned))
         if self.loop is None:

@@ -32,8 +32,8 @@ class BaseConsumedMessage(HasValue, Generic[Stop]):
         """A number greater than the token of every earlier attempt at this message."""
         self.stop = stop
         """An event that is set when the consumer is stopped, loses its lease or exceeds its
-        `time_limit_s`. The function should then return soon. `stop.wait(seconds)` returns whether
-        it is set."""
+        `time_limit_s`. `stop.wait(seconds)` returns whether it is set. To give up unfinished work,
+        call `check`. Do not just return, because that removes the message."""
 
     def check(self) -> None:
         """Raises an exception if the work should stop.
