@@ -21,8 +21,6 @@
     │   └── ClientMisused      for example, a call from a signal handler, or a double release
     │       └── ClientClosed   the client was used after close(): create a new one
     ├── CommandRejected        a state machine rejected a command; this is the command's result
-    ├── RetryAfter             raised by your code: retry a queue's message after the given delay
-    ├── DoNotRetry             raised by your code: make a queue's message a dead letter
     ├── MachineStopped         the local copy of a state machine has stopped: see the message
     ├── NodeStopped            the node behind `open` cannot run: fix the cause
     │   └── BindFailed         an address is in use or is not local: choose another one
@@ -30,6 +28,9 @@
 
 In a retry loop, catch OperationalError or one of its subclasses. Catching MetastoreError would hide
 bugs in the application. All of these exceptions can be pickled.
+
+RetryAfter and DoNotRetry, which your own code raises, are not MetastoreErrors. A handler for the
+errors of the store therefore cannot swallow them, which would remove the message as a success.
 """
 
 from collections.abc import Sequence
@@ -39,16 +40,19 @@ from typing import Any
 from metastore.transport.protocol.operations import Operation
 
 
+def reduce_error(error: Exception) -> tuple[Any, ...]:
+    """Replaces the default `__reduce__`, with which pickle calls the constructor with `args`. Some
+    constructors take other arguments."""
+    return _restored, (type(error), *error.args), error.__dict__
+
+
 class MetastoreError(Exception):
-    """The base class of all MetaStore exceptions."""
+    """The base class of all exceptions that MetaStore raises."""
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        # By default, pickle calls the constructor with `args`, but some constructors take other
-        # arguments.
-        return _restored, (type(self), *self.args), self.__dict__
+    __reduce__ = reduce_error
 
 
-def _restored(error_class: type[MetastoreError], *args: Any) -> MetastoreError:
+def _restored(error_class: type[Exception], *args: Any) -> Exception:
     """Returns an error without calling its constructor. Pickle and copy add its attributes."""
     error = error_class.__new__(error_class, *args)
     error.args = args

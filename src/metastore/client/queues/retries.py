@@ -4,14 +4,14 @@ from datetime import timedelta
 from typing import Any, NamedTuple
 
 from metastore.client.arguments import to_delay_s, to_seconds
-from metastore.client.errors import MetastoreError
+from metastore.client.errors import reduce_error
 from metastore.client.jobs.calls import leaves_of, reason_of, traceback_of
 
 # A year. A longer delay is probably a timestamp, and would hide the message for decades.
 RETRY_AFTER_S_MAX = 366 * 86400
 
 
-class RetryAfter(MetastoreError):
+class RetryAfter(Exception):
     """Postpones a message by the given delay, as for HTTP 429.
 
     Raise it in a consumer's function or in the `with` block of a taken message, or pass it to the
@@ -31,6 +31,7 @@ class RetryAfter(MetastoreError):
     """
 
     _delay_s: float | None = None  # default for subclasses that do not call __init__
+    __reduce__ = reduce_error
 
     def __init__(self, delay_s: float | timedelta, reason: str = "") -> None:
         if isinstance(seconds := to_seconds(delay_s), int | float) and seconds < 0:
@@ -45,7 +46,7 @@ class RetryAfter(MetastoreError):
         return self._delay_s
 
 
-class DoNotRetry(MetastoreError):
+class DoNotRetry(Exception):
     """Makes a message a dead letter at once, because no retry can succeed, as for HTTP 400.
 
     Raise it in a consumer's function or in the `with` block of a taken message, or pass it to the
@@ -53,6 +54,8 @@ class DoNotRetry(MetastoreError):
 
     Its text, and the cause given with `raise ... from`, become the reason of the dead letter.
     """
+
+    __reduce__ = reduce_error
 
 
 class MalformedMessage(DoNotRetry):

@@ -16,7 +16,7 @@ from typing import Any, get_args
 import pytest
 
 import metastore
-from metastore import BatchError, Client, LeaseLost, MetastoreError, aio
+from metastore import BatchError, Client, LeaseLost, aio
 from metastore.client.errors import FailedItem
 from metastore.client.process_bound import ProcessBound
 from metastore.client.results import BatchResult
@@ -37,11 +37,11 @@ def public_values() -> Iterator[tuple[str, Any]]:
         yield f"result {kind.__name__}", kind
 
 
-def an_error(kind: type[MetastoreError]) -> MetastoreError:
+def an_error(kind: type[Exception]) -> Exception:
     """Returns an error with a value for each argument."""
     if issubclass(kind, BatchError):
         return kind("two failed", [FailedItem(3, [(1, b"k")], LeaseLost(5, "why"))])
-    own = [base for base in kind.__mro__ if issubclass(base, MetastoreError)]
+    own = [base for base in kind.__mro__ if base.__module__ != "builtins"]
     if not any("__init__" in vars(base) for base in own):
         return kind("words")
     parameters = inspect.signature(kind).parameters.values()
@@ -64,7 +64,7 @@ def test_every_public_name_can_be_pickled_or_refuses_pickling_explicitly(
         return  # modules are imported, not sent
     if isinstance(value, type) and issubclass(value, ProcessBound):
         assert value.__reduce_ex__ is ProcessBound.__reduce_ex__
-    elif isinstance(value, type) and issubclass(value, MetastoreError):
+    elif isinstance(value, type) and issubclass(value, Exception):
         error = an_error(value)
         error.add_note("a note")
         for way in WAYS:
