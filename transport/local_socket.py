@@ -94,6 +94,8 @@ class FrameStream:
             data = self.link.recv(max(READ_BYTES, min(missing, 16 * READ_BYTES)))
         except BlockingIOError:
             return []
+        except TimeoutError:  # from a signal handler, because a Unix socket never times out
+            raise
         except OSError:
             data = b""
         self.has_ended |= not data

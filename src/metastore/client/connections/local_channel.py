@@ -54,10 +54,20 @@ class LocalChannel:
     def send(self, frames: Sequence[bytes]) -> bool:
         if self.check_broken() or self._stream.unsent:
             return False
-        is_sent, self._is_torn = False, True
-        with suppress(OSError):  # the next `receive_or_none` detects the broken connection
-            self._stream.send(frames)
-            is_sent = True
+        return self._write(frames)
+
+    def _write(self, frames: Sequence[bytes]) -> bool:
+        """Sends the frames, or without frames continues to send. Returns False if that fails."""
+        is_sent = self._is_torn = True
+        try:
+            if frames:
+                self._stream.send(frames)
+            else:
+                self._stream.flush()
+        except TimeoutError:  # from a signal handler, because a Unix socket never times out
+            raise
+        except OSError:  # the next `receive_or_none` detects the broken connection
+            is_sent = False
         self._is_torn = False
         return is_sent
 
@@ -79,10 +89,7 @@ class LocalChannel:
     def check_broken(self) -> bool:
         """Continues to send, and returns whether the connection has ended."""
         if self._stream.unsent and not self._has_ended:
-            self._is_torn = True
-            with suppress(OSError):
-                self._stream.flush()
-            self._is_torn = False
+            self._write(())
         return self._has_ended
 
     def close(self, linger_ms: int) -> None:

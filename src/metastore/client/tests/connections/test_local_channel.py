@@ -24,16 +24,17 @@ def test_a_symbolic_link_to_a_socket_is_not_followed(listener: socket.socket) ->
         LocalChannel(Path("link"))
 
 
-def test_nothing_more_is_sent_after_ctrl_c_has_interrupted_a_message(
-    listener: socket.socket, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("error", [KeyboardInterrupt, TimeoutError])
+def test_nothing_more_is_sent_after_a_signal_has_interrupted_a_message(
+    listener: socket.socket, monkeypatch: pytest.MonkeyPatch, error: type[BaseException]
 ) -> None:
     def send_a_part(stream: FrameStream) -> None:
         stream.link.send(stream.unsent[0][:6])
-        raise KeyboardInterrupt
+        raise error
 
     channel, flush = LocalChannel(Path("socket")), FrameStream.flush
     monkeypatch.setattr(FrameStream, "flush", send_a_part)
-    with pytest.raises(KeyboardInterrupt):
+    with pytest.raises(error):
         channel.send([b"value"])
     monkeypatch.setattr(FrameStream, "flush", flush)
     assert channel.check_broken()
