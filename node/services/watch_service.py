@@ -51,6 +51,7 @@ SLICE_EVENTS_MAX: Final = 512
 WATCHES_PER_EVENT: Final = 32  # checking this many watches costs as much as reading one event
 EMPTY_RANGE = "mvcc: watcher range is empty"
 TOO_MANY = "metastore: too many watches"
+REPLAYING = "this node is still loading its data"
 DUPLICATE_ID = "another watch on this connection already has this id"
 Frame: TypeAlias = WatchRequest | Credit | Cancel | ProgressRequest
 
@@ -237,12 +238,12 @@ class WatchService:
         no capacity."""
         return self._clients.get(identity) is not None
 
-    def on_frame(self, identity: bytes, frame: Frame) -> None:
+    def on_frame(self, identity: bytes, frame: Frame, *, is_replaying: bool = False) -> None:
         """Handles a frame from a client. Never raises: an invalid request is answered with an error
         or a cancellation."""
         self.publish()
         if isinstance(frame, WatchRequest):
-            self._on_watch(identity, frame)
+            self._on_watch(identity, frame, is_replaying)
             return
         client = self._clients.get(identity)
         owned = client.watches.get(frame.request_id) if client else None
@@ -259,7 +260,7 @@ class WatchService:
             owned.wants_progress = True
             self._maybe_send_progress(owned)
 
-    def _on_watch(self, identity: bytes, frame: WatchRequest) -> None:
+    def _on_watch(self, identity: bytes, frame: WatchRequest, is_replaying: bool) -> None:
         client = self._clients.take(identity)
         request_id = frame.request_id
         if request_id in client.watches:
@@ -269,6 +270,8 @@ class WatchService:
         watched = normal_range_or_none(frame.key, frame.range_end)
         needs_current = bool(frame.flags & WatchFlag.CURRENT)
         refusal = self._refusal_reason or (self._stale_reason if needs_current else "")
+        if is_replaying and needs_current and not frame.start_revision:
+            refusal = refusal or REPLAYING  # the rest of the old log would look like new changes
         if refusal or watched is None or self._is_full(client, watched):
             reason = refusal or (EMPTY_RANGE if watched is None else TOO_MANY)
             is_full = not refusal and watched is not None
