@@ -108,11 +108,14 @@ class GatewayProcess:
         environment: Mapping[str, str] | None = None,
         clock: Callable[[], float] = time.monotonic,
         on_ready: Callable[[], None] = lambda: None,
+        on_stopped: Callable[[], None] = lambda: None,
     ) -> None:
-        """The thread calls `on_ready` each time the gateway has become ready."""
+        """The thread calls `on_ready` each time the gateway has become ready, and `on_stopped` when
+        it will not start the gateway again."""
         # Why the gateway is down, or "" if no problem is known; read by other threads.
         self.problem = ""
         self._on_ready = on_ready
+        self._on_stopped = on_stopped
         self._command = command
         self._environment = environment
         self._logger = logger
@@ -121,7 +124,7 @@ class GatewayProcess:
         # Protects `_process`, and ensures that no gateway process starts after `_stopping` is set.
         self._lock = threading.Lock()
         self._process: subprocess.Popen[bytes] | None = None
-        self._thread = threading.Thread(target=self._keep_running, name="etcd gateway", daemon=True)
+        self._thread = threading.Thread(target=self._run, name="etcd gateway", daemon=True)
 
     @property
     def pid(self) -> int:
@@ -134,10 +137,10 @@ class GatewayProcess:
         return self
 
     def request_stop(self) -> None:
-        """Asks the gateway to exit while the node is still stopping.
+        """Asks the gateway to exit. It needs the node until then, to withdraw its lock waiters.
 
         Signal handlers may call this method, so it does not take the lock. A gateway that starts at
-        this moment is stopped when the context manager exits."""
+        this moment is stopped by the thread."""
         self._stopping.set()
         process = self._process
         if process is not None and process.stdin is not None:
@@ -150,6 +153,12 @@ class GatewayProcess:
         if process is not None:
             self._end(process)
         self._thread.join()
+
+    def _run(self) -> None:
+        try:
+            self._keep_running()
+        finally:
+            self._on_stopped()
 
     def _keep_running(self) -> None:
         backoff_s = BACKOFF_S_MIN
@@ -182,15 +191,18 @@ class GatewayProcess:
             if self._is_silent(ready):
                 self._logger.error("the etcd gateway is unresponsive and will be killed")
                 process.kill()
+            self._end(process)
         code = process.wait()
         return f"signal {-code}" if code < 0 else f"exit code {code}"
 
     def _is_silent(self, pipe: BinaryIO) -> bool:
-        """Reads the pipe. Returns False when the gateway has closed it, and True if it hangs."""
+        """Reads the pipe. Returns False at its end or after a stop, and True if it hangs."""
         silent_steps, is_ready = 0, False
         with selectors.PollSelector() as selector:
             selector.register(pipe, selectors.EVENT_READ)
             while silent_steps < SILENT_STEPS_MAX:
+                if self._stopping.is_set():
+                    return False
                 if not selector.select(SILENT_STEP_S):
                     silent_steps += 1
                     if silent_steps >= SILENT_STEPS_REPORTED and is_ready:

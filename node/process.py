@@ -170,12 +170,13 @@ def run_node(
         for number, loop in enumerate(opening.open_loops(settings, directory, security, local)):
             own_settings, logger = loop.node.settings, loop.node.log
             with ExitStack() as stack:
-                signals.forward_to(loop.request_stop)
                 if settings.metrics:
                     _serve_metrics(stack, loop, is_folder=local is not None)
                 if settings.etcd and not loop.node.is_enrolling:
                     gateway = opening.make_gateway(own_settings, loop, logger, service.on_gateway)
                     signals.forward_to(stack.enter_context(gateway).request_stop)
+                else:  # a gateway stops first, and then stops the loop
+                    signals.forward_to(loop.request_stop)
                 # Wake up often enough to notify the service manager's watchdog.
                 loop.sleep_s_max = min(loop.sleep_s_max, service.pause_s)
                 if not number:

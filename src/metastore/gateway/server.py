@@ -21,7 +21,7 @@ from metastore.etcd.metrics import Metrics
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.services.auth import AuthService
 from metastore.etcd.services.cluster import ClusterService
-from metastore.etcd.services.concurrency import ElectionService, LockService
+from metastore.etcd.services.concurrency import ElectionService, LockService, Waiters
 from metastore.etcd.services.kv import KvService
 from metastore.etcd.services.lease import LeaseService
 from metastore.etcd.services.maintenance import MaintenanceService
@@ -63,7 +63,9 @@ async def start_gateway(settings: GatewaySettings, stack: AsyncExitStack) -> Seq
     stack.callback(authenticator.passwords.close)
     metrics = Metrics(settings.etcd_version)
     guard = Guard(authenticator)
-    table = tuple(map(guard.guarded, methods(_services(link, authenticator, settings))))
+    waiters = Waiters(link)
+    stack.push_async_callback(waiters.drain, GRACE_S)
+    table = tuple(map(guard.guarded, methods(_services(link, authenticator, waiters, settings))))
     rules = BrowserRules()
     is_open = security is not None and not settings.needs_credential
     if is_open:
@@ -97,7 +99,7 @@ async def start_gateway(settings: GatewaySettings, stack: AsyncExitStack) -> Seq
 
 
 def _services(
-    link: NodeClient, authenticator: Authenticator, settings: GatewaySettings
+    link: NodeClient, authenticator: Authenticator, waiters: Waiters, settings: GatewaySettings
 ) -> Sequence[tuple[str, object]]:
     maintenance = MaintenanceService(link, version=settings.etcd_version)
     cluster = ClusterService(
@@ -111,8 +113,8 @@ def _services(
         ("etcdserverpb.Cluster", cluster),
         ("etcdserverpb.Maintenance", maintenance),
         ("etcdserverpb.Auth", AuthService(link, authenticator)),
-        ("v3lockpb.Lock", LockService(link)),
-        ("v3electionpb.Election", ElectionService(link)),
+        ("v3lockpb.Lock", LockService(link, waiters)),
+        ("v3electionpb.Election", ElectionService(link, waiters)),
     )
 
 
