@@ -88,11 +88,9 @@ class Tls:
         if not self.files.client_cert_auth:
             return ""
         certificate = connection.getpeercert() or {}
-        for part in certificate.get("subject", ()):
-            for key, value in part:
-                if key == "commonName":
-                    return str(value)
-        return ""
+        # Of several common names, the last one counts, as in etcd.
+        subject = dict(pair for part in certificate.get("subject", ()) for pair in part)
+        return str(subject.get("commonName", ""))
 
 
 def openssl_ciphers(suites: str) -> str:
