@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from metastore.activity.reader import Item
 
-# The part of a participant key after the name. A lease ID has at most 16 digits.
-SUFFIX = re.compile(rb"([0-9a-f]{0,16})(?:-[0-9a-f]{0,16}(?:@[^/]*)?)?")
+# The part of a participant key after the name. A lease ID has at most 16 digits, and a sign.
+SUFFIX = re.compile(rb"(-?[0-9a-f]{0,16})(?:-[0-9a-f]{0,16}(?:@[^/]*)?)?")
 _LABEL = re.compile(rb"@([a-z]+)([0-9]{0,19}),([^/,]*),([0-9]{1,10}),([0-9]{1,14})\Z")
 _LABEL_BYTES_MAX = 512  # enough for the longest host name (255 bytes) and the other fields
 _NOT_IN_HOST = re.compile(r"[^\w.-]", re.ASCII)

@@ -41,8 +41,8 @@ class LockQueue:
 
     def __init__(self, backend: LockQueueBackend, name: bytes) -> None:
         self.prefix = name + b"/"
-        # [start, end) contains all keys that continue with a hex digit.
-        self.start = self.prefix + b"0"
+        # [start, end) contains all keys that continue with a hex digit or a minus sign.
+        self.start = self.prefix + b"-"
         self.end = self.prefix + b"g"
         self.backend = backend
 
