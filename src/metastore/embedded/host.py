@@ -123,7 +123,9 @@ class Host:
         share_new_files(Access.of(Path()).mode)
         files.prepare_files(Path())
         self._last = files.read_last_start(Path())
-        self._given, self._config, settings = _checked_settings(self._last, self._machine.start)
+        self._given, self._config, settings = _checked_settings(
+            self._last, self._machine.start, is_fallback=self._machine.is_fallback
+        )
         _create_files(settings)
         host = _preferred_host(settings)
         self._missing_host = host if host and not is_this_machine(host) else ""
@@ -201,18 +203,26 @@ class Host:
         """Returns whether the settings of a user change those of the node."""
         implied = {"engine": self._loop.node.settings.engine}
         wanted = _without_empty(_merged(self._last, start))
-        return implied | wanted != implied | _without_empty(self._given)
+        if implied | wanted != implied | _without_empty(self._given):
+            return True
+        # The file can be missing from this container.
+        path = start.settings.get("config", "")
+        if not (os.path.isfile(path) and os.access(path, os.R_OK)):
+            return False
+        with suppress(NodeSettingsInvalid):  # the successor reports this error to the user
+            return read_file(Path(path)) != self._config
+        return True
 
 
 def _checked_settings(
-    last: files.LastStart, start: Start
+    last: files.LastStart, start: Start, *, is_fallback: bool = False
 ) -> tuple[dict[str, str], dict[str, Any] | None, Settings]:
     """Returns the given settings, the values in their file, and the resulting node settings. Raises
     StillRefused, or the errors of exit_codes.py."""
     given = _merged(last, start)
     _check_not_copy_of_member(last, given)
     _check_not_refused(given)
-    config = _config_or_none(given.get("config"), last, start)
+    config = _config_or_none(given.get("config"), last, start, is_fallback=is_fallback)
     _check(settings := _load(given, config))
     return given, config, settings
 
@@ -270,12 +280,16 @@ def _check_not_refused(settings: dict[str, str]) -> None:
             raise StillRefused(refusal.text)
 
 
-def _config_or_none(path: str | None, last: files.LastStart, start: Start) -> dict[str, Any] | None:
-    """Returns the values in the settings file. If this user has not named the file and cannot read
-    it, they are those of the last start. Raises NodeSettingsInvalid."""
+def _config_or_none(
+    path: str | None, last: files.LastStart, start: Start, *, is_fallback: bool
+) -> dict[str, Any] | None:
+    """Returns the values in the settings file. They are those of the last start in a fallback, or
+    if this user has not named the file and cannot read it. Raises NodeSettingsInvalid."""
     if not path:
         return None
     is_remembered = last.config is not None and path == last.settings.get("config")
+    if is_remembered and is_fallback:
+        return last.config
     if is_remembered and "config" not in start.settings and not os.access(path, os.R_OK):
         LOG.warning("cannot read %s; using its values from the last start", path)
         return last.config

@@ -70,6 +70,7 @@ class HostMachine:
         self.state = State.REQUESTING if replaces else State.LOCKING
         # A user that was started before a downgrade must not replace the node again and again.
         self.start = replace(start, version=max(start.version, version, key=version_key))
+        self.is_fallback = False  # whether the node has returned to the last start's settings
         self._is_successor = replaces
         self._successor: object = None  # the control connection of the process that takes over
         self._needed_at: float | None = None
@@ -120,7 +121,7 @@ class HostMachine:
         state, start = self.state, self.start
         # Settings that fail must not take a member away from its cluster.
         if state is State.STARTING and self._is_successor and start.settings:
-            self.start = replace(start, settings={})
+            self.start, self.is_fallback = replace(start, settings={}), True
             self.handle(Event.FALLBACK)
         else:
             self.handle(Event.DONE)
