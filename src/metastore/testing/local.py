@@ -353,11 +353,12 @@ class LocalCluster(Nodes):
     def stop(self, *node_ids: int) -> None:
         """Sends SIGTERM to the nodes, resumes paused ones, and returns when they have exited.
 
-        The nodes hand over the leadership before they exit.
+        The default is all running nodes. They hand over the leadership before they exit.
 
         Raises:
             NodeFailed: A node exited with a non-zero code.
         """
+        node_ids = node_ids or tuple(self.running)
         self.signal(signal.SIGTERM, *node_ids)
         self.signal(signal.SIGCONT, *node_ids)
         codes = {node_id: self.wait_until_gone(node_id) for node_id in node_ids}
@@ -369,7 +370,8 @@ class LocalCluster(Nodes):
         """Stops and starts the given nodes, or all nodes if none are given."""
         self._check(node_ids)
         chosen = node_ids or tuple(self.node_ids)
-        self.stop(*(node_id for node_id in chosen if node_id in self.running))
+        if running := [node_id for node_id in chosen if node_id in self.running]:
+            self.stop(*running)
         self.start(*chosen)
 
     def reset(self) -> None:

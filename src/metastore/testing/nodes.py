@@ -314,13 +314,15 @@ class Nodes:
             self._processes[node_id].start(self.command(node_id), self.environment(node_id))
 
     def kill(self, *node_ids: int) -> None:
-        """Sends SIGKILL to all given nodes at once, and waits until they have exited."""
+        """Sends SIGKILL to the given nodes, or to all, and waits until they have exited."""
+        node_ids = node_ids or tuple(self.running)
         self.signal(signal.SIGKILL, *node_ids)
         for node_id in node_ids:
             self.wait_until_gone(node_id)
 
     def pause(self, *node_ids: int) -> None:
-        """Sends SIGSTOP to the given nodes. Returns when they are paused."""
+        """Sends SIGSTOP to the given nodes, or to all. Returns when they are paused."""
+        node_ids = node_ids or tuple(self.running)
         self.signal(signal.SIGSTOP, *node_ids)
         for node_id in node_ids:
             process = self._processes[node_id]
