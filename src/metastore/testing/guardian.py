@@ -63,8 +63,8 @@ class Guardian:
                 return
             self._process = None
             self._registered.clear()
-            with contextlib.suppress(OSError):
-                _pipe_to(process).close()
+            with contextlib.suppress(OSError), _pipe_to(process):
+                _write(process, ["end"])  # a forked child can keep the pipe open
             with contextlib.suppress(subprocess.TimeoutExpired):
                 process.wait(_CLOSE_S_MAX)
 
@@ -137,6 +137,8 @@ def _guard() -> None:
     registered: dict[str, None] = {}
     for line in sys.stdin.buffer:
         text = line.decode("utf-8", "surrogateescape").rstrip("\n")
+        if text == "end":
+            break
         if text.startswith("+"):
             registered[text[1:]] = None
         else:
