@@ -19,6 +19,7 @@ try:
     from apscheduler.job import Job
     from apscheduler.jobstores.memory import MemoryJobStore
     from apscheduler.schedulers.base import BaseScheduler
+    from apscheduler.triggers.cron import CronTrigger
 except ModuleNotFoundError as error:
     raise ImportError("this module requires APScheduler 3: pip install 'apscheduler<4'") from error
 
@@ -144,4 +145,6 @@ def _name_of(job: Job) -> str:
 
 def _first_run_of(job: Job) -> str:
     """Returns the name of the time that is planned for the first run."""
-    return f"{_name_of(job)} #first {job.trigger}"
+    # The text of a cron trigger lacks its time zone.
+    zone = f" {job.trigger.timezone}" if isinstance(job.trigger, CronTrigger) else ""
+    return f"{_name_of(job)} #first {job.trigger}{zone}"
