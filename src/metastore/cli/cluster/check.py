@@ -25,6 +25,7 @@ from metastore.transport.protocol.operations import Alarm
 from metastore.transport.protocol.results import Code
 
 RETRY_S = 0.05  # delay before retrying a node that has not reached the revision yet
+HASH_ROUNDS_MAX = 5
 
 
 @click.command()
@@ -116,11 +117,21 @@ def _disarm(ctx: click.Context) -> None:
         click.echo("there are no alarms")
 
 
-def _compare_hashes(ctx: click.Context, revision: int, output: str) -> None:
-    with open_client(ctx) as client:
-        nodes = [node for node in client.admin.known_nodes() if node.client]
-        revision = revision or client.admin.hash().hash_revision
-    rows = [_hash_of(ctx, n.node_id, address_for_client(n.client), revision) for n in nodes]
+def _comparable_hashes(ctx: click.Context, wanted: int) -> tuple[int, list[dict[str, Any]]]:
+    """Returns the revision and each node's row. A hash covers the history since the last
+    compaction, so a round during which the cluster compacts is repeated."""
+    for _ in range(HASH_ROUNDS_MAX):
+        with open_client(ctx) as client:
+            nodes = [node for node in client.admin.known_nodes() if node.client]
+            revision = wanted or client.admin.hash().hash_revision
+        rows = [_hash_of(ctx, n.node_id, address_for_client(n.client), revision) for n in nodes]
+        if len({row["compacted_revision"] for row in rows if "hash" in row}) <= 1:
+            return revision, rows
+    raise Unavailable("the nodes have compacted different revisions; run `check` without --hash")
+
+
+def _compare_hashes(ctx: click.Context, wanted: int, output: str) -> None:
+    revision, rows = _comparable_hashes(ctx, wanted)
     if output == TABLE:
         columns = ("node", "hash", "compacted", "address")
         fields = ("node_id", "hash", "compacted_revision", "address")
@@ -128,7 +139,7 @@ def _compare_hashes(ctx: click.Context, revision: int, output: str) -> None:
         click.echo(table_text(make_table(columns, cells, numbers=columns[:3])))
     else:
         write_document({"revision": revision, "nodes": rows}, output)
-    if len({(row["hash"], row["compacted_revision"]) for row in rows if "hash" in row}) > 1:
+    if len({row["hash"] for row in rows if "hash" in row}) > 1:
         fail(f"the nodes differ at revision {revision}")
     silent = [row for row in rows if "problem" in row]
     for row in silent:
