@@ -1,8 +1,13 @@
 // The address of each view, such as #/keys?prefix=config/&key=config/port. The browser does not send
 // this part of an address, so keys never appear in the log of a proxy.
 
+const secretInAddress = () => /^#?([\w-]*)/.exec(location.hash)[1];
+
 /** The secret of `metastore dashboard`, which comes before the view, or "". */
-export const secret = /^#?([\w-]*)/.exec(location.hash)[1];
+export const secret = secretInAddress();
+
+// A restarted command prints an address that differs only after the #, which loads no new page.
+addEventListener("hashchange", () => ["", secret].includes(secretInAddress()) || location.reload());
 
 const VIEWS = ["cluster", "jobs", "locks", "keys"];
 
