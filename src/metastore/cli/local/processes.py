@@ -79,6 +79,7 @@ def command(layout: ClusterLayout, node: NodeLayout) -> list[str]:
 def start(layout: ClusterLayout, node: NodeLayout, extra: Sequence[str] = ()) -> LoggedProcess:
     # These variables are only for the scripts. Those that are settings do reach the node.
     variables = {k: v for k, v in os.environ.items() if not k.startswith("METASTORE_PYTHON")}
+    variables.pop("METASTORE_SECRET_FILE", None)  # it can belong to another cluster
     return LoggedProcess([*command(layout, node), *extra], Path(node.log), env=variables)
 
 
