@@ -152,6 +152,8 @@ def queues(
         ctx.fail(f"{' and '.join(given)} are mutually exclusive")
     if name is None and given:
         ctx.fail("specify the NAME of a queue")
+    if limit and given and not (options["state"] or options["message"]):
+        ctx.fail(f"--limit only shortens listings, and cannot be combined with {given[0]}")
     with open_client(ctx) as client:
         requests = client._make_backend()
         if name is None:
