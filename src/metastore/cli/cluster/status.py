@@ -27,6 +27,7 @@ from metastore.cli.options import global_options
 from metastore.cli.terminal.interrupts import until_interrupted, while_read
 from metastore.cli.terminal.printing import (
     TABLE,
+    UNCUT_WIDTH,
     YAML,
     make_table,
     output_option,
@@ -264,7 +265,7 @@ def _print(view: ClusterView, output: str) -> None:
         write_document(_document(view), output)
         return
     if view.addresses:
-        click.echo(table_text(_table(view)))
+        click.echo(table_text(_table(view), UNCUT_WIDTH))
     click.echo("\n".join(view.verdict.lines()))
 
 
