@@ -100,6 +100,10 @@ def parse_operation(text: str) -> Operation:
             return ops.range(*prefix_range(os.fsencode(key)))
         case ["del", key]:
             return ops.delete(os.fsencode(key))
+        case ["del", "", "--prefix"]:  # an empty prefix often comes from an unset shell variable
+            raise click.UsageError(
+                "an empty prefix deletes all keys; run `del '' --prefix --yes` if you intend that"
+            )
         case ["del", key, "--prefix"]:
             return ops.delete(*prefix_range(os.fsencode(key)))
     raise click.UsageError(f"{text!r} is not an operation; expected {OPERATION_FORM}")

@@ -25,7 +25,9 @@ def test_txn_operations_of_every_kind_are_parsed() -> None:
     assert parse_operation("get a") == ops.get("a")
     assert parse_operation("get a/ --prefix") == ops.range("a/", "a0")
     assert parse_operation("del a") == ops.delete("a")
-    assert parse_operation("del '' --prefix") == ops.delete(b"\0", b"\0")
+    assert parse_operation("del a --prefix") == ops.delete(b"a", b"b")
+    with pytest.raises(click.UsageError, match="deletes all keys"):
+        parse_operation("del '' --prefix")
 
 
 def test_input_lines_are_parsed_as_one_transaction() -> None:
