@@ -27,6 +27,8 @@ from metastore.transport.protocol.operations import (
 
 # Smaller writes continue while the history is too large, so that locks and leases are not affected.
 LARGE_WRITE_BYTES = 1 << 10
+# Compaction works key by key, so a request with more puts is a large write, however small they are.
+LARGE_WRITE_PUTS = 8
 # A put that keeps its value is small, but can add much to the history. After so many bytes, the
 # next writes wait for a turn, so that the size of the history is checked again.
 COPIED_BYTES_PER_TURN_MAX = 16 << 20
@@ -194,7 +196,7 @@ class WriteAdmission:
         is_large = self._count_with_copies(request) > LARGE_WRITE_BYTES
         if _connection_of(request) in self._held_connections:
             return True
-        return is_large and self._is_overflowing()
+        return (is_large or _has_many_puts(request.operations)) and self._is_overflowing()
 
     def _count_with_copies(self, request: DecodedRequest) -> int:
         """Returns the size that the request would have if its puts contained the values that they
@@ -234,6 +236,10 @@ def has_read_cost(request: DecodedRequest) -> bool:
 
 def _connection_of(request: DecodedRequest) -> bytes:
     return request.waiter[0]
+
+
+def _has_many_puts(operations: Sequence[Operation]) -> bool:
+    return sum(isinstance(step, Put) for step in with_nested(operations)) > LARGE_WRITE_PUTS
 
 
 def _is_renewal(operations: Sequence[Operation]) -> bool:
