@@ -17,21 +17,26 @@ from metastore.node.services.quota import Quota
 from metastore.transport.protocol import rules, versions
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.operations import (
+    Add,
+    Enqueue,
+    ExtendedPut,
     Flag,
     Header,
+    Hit,
     LeaseKeepAlive,
     Operation,
     Put,
+    Txn,
     with_nested,
 )
 
 # Smaller writes continue while the history is too large, so that locks and leases are not affected.
 LARGE_WRITE_BYTES = 1 << 10
-# Compaction works key by key, so a request with more puts is a large write, however small they are.
-LARGE_WRITE_PUTS = 8
 # A put that keeps its value is small, but can add much to the history. After so many bytes, the
 # next writes wait for a turn, so that the size of the history is checked again.
 COPIED_BYTES_PER_TURN_MAX = 16 << 20
+
+_PUTS = frozenset({Put, ExtendedPut, Add, Enqueue, Hit})  # the operations that store a value
 
 
 class Decision(Enum):
@@ -39,8 +44,8 @@ class Decision(Enum):
     # The quota and the cluster version cannot be checked yet: this leader has not applied all
     # entries of earlier leaders, or its next batch or its unapplied entries are too large.
     CHECK_LATER = auto()
-    # The write must wait for a compaction, because it is large or because an earlier write on the
-    # same connection is already waiting.
+    # The write must wait for a compaction, because it is large, stores several values, or follows a
+    # waiting write on the same connection.
     HOLD = auto()
     REDIRECT = auto()  # the client is redirected to the leader
 
@@ -193,10 +198,12 @@ class WriteAdmission:
         return self._core.uncommitted_bytes > self._quota.capacity.burst_bytes
 
     def _awaits_compaction(self, request: DecodedRequest) -> bool:
+        """Returns whether the request must wait. While the history is too large, only small writes
+        of one value continue, because compaction deletes their versions faster than they arrive."""
         is_large = self._count_with_copies(request) > LARGE_WRITE_BYTES
         if _connection_of(request) in self._held_connections:
             return True
-        return (is_large or _has_many_puts(request.operations)) and self._is_overflowing()
+        return (is_large or _count_puts(request.operations) > 1) and self._is_overflowing()
 
     def _count_with_copies(self, request: DecodedRequest) -> int:
         """Returns the size that the request would have if its puts contained the values that they
@@ -238,8 +245,15 @@ def _connection_of(request: DecodedRequest) -> bytes:
     return request.waiter[0]
 
 
-def _has_many_puts(operations: Sequence[Operation]) -> bool:
-    return sum(isinstance(step, Put) for step in with_nested(operations)) > LARGE_WRITE_PUTS
+def _count_puts(operations: Sequence[Operation]) -> int:
+    """Returns how many values the operations can store."""
+    count = 0
+    for operation in operations:  # a generator or isinstance would slow down every put
+        if type(operation) in _PUTS:
+            count += 1
+        elif type(operation) is Txn:
+            count += max(_count_puts(operation.success), _count_puts(operation.failure))
+    return count
 
 
 def _is_renewal(operations: Sequence[Operation]) -> bool:
