@@ -4,7 +4,7 @@ Every piece has a kind and fields. The listing stops at the first piece that can
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -83,6 +83,24 @@ from metastore.transport.protocol.schema import (
     split_time,
 )
 
+BYTES_SHOWN_MAX = 64
+
+Formatter = Callable[[bytes], str]  # formats a key or a value
+
+
+def literal(data: bytes) -> str:
+    """Returns the bytes as a Python string literal if they are text, else as a bytes literal."""
+    try:
+        return repr(data.decode())
+    except UnicodeDecodeError:
+        return repr(data)
+
+
+def abbreviated(data: bytes) -> str:
+    """Returns the literal of short data, or the beginning and the length of long data."""
+    text = literal(data[:BYTES_SHOWN_MAX])
+    return text if len(data) <= BYTES_SHOWN_MAX else f"{text}… ({len(data)} bytes)"
+
 
 class Listed(NamedTuple):
     kind: str  # "identity", "hard_state", "snapshot", "entry", "member", "scalars", "lease", ...
@@ -92,11 +110,12 @@ class Listed(NamedTuple):
 class Selection(NamedTuple):
     """Selects what to list in addition to the fixed pieces. Entries from `first_index` to
     `last_index` are listed, both included. A `last_index` of 0 means the end of the log. `keys`
-    adds all live keys."""
+    adds all live keys. `formatter` decides how much of each key and value is listed."""
 
     first_index: int = 0
     last_index: int = 0
     keys: bool = False
+    formatter: Formatter = abbreviated
 
 
 def inspect_directory(path: Path, selection: Selection, progress: Progress) -> Iterator[Listed]:
@@ -124,17 +143,17 @@ def _log_pieces(contents: Contents, log: RecoveredLog, selection: Selection) -> 
         yield Listed("snapshot", {"file": snapshot.path.name, **_meta(header.meta), **revisions})
     for entry in log.entries:
         if selection.first_index <= entry.index and not 0 < selection.last_index < entry.index:
-            yield Listed("entry", _entry(entry, commit))
+            yield Listed("entry", _entry(entry, commit, selection.formatter))
 
 
-def _entry(entry: LogRecord, commit: int) -> dict[str, Any]:
+def _entry(entry: LogRecord, commit: int, shown: Formatter) -> dict[str, Any]:
     return {
         "index": entry.index,
         "term": entry.term,
         "type": type_of(entry),
         "bytes": len(entry.data),
         "is_committed": entry.index <= commit,
-        "requests": requests_of(entry),
+        "requests": requests_of(entry, shown),
     }
 
 
@@ -181,13 +200,13 @@ def _state_pieces(stored: StoredState, selection: Selection) -> Iterator[Listed]
     )
     for token in sorted(state.auth.tokens.values()):
         yield Listed("token", token._asdict())
-    yield from _lease_pieces(state)
+    yield from _lease_pieces(state, selection.formatter)
     for name, _ in state.sessions.meta_rows():
         session = int.from_bytes(name[len(SESSION_ROW) :], "big", signed=True)
         yield Listed("session", {"session": f"{session:x}"})
     if selection.keys:
         for record in _live_keys(state):
-            yield Listed("key", _key(record))
+            yield Listed("key", _key(record, selection.formatter))
 
 
 def _member_pieces(applied: SnapshotMeta) -> Iterator[Listed]:
@@ -198,7 +217,7 @@ def _member_pieces(applied: SnapshotMeta) -> Iterator[Listed]:
         yield Listed("removed", {"node_ids": list(membership.removed)})
 
 
-def _lease_pieces(state: State) -> Iterator[Listed]:
+def _lease_pieces(state: State, shown: Formatter) -> Iterator[Listed]:
     for lease in state.leases.ids():
         details = state.leases.get(lease)
         if details is not None:
@@ -223,7 +242,7 @@ def _live_keys(state: State) -> Iterator[KeyValue]:
         start = page[-1][0] + b"\0"
 
 
-def _key(record: KeyValue) -> dict[str, Any]:
+def _key(record: KeyValue, shown: Formatter) -> dict[str, Any]:
     key, value, create, mod, version, lease = record
     fields: dict[str, Any] = {"key": shown(key), "value": shown(value)}
     fields |= {"create_revision": create, "mod_revision": mod, "version": version}
@@ -231,8 +250,6 @@ def _key(record: KeyValue) -> dict[str, Any]:
 
 
 # Entries in words. These functions return a text for any bytes, and raise no exception.
-
-BYTES_SHOWN_MAX = 64  # longer keys and values are truncated to this size for display
 
 _SIGNS = {
     CompareResult.EQUAL: "=",
@@ -249,7 +266,7 @@ def type_of(entry: LogRecord) -> str:
         return f"unknown type {entry.type}"
 
 
-def requests_of(entry: LogRecord) -> list[list[str]]:
+def requests_of(entry: LogRecord, shown: Formatter = abbreviated) -> list[list[str]]:
     """Returns one list for each request of the entry, with a description of each operation."""
     if entry.type in (EntryType.CONFIGURATION, EntryType.CONFIGURATION_V1):
         return [[configuration_change(entry.data)]]
@@ -262,13 +279,13 @@ def requests_of(entry: LogRecord) -> list[list[str]]:
         return [[f"{len(entry.data)} bytes that are not a batch of requests ({error})"]]
     if internal is not None:
         term, operations = internal
-        return [[f"the leader of term {term}: " + "; ".join(map(in_words, operations))]]
-    return [_request(request) for request in split_time(batch)[0]]
+        return [[f"the leader of term {term}: " + _steps(operations, shown)]]
+    return [_request(request, shown) for request in split_time(batch)[0]]
 
 
-def _request(data: Any) -> list[str]:
+def _request(data: Any, shown: Formatter) -> list[str]:
     try:
-        return [in_words(operation) for operation in decode_request(data)]
+        return [in_words(operation, shown) for operation in decode_request(data)]
     except Exception as error:
         return [f"an invalid request ({error})"]
 
@@ -303,18 +320,7 @@ def _edits(context: bytes) -> str:
     return "".join(words)
 
 
-def shown(data: bytes) -> str:
-    """Returns the bytes as text if they are text, else as a bytes literal. Long values are
-    truncated."""
-    start = data[:BYTES_SHOWN_MAX]
-    try:
-        text = repr(start.decode())
-    except UnicodeDecodeError:
-        text = repr(start)
-    return text if len(start) == len(data) else f"{text}… ({len(data)} bytes)"
-
-
-def keys_shown(key: bytes, range_end: bytes) -> str:
+def keys_shown(key: bytes, range_end: bytes, shown: Formatter) -> str:
     if not range_end:
         return shown(key)
     if range_end == b"\0":
@@ -322,27 +328,27 @@ def keys_shown(key: bytes, range_end: bytes) -> str:
     return f"{shown(key)} to {shown(range_end)}"
 
 
-def in_words(operation: Operation) -> str:
+def in_words(operation: Operation, shown: Formatter = abbreviated) -> str:
     """Describes an operation, without passwords and secrets."""
     if isinstance(operation, AuthRead | AuthChange):
-        return _auth(operation)
-    return _of_keys(operation) or _of_leases(operation) or _other(operation)
+        return _auth(operation, shown)
+    return _of_keys(operation, shown) or _of_leases(operation) or _other(operation, shown)
 
 
-def _of_keys(operation: Operation) -> str:
+def _of_keys(operation: Operation, shown: Formatter) -> str:
     match operation:
         case Put():
-            return _put(operation)
+            return _put(operation, shown)
         case ExtendedPut():
-            return _extended_put(operation)
+            return _extended_put(operation, shown)
         case DeleteRange(key=key, range_end=range_end):
-            return f"delete {keys_shown(key, range_end)}"
+            return f"delete {keys_shown(key, range_end, shown)}"
         case Range(key=key, range_end=range_end, limit=limit, revision=revision):
             bound = f", at most {limit}" if limit else ""
             at = f", at revision {revision}" if revision else ""
-            return f"read {keys_shown(key, range_end)}{bound}{at}"
+            return f"read {keys_shown(key, range_end, shown)}{bound}{at}"
         case Txn():
-            return _txn(operation)
+            return _txn(operation, shown)
         case Add(key=key, amount=amount):
             return f"add {amount} to {shown(key)}"
         case Enqueue(queue=queue, value=value):
@@ -386,7 +392,7 @@ def _of_leases(operation: Operation) -> str:
     return ""
 
 
-def _other(operation: Operation) -> str:
+def _other(operation: Operation, shown: Formatter) -> str:
     match operation:
         case SessionHeader(session=session, sequence=sequence):
             return f"as command {sequence} of session {session:x}"
@@ -423,15 +429,15 @@ def _name_of(operation: Operation) -> str:
     return " ".join(re.findall("[A-Z][a-z]*", type(operation).__name__)).lower()
 
 
-def _put(put: Put) -> str:
+def _put(put: Put, shown: Formatter) -> str:
     stored = "its current value" if put.flags & Flag.IGNORE_VALUE else shown(put.value)
     lease_text = f" under lease {put.lease:x}" if put.lease else ""
     lease_text = " under its current lease" if put.flags & Flag.IGNORE_LEASE else lease_text
     return f"put {shown(put.key)} = {stored}{lease_text}"
 
 
-def _extended_put(put: ExtendedPut) -> str:
-    words = _put(Put(put.key, put.value, put.lease, flags=0))
+def _extended_put(put: ExtendedPut, shown: Formatter) -> str:
+    words = _put(Put(put.key, put.value, put.lease, flags=0), shown)
     if put.flags & Flag.SEQUENTIAL:
         words += " with the next sequence number"
     if put.ttl_s:
@@ -441,17 +447,21 @@ def _extended_put(put: ExtendedPut) -> str:
     return words
 
 
-def _txn(txn: Txn) -> str:
-    conditions = " and ".join(map(_compare, txn.compares)) or "always"
-    success = "; ".join(map(in_words, txn.success)) or "nothing"
-    failure = "; ".join(map(in_words, txn.failure)) or "nothing"
+def _txn(txn: Txn, shown: Formatter) -> str:
+    conditions = " and ".join(_compare(compare, shown) for compare in txn.compares) or "always"
+    success = _steps(txn.success, shown)
+    failure = _steps(txn.failure, shown)
     return f"if {conditions} then [{success}] else [{failure}]"
 
 
-def _compare(compare: Compare) -> str:
+def _steps(operations: Iterable[Operation], shown: Formatter) -> str:
+    return "; ".join(in_words(operation, shown) for operation in operations) or "nothing"
+
+
+def _compare(compare: Compare, shown: Formatter) -> str:
     operand = compare.operand
     value = shown(operand) if isinstance(operand, bytes) else str(operand)
-    keys = keys_shown(compare.key, compare.range_end)
+    keys = keys_shown(compare.key, compare.range_end, shown)
     return (
         f"{CompareTarget(compare.target).name.lower()} of {keys} {_SIGNS[compare.result]} {value}"
     )
@@ -462,19 +472,19 @@ def _moment(stamp: Stamp) -> str:
     return f"{stamp.wall_ms / 1000:.3f} s after 1970 ({since_boot})"
 
 
-def _auth(operation: AuthRead | AuthChange) -> str:
+def _auth(operation: AuthRead | AuthChange, shown: Formatter) -> str:
     # Hashes of passwords and secrets are bytes, so the fields of text are safe to show.
     words = [repr(field) for field in astuple(operation) if isinstance(field, str)]
     match operation:
         case RoleGrant(permission=permission, key=key, range_end=range_end):
-            words += keys_shown(key, range_end), Permission(permission).name.lower()
+            words += keys_shown(key, range_end, shown), Permission(permission).name.lower()
         case RoleRevoke(key=key, range_end=range_end):
-            words.append(keys_shown(key, range_end))
+            words.append(keys_shown(key, range_end, shown))
         case TokenAdd(grants=grants):
             for permission, key, range_end in grants:
-                words += Permission(permission).name.lower(), keys_shown(key, range_end)
+                words += Permission(permission).name.lower(), keys_shown(key, range_end, shown)
         case TokenRevoke(token_id=token_id):
             words.append(str(token_id or "all"))
         case PermissionCheck(need=need, key=key, range_end=range_end):
-            words += Need(need).name.lower(), keys_shown(key, range_end)
+            words += Need(need).name.lower(), keys_shown(key, range_end, shown)
     return " ".join(["auth:", _name_of(operation).removeprefix("auth "), *words])

@@ -19,7 +19,7 @@ from metastore.cli.terminal.printing import (
 )
 from metastore.node.settings.schema import parse_cluster_id
 from metastore.offline.directory import BAD, NOT_READ, is_damage, text_of
-from metastore.offline.inspection import Selection, inspect_directory
+from metastore.offline.inspection import Selection, abbreviated, inspect_directory, literal
 from metastore.offline.verify import Integrity, verify_directory, verify_file
 
 
@@ -56,6 +56,8 @@ def inspect(
     metastore inspect --verify /var/lib/metastore
     metastore inspect --verify monday.backup
 
+    Long keys and values are abbreviated, except with `-o json`.
+
     With --verify, the command checks the log, the snapshots and the state. For each part, it
     reports the first damage that it finds, by file and byte offset or by index. It never writes or
     repairs anything. A backup FILE is always verified.
@@ -70,7 +72,8 @@ def inspect(
     else:
         if cluster_id is not None or node_id is not None:
             ctx.fail("--cluster-id and --node-id require --verify")
-        _show(path, Selection(first, last, keys), output)
+        formatter = abbreviated if output == TABLE else literal
+        _show(path, Selection(first, last, keys, formatter), output)
 
 
 def _show(data_dir: Path, selection: Selection, output: str) -> None:

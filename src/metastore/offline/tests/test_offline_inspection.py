@@ -21,10 +21,11 @@ from metastore.node.tests.data_directories import (
 from metastore.offline.inspection import (
     BYTES_SHOWN_MAX,
     Selection,
+    abbreviated,
     in_words,
     inspect_directory,
+    literal,
     requests_of,
-    shown,
 )
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import (
@@ -210,10 +211,16 @@ def test_an_operation_is_described_in_words(operation: Operation, words: str) ->
     assert in_words(operation) == words
 
 
+def test_an_entry_can_be_described_with_whole_keys_and_values() -> None:
+    request = schema.encode_request([schema.txn([], [schema.put(b"k" * 99, b"v" * 99)])])
+    ((words,),) = requests_of(LogRecord(1, 2, 0, schema.encode_batch([request])), literal)
+    assert f"put '{'k' * 99}' = '{'v' * 99}'" in words
+
+
 def test_a_long_value_is_truncated_and_shown_with_its_length() -> None:
-    assert shown(b"x" * (BYTES_SHOWN_MAX + 1)) == f"'{'x' * BYTES_SHOWN_MAX}'… (65 bytes)"
-    assert shown(b"x" * BYTES_SHOWN_MAX) == f"'{'x' * BYTES_SHOWN_MAX}'"
-    assert shown(b"\xff\n") == "b'\\xff\\n'"
+    assert abbreviated(b"x" * (BYTES_SHOWN_MAX + 1)) == f"'{'x' * BYTES_SHOWN_MAX}'… (65 bytes)"
+    assert abbreviated(b"x" * BYTES_SHOWN_MAX) == f"'{'x' * BYTES_SHOWN_MAX}'"
+    assert abbreviated(b"\xff\n") == "b'\\xff\\n'"
 
 
 @pytest.mark.parametrize(

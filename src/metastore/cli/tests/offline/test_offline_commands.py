@@ -12,6 +12,7 @@ from metastore.cli.exit_codes import ExitCode
 from metastore.cli.main import cli
 from metastore.cli.offline.inspection import lines_of
 from metastore.client.tests.stored_backups import write_backup
+from metastore.node.tests.data_directories import make_directory
 
 
 def run(*arguments: object) -> Result:
@@ -69,6 +70,15 @@ def test_inspect_prints_one_json_object_per_line(backup: Path, tmp_path: Path) -
     kinds = [json.loads(line)["kind"] for line in shown.stdout.splitlines()]
     assert kinds[0] == "identity"
     assert kinds.count("key") == 2
+
+
+def test_inspect_abbreviates_no_value_in_json(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("metastore.offline.inspection.BYTES_SHOWN_MAX", 1)
+    path = make_directory(tmp_path, "memory")
+    assert "(3 bytes)" in run("inspect", path, "--keys").stdout
+    assert " bytes)" not in run("inspect", path, "--keys", "-o", "json").stdout
 
 
 def test_restore_accepts_members_with_addresses_and_roles(backup: Path, tmp_path: Path) -> None:
