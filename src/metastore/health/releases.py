@@ -5,9 +5,10 @@ again (decision 0022). The answer therefore depends only on what the newer node 
 and it is either "can" or "may not be able to".
 """
 
-import re
 from collections.abc import Mapping
 from typing import Any
+
+from packaging.version import InvalidVersion, Version
 
 from metastore import __version__
 from metastore.health.findings import NOTE, WARNING, Finding
@@ -66,11 +67,9 @@ def _differences(release: Mapping[str, Any]) -> str:
     return " and ".join(found)
 
 
-def version_key(version: str) -> tuple[int, ...]:
-    """Returns a key that sorts versions. "0.2.0rc1" comes before "0.2.0"."""
-    release, rest = re.split(r"(?![\d.])", version, maxsplit=1)
-    return (
-        *map(int, re.findall(r"\d+", release)),
-        -bool(rest),
-        *map(int, re.findall(r"\d+", rest)),
-    )
+def version_key(version: str) -> Version:
+    """Returns a key that sorts versions as pip does. An empty or invalid version comes first."""
+    try:
+        return Version(version)
+    except InvalidVersion:
+        return Version("0.dev0")

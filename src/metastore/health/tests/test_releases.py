@@ -1,5 +1,6 @@
 """A release claims that it can restart a newer node only if that node can write nothing new."""
 
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -58,5 +59,16 @@ def test_any_other_newer_node_may_not_be_restartable(change: dict[str, Any], rea
 
 
 def test_versions_are_sorted_by_their_numbers() -> None:
-    versions = ["0.2.0rc1", "0.2.0rc2", "0.2.0", "0.2.1", "0.10.0"]
-    assert sorted({*versions}, key=version_key) == versions
+    versions = [
+        "",
+        "0.2.0.dev3",
+        "0.2.0a2",
+        "0.2.0rc1",
+        "0.2.0rc2",
+        "0.2.0",
+        "0.2.0.post1",
+        "0.2.1",
+        "0.10.0",
+    ]
+    for older, newer in pairwise(versions):
+        assert version_key(older) < version_key(newer)
