@@ -8,7 +8,7 @@ happened to it.
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
 from metastore.metrics.time_series import SPAN_S, STEP_S, Sample, Situation
 from metastore.transport.protocol.operations import Alarm
@@ -26,6 +26,7 @@ _JOINS: dict[str, Callable[[list[float]], float]] = {
 }
 
 Reply = Mapping[str, Any]
+_Record = TypeVar("_Record", Sample, Situation)
 # A cluster condition as (kind, subject, term), such as ("leader", "2", 7). The subject is a node
 # ID, an alarm name or "". The Raft term is 0 unless the kind is "leader".
 Condition = tuple[str, str, int]
@@ -65,9 +66,14 @@ def join(replies: Mapping[int, Reply], now_s: float) -> dict[str, Any]:
     }
 
 
+def _decode(kind: type[_Record], fields: Sequence[Any]) -> _Record:
+    """Returns the record without any fields that a later release has appended."""
+    return kind(*fields[: len(kind._fields)])
+
+
 def _samples_at(ages: Sequence[float], reply: Reply) -> Iterator[Sample | None]:
     """Yields the newest sample at each age, or None if the node did not run then."""
-    samples = [Sample(*fields) for fields in reply["samples"]]
+    samples = [_decode(Sample, fields) for fields in reply["samples"]]
     times = [sample.uptime_s for sample in samples]
     for age_s in ages:
         uptime_s = reply["uptime_s"] - age_s
@@ -85,7 +91,7 @@ def _joined(name: str, samples: Sequence[Sample]) -> float | None:
 
 def _periods(replies: Mapping[int, Reply]) -> list[_Period]:
     changes = [
-        (reply["uptime_s"] - fields[0], node_id, Situation(*fields))
+        (reply["uptime_s"] - fields[0], node_id, _decode(Situation, fields))
         for node_id, reply in replies.items()
         for fields in reply["situations"]
     ]

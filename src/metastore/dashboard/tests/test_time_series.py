@@ -79,3 +79,9 @@ def test_samples_are_joined_by_their_age_and_a_pause_is_a_gap() -> None:
     series = join({1: leader, 2: catching_up}, 0)["series"]
     assert series["requests_per_s"] == [10, 10, 10, None, None, 15]
     assert (series["changes_per_s"][-1], series["sync_ms"][-1]) == (7, 3)
+
+
+def test_the_additional_fields_of_a_later_release_are_ignored() -> None:
+    current = node(30, (30, 1, 1, [])) | {"samples": [Sample(30, 7, 10, None, 1, 0, 0)]}
+    later = current | {name: [(*current[name][0], "new")] for name in ("samples", "situations")}
+    assert join({1: later}, 0) == join({1: current}, 0)
