@@ -31,6 +31,7 @@ UNKNOWN_METHOD = "unknown_method"
 INTERNAL = "internal"
 PERMISSION_DENIED = "permission_denied"
 NO_LONGER_KNOWN = "metastore: the key of this connection is no longer allowed"
+REQUEST_HINT = 'send a msgpack map such as {"method": "raft_status"}'
 
 _log = logging.getLogger("metastore.transport.status_socket")
 
@@ -109,7 +110,7 @@ class StatusServer:
         try:
             return bytes(msgpack.packb(self._answer(decode_method(body))))
         except Malformed as error:
-            return self._error(MALFORMED, error.reason)
+            return self._error(MALFORMED, f"{error.reason}; {REQUEST_HINT}")
         except UnknownMethod as error:
             return self._error(UNKNOWN_METHOD, f"unknown method {error}")
         except Exception as error:  # the status must stay available when other parts fail
@@ -131,4 +132,4 @@ def decode_method(body: list[bytes]) -> str:
             return method
         case list([("method", _)]):
             raise Malformed("the method must be a string")
-    raise Malformed('a request must be the map {"method": name}')
+    raise Malformed('a request must be a map whose only key is "method"')

@@ -58,6 +58,7 @@ def test_a_request_gets_its_answer(server: StatusServer, raw: Any) -> None:
     [
         [b""],
         [b"\xc1"],
+        [b'{"method": "raft_status"}'],
         [random.Random(1).randbytes(100)],
         [b"\x91" * 3000],
         [b"\xdf\xff\xff\xff\xff"],
@@ -76,7 +77,7 @@ def test_a_malformed_request_gets_an_error_and_the_next_one_its_answer(
 ) -> None:
     reply = ask(raw, server, *frames)
     assert reply["error"]["code"] == "malformed"
-    assert reply["error"]["message"]
+    assert 'msgpack map such as {"method": "raft_status"}' in reply["error"]["message"]
     assert ask(raw, server, method("raft_status")) == ANSWER
 
 
