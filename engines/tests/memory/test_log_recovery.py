@@ -305,6 +305,23 @@ def test_entries_recovered_after_a_failed_sync_are_not_lost_in_a_power_failure(
         assert list(recovered.entries) == entries
 
 
+def test_a_recovery_makes_the_name_of_the_newest_segment_durable(disk: Any) -> None:
+    log, _ = open_log(disk, segment_bytes_max=1)
+    log.append([entry(1)], None, None)
+    log.sync()
+    disk.fail_next("sync_directory", OSError(errno.EIO, "EIO"))
+    with pytest.raises(StorageFailed):
+        log.append([entry(2)], None, None)
+    disk.kill()
+
+    log, _ = open_log(disk, segment_bytes_max=1 << 20)
+    log.append([entry(2)], None, None)
+    log.sync()
+    disk.lose_power(keeps_nothing=True)
+    _, recovered = open_log(disk)
+    assert list(recovered.entries) == [entry(1), entry(2)]
+
+
 @pytest.mark.parametrize("operation", ["create", "rename", "sync_directory"])
 def test_the_log_stops_if_a_segment_cannot_be_created_and_recovers_at_the_next_start(
     disk: Any, operation: str

@@ -1,5 +1,6 @@
 """A conversion to RocksDB keeps everything that a restart keeps, wherever it is interrupted."""
 
+import errno
 import itertools
 import os
 import random
@@ -18,6 +19,7 @@ from integration.simulator.machine.disk import PowerLost, SimulatedDisk
 from integration.simulator.machine.rocks import SimulatedBinding
 from metastore.engines.contract import LogRecord, StorageDamaged, StorageFailed
 from metastore.engines.durable_log import DurableLog
+from metastore.engines.files import UNFINISHED
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.store import RocksStore
@@ -157,6 +159,25 @@ def test_a_power_cut_at_any_step_leaves_one_complete_store(
             break
     assert engines.count("memory") > 20
     assert engines[-3:] == ["rocksdb"] * 3
+
+
+def test_older_snapshots_are_removed_only_when_the_name_of_the_newest_is_durable(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    machine = Machine(monkeypatch)
+    machine.fill(snapshots=(8,))
+    (newest,) = (path for path in machine.disk.paths() if path.suffix == ".state")
+    machine.disk.write_file(newest.with_name(f"snapshot-{2:016x}-{TERM:016x}.state"), b"")
+    # The node was killed just after it had renamed the newest snapshot.
+    machine.files.rename(newest, unfinished := newest.with_suffix(UNFINISHED))
+    machine.files.sync_directory(newest.parent)
+    machine.files.rename(unfinished, newest)
+
+    machine.disk.fail_next("remove", OSError(errno.EIO, "EIO"))
+    with pytest.raises(StorageFailed, match="EIO"):
+        machine.convert()
+    machine.disk.lose_power(keeps_nothing=True)
+    assert machine.disk.exists(newest)
 
 
 def test_a_disk_that_fills_at_any_point_leaves_only_the_old_store(

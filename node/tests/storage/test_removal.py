@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from integration.support.hardware.directory_syncs import durable_names
 from metastore.engines.files import UNFINISHED
 from metastore.node.exit_codes import describe
 from metastore.node.storage.identity import (
@@ -18,7 +19,12 @@ from metastore.node.storage.identity import (
     RemovedFromCluster,
     open_data_directory,
 )
-from metastore.node.storage.removal import REMOVAL_FILE, is_removal_recorded, remembering_removal
+from metastore.node.storage.removal import (
+    REMOVAL_FILE,
+    forget_removal,
+    is_removal_recorded,
+    remembering_removal,
+)
 
 
 @pytest.fixture
@@ -65,3 +71,13 @@ def test_an_empty_node_that_asks_for_a_removed_id_records_nothing(empty: DataDir
 def test_a_failed_write_does_not_hide_the_removal(member: DataDirectory) -> None:
     (member.path / (REMOVAL_FILE + UNFINISHED)).mkdir()
     stop_with(RemovedFromCluster(2), member)
+
+
+def test_a_removal_is_recorded_and_forgotten_durably(
+    member: DataDirectory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    names = durable_names(member.path, monkeypatch)
+    stop_with(RemovedFromCluster(2), member)
+    assert REMOVAL_FILE in names
+    forget_removal(member.path)
+    assert REMOVAL_FILE not in names

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from integration.support.hardware.directory_syncs import durable_names
 from metastore.transport.encryption.secret import (
     Secret,
     SecretFile,
@@ -188,3 +189,11 @@ def test_no_part_of_a_copy_replaces_the_old_secret(path: Path) -> None:
         file.reload()
         assert file.secrets[0] == old
     assert (len(file.secrets), file.problem) == (2, "")
+
+
+def test_the_name_of_a_new_secret_file_is_durable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    names = durable_names(tmp_path, monkeypatch)
+    create_secret_file(tmp_path / "secret")
+    assert names == {"secret"}
