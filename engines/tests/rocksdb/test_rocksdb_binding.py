@@ -1,7 +1,9 @@
 """Tests both RocksDB bindings against the interface in binding.py."""
 
+import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -20,6 +22,7 @@ from metastore.engines.tests.rocksdb_files import (
     damage,
     opened,
 )
+from metastore.testing.waiting import eventually
 
 ROWS = [(b"%d" % number, b"value %d" % number) for number in range(10)]
 
@@ -308,3 +311,21 @@ def test_many_short_runs_leave_a_bounded_number_of_files(tmp_path: Path, name: s
     with opened(tmp_path, name) as binding:
         assert list(binding.iterate(LOG, b"", None)) == rows
     assert len([*tmp_path.glob("*.sst")]) <= FAMILY_FILES_MAX + 2
+
+
+@pytest.mark.linux
+def test_files_are_merged_at_the_priority_of_the_process(binding: Binding, tmp_path: Path) -> None:
+    """Beside busy processes, merges at a low priority starve, and RocksDB blocks all writes."""
+    for _ in range(8):
+        binding.write([(LOG, key, value) for key, value in ROWS])
+        binding.flush([LOG])
+    eventually("files are merged", lambda: len([*tmp_path.glob("data/*.sst")]) < 8)
+    threads = [path for path in Path("/proc/self/task").iterdir() if _is_merging_thread(path)]
+    priorities = {os.getpriority(os.PRIO_PROCESS, int(path.name)) for path in threads}
+    assert priorities == {os.getpriority(os.PRIO_PROCESS, 0)}
+
+
+def _is_merging_thread(path: Path) -> bool:
+    with suppress(OSError):  # the thread has ended
+        return (path / "comm").read_text().startswith("rocksdb:low")
+    return False
