@@ -31,9 +31,11 @@ def main() -> int:
         "--long", action="store_true", help="run all tests, all mutations and 2,000 simulator seeds"
     )
     options, arguments = parser.parse_known_args()
-    is_default = not (options.all or options.extended or options.long or arguments)
+    from support import checks  # after `environment`, which checks the version of Python
+
+    has_tier = options.all or options.extended or options.long
+    is_default = not has_tier and checks.is_within_default_tier(arguments)
     environment.enter(extras=("test" if is_default else "dev",))
-    from support import checks
 
     if options.long:
         steps = checks.long_tier(arguments)

@@ -4,6 +4,7 @@ All steps run even if one fails. A summary at the end contains the result and du
 """
 
 import os
+import re
 import subprocess
 import sys
 import time
@@ -58,6 +59,26 @@ def default_tests() -> Step:
     )
     smoke = [path.relative_to(ROOT) for path in others if "mark.smoke" in path.read_text("utf-8")]
     return tests("not extended and not long", *PACKAGES, *sorted(map(str, smoke)))
+
+
+def is_within_default_tier(arguments: Sequence[str]) -> bool:
+    """Returns whether the dependency group `test` is enough for these arguments of pytest: there
+    are none, or they name only files and folders whose tests are all in the default tier."""
+    if not arguments:
+        return True
+    # --cov needs a plugin, and the others take a path without selecting it.
+    if any(argument.startswith(("--cov", "--ignore", "--deselect")) for argument in arguments):
+        return False
+    candidates = (ROOT / argument.partition("::")[0] for argument in arguments)
+    paths = [path.resolve() for path in candidates if os.path.exists(path)]
+    return bool(paths) and all(map(_has_only_default_tests, paths))
+
+
+def _has_only_default_tests(path: Path) -> bool:
+    if not any(path.is_relative_to(ROOT / name) for name in PACKAGES):
+        return False
+    files = path.rglob("test_*.py") if path.is_dir() else [path]
+    return not any(re.search(rb"mark\.(extended|long)", file.read_bytes()) for file in files)
 
 
 def long_tier(arguments: Sequence[str]) -> Sequence[Step]:

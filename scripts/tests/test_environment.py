@@ -12,7 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 from scripts.support import environment
-from scripts.support.environment import STAMP, PreparationFailed, prepare
+from scripts.support.environment import STAMP, PreparationFailed, _run, prepare
 
 
 @pytest.fixture(autouse=True)
@@ -137,3 +137,9 @@ def test_an_environment_whose_interpreter_is_missing_is_rebuilt(root: Path) -> N
     python.symlink_to(root / "uninstalled")
     prepare([])
     assert python.exists()
+
+
+def test_a_missing_wheel_of_rocksdict_is_blamed_on_the_version_of_python() -> None:
+    program = "raise SystemExit('No matching distribution found for rocksdict==0.3.29')"
+    with pytest.raises(PreparationFailed, match="with the GIL"):
+        _run([sys.executable, "-c", program], "pip could not install", "check the network")

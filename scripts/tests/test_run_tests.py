@@ -1,0 +1,43 @@
+"""The test command installs only the tools that it needs, and its checks suit every system."""
+
+import runpy
+import tomllib
+from unittest.mock import Mock
+
+import pytest
+
+from integration import ROOT
+
+DEFAULT_FILE = "engines/tests/test_leases.py"  # the example in CONTRIBUTING.md
+
+
+@pytest.mark.parametrize(
+    ("arguments", "group"),
+    [
+        ("", "test"),
+        (DEFAULT_FILE, "test"),
+        (f"-x -k lease {DEFAULT_FILE}::test_name", "test"),
+        ("--all", "dev"),
+        ("-k lease", "dev"),
+        (f"--ignore {DEFAULT_FILE}", "dev"),
+        (f"{DEFAULT_FILE} --cov", "dev"),
+        (f"{DEFAULT_FILE} integration/cluster/test_status.py", "dev"),
+        ("node/tests/storage/test_conversion.py", "dev"),
+        ("node/tests/storage", "dev"),
+    ],
+)
+def test_only_tests_outside_the_default_tier_install_all_tools(
+    monkeypatch: pytest.MonkeyPatch, arguments: str, group: str
+) -> None:
+    enter = Mock(side_effect=SystemExit)
+    monkeypatch.syspath_prepend(ROOT / "scripts")
+    monkeypatch.setattr("support.environment.enter", enter)
+    monkeypatch.setattr("sys.argv", ["run_tests.py", *arguments.split()])
+    with pytest.raises(SystemExit):
+        runpy.run_path(str(ROOT / "scripts/run_tests.py"), run_name="__main__")
+    enter.assert_called_once_with(extras=(group,))
+
+
+def test_the_type_check_does_not_depend_on_the_system() -> None:
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    assert settings["tool"]["mypy"]["platform"] == "linux"
