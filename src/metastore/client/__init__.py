@@ -18,6 +18,7 @@
     admission           marks the writes that a full store still admits
     log                 the loggers
     results, errors     what calls return and raise
+    exception_groups    finds the exceptions that a task group has wrapped
     arguments           checks keys, ranges and other arguments
     coroutine_runner    lets the threaded client run the coroutines that both clients share
     process_bound       objects that belong to one process, and what a fork does to them
