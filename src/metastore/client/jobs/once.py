@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from metastore.activity.jobs import INTERRUPTED, OK, ONCE, Record, Run
+from metastore.activity.jobs import FAILED, INTERRUPTED, OK, ONCE, Record, Run
 from metastore.client.arguments import to_name, to_timeout
 from metastore.client.errors import LeaseLost, MetastoreError, OutcomeUnknown, TimedOut, Unavailable
 from metastore.client.jobs.calls import Call, Threads
@@ -26,6 +26,7 @@ from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.process_bound import check_process
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import REQUEST_S_MIN
+from metastore.client.recipes.leader import start_task, wait_despite_cancellation
 
 T = TypeVar("T")
 
@@ -93,17 +94,22 @@ class Once:
         if not call.has_begun:
             failure = LeaseLost(leased.lease.id, "it was lost before the run started")
         result = result_of(run, call, failure)
-        store = partial(self._stored.update, partial(_with_result, result), ended=result)
         if failure is None and cancellation is None:
             self._run = run
-            await self._persist(store, leased)
+            await self._persist(partial(self._store, result), leased)
             return
         is_replaced = not call.has_begun or (result.outcome == INTERRUPTED and leased.is_lost)
         if call.has_begun:
             # Try only once, so that the caller's exception is not delayed.
-            with suppress(MetastoreError):
-                await store()
+            try:
+                await self._store(result)
+            except MetastoreError:
+                pass
+            except asyncio.CancelledError as error:
+                cancellation = error
         if cancellation is not None:
+            if call.has_begun and result.outcome == FAILED:  # the caller gets only its cancellation
+                LOG.error("job failed: name=%r", self._name, exc_info=failure)
             raise cancellation
         if failure is not None and not is_replaced:
             raise failure
@@ -128,6 +134,9 @@ class Once:
         """Makes the call. Returns the cancellation of the caller, if there was one."""
         call.run_here()
         return None
+
+    async def _store(self, result: Run) -> None:
+        await self._stored.update(partial(_with_result, result), ended=result)
 
     async def _persist(
         self, request: Callable[[], Awaitable[T]], succeeded: LeasedKey | None = None
@@ -173,6 +182,16 @@ class AsyncOnce(Once):
                 call.interrupt(cancels=True)
             finished.clear()
         return cancellation
+
+    async def _store(self, result: Run) -> None:
+        """Delays a cancellation until this attempt has ended, so that a success is not repeated."""
+        storing = start_task(super()._store(result))
+        cancellation = await wait_despite_cancellation(storing)
+        try:
+            storing.result()
+        finally:
+            if cancellation is not None:
+                raise cancellation
 
 
 class _Replaced(Exception):
