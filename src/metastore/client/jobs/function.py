@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import PurePath
 
 from metastore.client.errors import InvalidRequest
+from metastore.client.log import SafeLogger
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format
@@ -18,6 +19,8 @@ if sys.version_info >= (3, 14):
     _signature = partial(inspect.signature, annotation_format=Format.FORWARDREF)
 else:
     _signature = inspect.signature
+
+LOG = SafeLogger("metastore.jobs")
 
 
 class Function:
@@ -49,11 +52,24 @@ class Function:
         if takes_message:
             _check_takes_message(function)
         self._takes_argument = takes_message or _takes_tick(function)
-        self.check_result = check_result
+        self._check_result = check_result
+        self._has_warned = False
         self.origin = _origin_of(self._inner)
 
     def __call__(self, argument: object) -> object:
         return self.given(argument) if self._takes_argument else self.given()
+
+    def check_result(self, result: object) -> None:
+        """Raises an exception if the value that a call has returned means a failure."""
+        self._check_result(result)
+        # Only a warning, because `return pool.map(...)` returns such a generator after real work.
+        if _is_unstarted_generator(result) and not self._has_warned:
+            self._has_warned = True
+            LOG.warning(
+                "function returned a generator whose code will not run: function=%s; iterate over "
+                "the generator in the function",
+                self.origin,
+            )
 
     def default_name(self) -> str:
         """Returns `function` or `Class.method`. The module is left out, because one file can be
@@ -84,6 +100,13 @@ class Function:
         running = (frame.f_code for frame, _ in traceback.walk_stack(sys._getframe()))
         is_same_file = any(code is constant for one in running for constant in one.co_consts)
         return self.has_origin(old.origin) and "<" not in self.origin and not is_same_file
+
+
+def _is_unstarted_generator(result: object) -> bool:
+    if inspect.isgenerator(result):
+        return inspect.getgeneratorstate(result) == inspect.GEN_CREATED
+    # Python 3.11 tells only whether an asynchronous generator has finished.
+    return inspect.isasyncgen(result) and result.ag_frame is not None
 
 
 def _file_of(function: object) -> str:
