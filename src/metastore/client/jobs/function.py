@@ -125,11 +125,11 @@ def _origin_of(function: object) -> str:
 
 
 def _call_signature(function: Callable[..., object]) -> inspect.Signature:
-    """Returns a wrapper's own signature if it takes a fixed number of arguments, because it may
-    supply others. Otherwise, the wrapped function decides."""
+    """Returns a wrapper's own signature if it takes a fixed number of positional arguments,
+    because it may supply others. Otherwise, the wrapped function decides."""
     with suppress(ValueError):  # some built-in wrappers have no signature
         own = _signature(function, follow_wrapped=False)
-        parameters = own.parameters.values()
+        parameters = [one for one in own.parameters.values() if one.kind != one.KEYWORD_ONLY]
         if all(one.default is one.empty and one.kind != one.VAR_POSITIONAL for one in parameters):
             return own
     return _signature(function)

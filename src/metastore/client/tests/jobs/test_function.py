@@ -65,6 +65,7 @@ def test_a_function_without_a_name_needs_one(function: Any) -> None:
         (wraps(Reports().send)(lambda *arguments: arguments), ("tick",)),
         (wraps(Reports().send)(lambda given=None: given), "tick"),
         (wraps(Reports().send)(lambda: "supplied"), "supplied"),
+        (wraps(Reports().send)(lambda *, retries=3: retries), 3),
         (dict, {}),
     ],
 )
