@@ -11,7 +11,11 @@ from django.db import connections
 
 class FreshConnections:
     """Treats a run like a request: closes broken and old database connections before and after it.
-    Otherwise, a job would keep failing after the database restarts."""
+    Otherwise, a job would keep failing after the database restarts.
+
+    If the run `is_in_caller`, it shares the thread of the caller of `once`, whose working
+    connections stay open.
+    """
 
     def __init__(self, *, is_in_caller: bool) -> None:
         self._is_in_caller = is_in_caller
