@@ -398,6 +398,33 @@ def test_each_run_under_django_gets_a_working_database_connection(programs: Prog
     assert len(lines) >= 8
 
 
+CONNECTION_OF_THE_CALLER = """
+import django, metastore
+from django.conf import settings
+from django.db import connection
+
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}})
+django.setup()
+
+def query():
+    return connection.cursor().execute("select 1")
+
+with metastore.open("data", timeout_s=30) as store:
+    rows = query()
+    store.once("working", query)
+    print(rows.fetchall())
+    broken = connection.connection
+    broken.close()
+    connection.is_usable = lambda: connection.connection is not broken  # SQLite always says True
+    print(store.once("broken", query))
+"""
+
+
+def test_once_keeps_the_django_connection_of_its_caller_unless_broken(programs: Programs) -> None:
+    output, _ = programs.start(CONNECTION_OF_THE_CALLER).communicate(timeout=WAIT_S)
+    assert output.splitlines() == ["[(1,)]", "True"]
+
+
 def test_forked_workers_share_a_rate_limit(shop: Shop) -> None:
     code = (EXAMPLES / "limits/limited.py").read_text("utf-8").replace("/minute", "/hour")
     options = f"app=app, storage_options={{'timeout_s': {WAIT_S}}}"

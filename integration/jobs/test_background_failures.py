@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from integration.jobs.job_runs import WAIT_S
-from metastore import Client, aio
+from metastore import Client, ClientMisused, aio
 from metastore.activity.findings import judge_lock
 from metastore.client.activity.locks import read_locks
 from metastore.client.leases import renewer
@@ -88,6 +88,25 @@ def test_an_asyncio_leader_is_a_finding_only_after_its_third_failure(
         return found
 
     assert asyncio.run(main()) == [[], [], ["leader_failing"]]
+
+
+def test_a_stop_from_another_event_loop_succeeds_only_if_the_leader_has_ended(
+    node: LocalCluster,
+) -> None:
+    async def start() -> aio.Leader:
+        started = client.lead_in_background("feed", lambda own: own.lost.wait())
+        await asyncio.to_thread(eventually, "it leads", lambda: started.is_leader)
+        return started
+
+    client = node.aio_client(timeout_s=WAIT_S)
+    with asyncio.Runner() as own_loop:
+        leading = own_loop.run(start())
+        with pytest.raises(ClientMisused, match="another event loop"):
+            own_loop.run(asyncio.to_thread(asyncio.run, leading.stop()))
+        assert not asyncio.run(leading.stop())  # its own loop is paused
+        own_loop.run(asyncio.to_thread(eventually, "it resigns", lambda: not leading.is_leader))
+        own_loop.run(client.close())
+    assert asyncio.run(leading.stop())
 
 
 def test_a_holder_learns_of_an_unexpected_failure_of_the_renewal(

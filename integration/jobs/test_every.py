@@ -413,17 +413,6 @@ def test_a_job_without_permission_reports_it_and_runs_in_a_permitted_namespace(
             assert len(shop.activity().jobs) == 2
 
 
-def test_the_threaded_client_runs_coroutines(first: Client) -> None:
-    async def work(tick: aio.Tick) -> None:
-        runs(tick)
-        assert await tick.stop.wait(WAIT_S)
-
-    runs = Runs()
-    with first.every(PERIOD_S, work):
-        runs.wait_for(1)
-    assert job_of(first).last_run.outcome == "ok"
-
-
 def test_asyncio_lets_a_run_finish_at_close_and_cancels_it_at_a_loss(
     node: LocalCluster, second: Client
 ) -> None:

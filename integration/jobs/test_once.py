@@ -156,3 +156,26 @@ def test_a_cancelled_call_leaves_the_job_to_the_next_one(node: LocalCluster) -> 
             assert cancelled.cancelled()
 
     asyncio.run(main())
+
+
+def test_a_success_is_stored_although_every_await_is_cancelled(
+    node: LocalCluster, second: Client
+) -> None:
+    """A cancel scope of anyio, and therefore of Starlette, cancels in this way."""
+
+    def migrate(tick: Tick) -> None:
+        runs(tick)
+        assert tick.stop.wait(WAIT_S)
+
+    async def main() -> None:
+        async with node.aio_client(timeout_s=WAIT_S) as client:
+            calling = asyncio.create_task(client.once("migration", migrate, ttl_s=600))
+            await asyncio.to_thread(runs.wait_for, 1)
+            while calling.cancel():
+                await asyncio.sleep(0)
+            assert calling.cancelled()
+            assert job_of(second).state == "done"
+            eventually("it resigns", lambda: not second.range("_jobs/once/migration/", prefix=True))
+
+    runs = Runs()
+    asyncio.run(main())

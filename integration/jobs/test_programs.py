@@ -281,3 +281,26 @@ def test_a_job_that_no_process_starts_causes_one_warning(start: Start, limit_s: 
     master = start(code + FORKING_MASTER.format(in_worker="") + "sys.stdin.read()" * (not limit_s))
     assert "start_jobs() in each worker: names=['note']" in master.stderr.readline()
     assert master.communicate(timeout=WAIT_S)[1] == ""
+
+
+STOP_IN_A_CHILD = """
+import asyncio, metastore
+
+async def main():
+    async with metastore.aio.Client(timeout_s=30) as client:
+        leader = client.lead_in_background("feed", lambda own: own.lost.wait())
+        while not leader.is_leader:
+            await asyncio.sleep(0.01)
+        stop = lambda: sys.exit(not asyncio.run(leader.stop()))
+        child = multiprocessing.get_context("fork").Process(target=stop)
+        child.start()
+        child.join()
+        assert child.exitcode == 0
+        assert await client.election("feed").leader()
+
+asyncio.run(main())
+"""
+
+
+def test_stopping_an_inherited_asyncio_leader_does_nothing(start: Start) -> None:
+    assert start(STOP_IN_A_CHILD).wait(WAIT_S) == 0

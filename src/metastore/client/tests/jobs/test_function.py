@@ -19,9 +19,9 @@ class Reports:
     async def __call__(self) -> None: ...
 
 
-def imported_as(module: str) -> Function:
+def imported_as(module: str, path: str = "app.py") -> Function:
     names: dict[str, Any] = {"__name__": module}
-    exec(compile(SOURCE, "app.py", "exec"), names)
+    exec(compile(SOURCE, path, "exec"), names)
     return Function(names["send_reports"])
 
 
@@ -31,6 +31,16 @@ def test_a_file_has_the_same_jobs_under_each_of_its_module_names() -> None:
     assert imported_as("app").has_origin(functions[2].origin)
     assert not imported_as("blog.app").has_origin(functions[2].origin)
     assert not imported_as("webapp").has_origin("app:send_reports")
+
+
+def test_only_a_function_from_the_same_file_is_a_new_definition() -> None:
+    assert imported_as("shop.app").replaces(imported_as("app"))
+    assert not imported_as("shop.app", "shop/app.py").replaces(imported_as("app"))
+
+
+def test_a_second_wrapper_of_a_function_is_not_a_new_definition() -> None:
+    wrap = wraps(imported_as("app").given)
+    assert not Function(wrap(lambda: "north")).replaces(Function(wrap(lambda: "south")))
 
 
 def test_methods_closures_and_partials_have_a_name_but_differ_in_their_data() -> None:
@@ -109,3 +119,14 @@ def test_a_wrapper_of_a_consumer_supplies_arguments_unless_it_only_forwards_them
     assert Function(wrap(lambda message: message), takes_message=True)("message") == "message"
     with pytest.raises(InvalidRequest, match="only argument"):
         Function(wrap(lambda *arguments: None), takes_message=True)
+
+
+def test_an_unstarted_generator_causes_one_warning(caplog: pytest.LogCaptureFixture) -> None:
+    function, started = imported_as("app"), (row for row in "ab")
+    next(started)
+    function.check_result(started)
+    assert not caplog.messages
+    for _ in range(2):
+        function.check_result(row for row in "ab")
+    (warning,) = caplog.messages
+    assert "app:send_reports" in warning

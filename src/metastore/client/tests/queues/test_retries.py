@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from integration.simulator.simulated import SimulatedCluster
-from metastore import DoNotRetry, InvalidRequest, RetryAfter
+from metastore import DoNotRetry, InvalidRequest, MetastoreError, RetryAfter
 from metastore.activity.queue_listing import read_queues
 from metastore.activity.queues import AttemptRecord
 from metastore.activity.reader import Page
@@ -32,6 +32,11 @@ def test_retry_after_counts_towards_neither_the_attempts_nor_the_backoff(
     assert seen == [(0, 1, 0), (30, 1, 1), (31, 1, 2), (41, 2, 2), (46, 2, 3)]
     (dead,) = queue.dead_letters()
     assert (dead.reason, [one.attempt for one in dead.failures]) == ("KeyError", [1, 2])
+
+
+@pytest.mark.parametrize("decision", [RetryAfter, DoNotRetry])
+def test_a_handler_for_errors_of_the_store_cannot_swallow_a_decision(decision: type) -> None:
+    assert not issubclass(decision, MetastoreError)
 
 
 def test_a_message_that_never_gets_through_is_a_finding(simulated: SimulatedCluster) -> None:
