@@ -7,7 +7,7 @@ These functions send nothing, and raise InvalidRequest if an argument is invalid
 everything that depends on the state of the cluster.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Literal, TypeAlias
 
 from metastore.client.arguments import check_number
@@ -66,6 +66,8 @@ def update(node_id: int, *, address: str | None = None, priority: int | None = N
 def change_of(changes: Sequence[Change], *, force: bool) -> ChangeMembers:
     """Returns an operation that applies all changes or none. Raises InvalidRequest unless there are
     1 to 16 changes."""
+    if not isinstance(changes, Collection):
+        raise InvalidRequest(f"changes must be a list of member changes, not {changes!r:.60}")
     if not 1 <= len(changes) <= CHANGES_MAX:
         raise InvalidRequest(f"expected 1 to {CHANGES_MAX} changes, got {len(changes)}")
     return member_ops.member_change(changes, is_forced=bool(force))

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from metastore.client import ops
-from metastore.client.arguments import NOT_GIVEN, Level, check_operations, to_level, to_timeout
+from metastore.client.arguments import NOT_GIVEN, Level, to_level, to_operations, to_timeout
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.connection import PendingRequest, decode_call
 from metastore.client.connections.driver import Driver
@@ -221,8 +221,7 @@ class Pipeline(ProcessBound):
         level: Level = "linearizable",
     ) -> "Future[list[BatchResult]]":
         """Adds a batch of operations in one request. See Client.batch."""
-        check_operations("operations", operations)
-        operations = list(operations)  # the caller may reuse its list before the request is sent
+        operations = to_operations("operations", operations)
 
         def decode(results: list[BatchResult]) -> list[BatchResult]:
             return results if return_errors else check_batch(operations, results)

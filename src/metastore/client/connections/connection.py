@@ -113,7 +113,7 @@ class PendingRequest:
         *,
         use_sessions: bool = False,
     ) -> None:
-        self.operations = tuple(operations)  # a copy, because the request can outlive the call
+        self.operations = operations
         self.plain_request = self.request = schema.encode_request(operations)
         self.is_read = is_read_only(operations)
         # For an idempotent request, it does not matter whether the cluster applied it twice, once
