@@ -10,7 +10,7 @@ everything that depends on the state of the cluster.
 from collections.abc import Collection, Sequence
 from typing import Literal, TypeAlias
 
-from metastore.client.arguments import check_number
+from metastore.client.arguments import check_number, to_priority
 from metastore.client.errors import InvalidRequest
 from metastore.transport.addresses import NodeAddress, parse_node_address
 from metastore.transport.errors import BadAddress
@@ -86,8 +86,7 @@ def _id(node_id: int) -> int:
 
 
 def _priority(priority: int) -> int:
-    check_number("priority", priority, maximum=PRIORITY_MAX)
-    return priority
+    return to_priority(priority, 0, PRIORITY_MAX)
 
 
 def _address(text: str) -> NodeAddress:

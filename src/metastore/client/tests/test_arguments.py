@@ -5,6 +5,7 @@ import inspect
 import socket
 import threading
 from datetime import timedelta
+from enum import IntEnum
 from functools import partial
 from typing import Any
 
@@ -22,6 +23,7 @@ from metastore import (
     RequestRefused,
     Unavailable,
     aio,
+    members,
     ops,
     version,
 )
@@ -91,6 +93,14 @@ def test_an_asyncio_client_checks_arguments_in_the_call_and_not_in_the_await(
 ) -> None:
     with pytest.raises(InvalidRequest, match=words):
         call(aio.Client())
+
+
+def test_a_priority_can_be_an_integer_enum() -> None:
+    class Priority(IntEnum):
+        HIGH = 9
+
+    assert ops.enqueue("mails", "", priority=Priority.HIGH) == ops.enqueue("mails", "", priority=9)
+    assert members.update(1, priority=Priority.HIGH) == members.update(1, priority=9)
 
 
 def test_an_asyncio_put_without_a_value_is_refused() -> None:
