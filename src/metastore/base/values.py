@@ -3,7 +3,8 @@
 import json
 from collections.abc import Iterator
 from dataclasses import is_dataclass
-from typing import Any, TypeVar, get_args, get_origin, overload
+from types import UnionType
+from typing import Any, TypeVar, Union, get_args, get_origin, overload
 
 import msgspec
 
@@ -26,16 +27,17 @@ class HasValue:
         return self.value.decode()
 
     @overload
-    def json(self) -> Any: ...
-    @overload
     def json(self, kind: type[Value]) -> Value: ...
-    def json(self, kind: type[object] = object) -> object:
+    @overload
+    def json(self, kind: object = ...) -> Any: ...
+    def json(self, kind: object = object) -> object:
         """Parses the value as JSON.
 
         Args:
             kind: The expected type, which type checkers use as the return type. A pydantic model
-                or a dataclass is built from the value and validated, also in `list[Model]`. For a
-                built-in type such as `dict` or `list[int]`, only the outer type is checked.
+                or a dataclass is built from the value and validated, also in `list[Model]`. For
+                `list[int]`, `dict[str, int]` or a TypedDict, only the outer type is checked. Unions
+                such as `int | None` work, as do datetimes, UUIDs, enums and sets.
 
         Raises:
             ValueError: The value is not valid JSON, or is not of type `kind`.
@@ -48,12 +50,29 @@ class HasValue:
             raise ValueError("the value is nested too deeply") from None
         if any(hasattr(cls, "model_validate") or is_dataclass(cls) for cls in _classes_in(kind)):
             return _to_model(kind, found)
-        kind = get_origin(kind) or kind
-        if kind is float and type(found) is int:  # JSON has only one kind of number
-            return float(found)
-        if not isinstance(found, kind) or (kind is int and type(found) is bool):
-            raise ValueError(f"the value is not of type {kind.__name__}: {found!r:.60}")
-        return found
+        if _has_outer_type(found, kind):
+            return found
+        try:
+            # Without `builtin_types`, msgspec would decode a string as Base64.
+            return msgspec.convert(found, kind, builtin_types=(bytes, bytearray))
+        except msgspec.ValidationError:
+            name = kind.__name__ if isinstance(kind, type) else kind
+            raise ValueError(f"the value is not of type {name}: {found!r:.60}") from None
+
+
+def _has_outer_type(value: object, kind: object) -> bool:
+    """Returns whether the value is of this type, without looking at the items of a container."""
+    outer: object = get_origin(kind) or kind
+    if outer is Any:
+        return True
+    if outer in (Union, UnionType):
+        return any(_has_outer_type(value, member) for member in get_args(kind))
+    # A TypedDict. `typing.is_typeddict` does not recognize the one from typing_extensions.
+    if hasattr(outer, "__required_keys__"):
+        return isinstance(value, dict)
+    if outer is int:
+        return type(value) is int  # excludes bool
+    return isinstance(outer, type) and isinstance(value, outer)
 
 
 def _classes_in(kind: object) -> Iterator[object]:
@@ -64,15 +83,21 @@ def _classes_in(kind: object) -> Iterator[object]:
 
 def _to_model(kind: Any, plain: object) -> object:
     """Reverses the conversion that the argument `json=` applies."""
-
-    def validate(inner: Any, value: object) -> object:
-        return inner.model_validate(value) if hasattr(inner, "model_validate") else value
-
     # Bypass msgspec, so that pydantic's ValidationError reaches the caller.
     if hasattr(kind, "model_validate"):
-        return validate(kind, plain)
+        return _validate(kind, plain)
     if any(hasattr(cls, "__pydantic_validator__") for cls in _classes_in(kind)):
         from pydantic import TypeAdapter  # msgspec would skip the checks of pydantic's dataclasses
 
-        return TypeAdapter(kind).validate_python(plain)
-    return msgspec.convert(plain, kind, str_keys=True, dec_hook=validate)
+        return TypeAdapter(kind).validate_json(json.dumps(plain))
+    return msgspec.convert(plain, kind, str_keys=True, dec_hook=_validate)
+
+
+def _validate(kind: Any, plain: object) -> object:
+    """Builds a pydantic model. For any other class, returns the value for msgspec to check."""
+    if not hasattr(kind, "model_validate"):
+        return plain
+    if not kind.model_validate.__module__.startswith("pydantic."):
+        return kind.model_validate(plain)  # the JSON mode would bypass this override
+    # A strict model accepts a string for a datetime only in JSON mode.
+    return kind.model_validate_json(json.dumps(plain))
