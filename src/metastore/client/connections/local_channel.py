@@ -35,6 +35,9 @@ class LocalChannel:
         except OSError as error:
             if link is not None:
                 link.close()
+            # Only a network file system can time out here, and its error has an errno.
+            if isinstance(error, TimeoutError) and error.errno is None:
+                raise  # from a signal handler
             is_down = isinstance(error, FileNotFoundError | ConnectionRefusedError)
             raise CannotConnect(
                 "the folder's node is not running" if is_down else str(error)
@@ -58,7 +61,8 @@ class LocalChannel:
 
     def _write(self, frames: Sequence[bytes]) -> bool:
         """Sends the frames, or without frames continues to send. Returns False if that fails."""
-        is_sent = self._is_torn = True
+        self._is_torn = True
+        is_sent = True
         try:
             if frames:
                 self._stream.send(frames)

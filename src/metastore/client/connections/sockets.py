@@ -10,7 +10,6 @@ import select
 import sys
 import threading
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 
 import zmq
 from zmq.utils.monitor import recv_monitor_message
@@ -233,9 +232,14 @@ def has_descriptors() -> bool:
     one socket needs, because another thread may open some before the socket is made.
     """
     opened: list[int] = []
-    with suppress(OSError):
+    try:
         for _ in range(PIPES_NEEDED):
             opened += os.pipe()
-    for descriptor in opened:
-        os.close(descriptor)
-    return len(opened) == 2 * PIPES_NEEDED
+    except TimeoutError:  # from a signal handler
+        raise
+    except OSError:
+        return False
+    finally:
+        for descriptor in opened:
+            os.close(descriptor)
+    return True
