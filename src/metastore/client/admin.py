@@ -11,7 +11,7 @@ from typing import Any, Protocol, TypeVar
 from metastore.client import members, ops, tokens
 from metastore.client.arguments import Level, to_level, to_timeout
 from metastore.client.cluster.node_status import NodeStatus, decode_status
-from metastore.client.cluster.status_client import is_member_list_suspect, replies_by_member
+from metastore.client.cluster.status_client import may_have_stale_members, replies_by_member
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Predicate
 from metastore.client.coroutine_runner import run
@@ -102,7 +102,7 @@ class BaseAdmin(ProcessBound):
             return replies_by_member(addresses, found)
 
         replies = await ask()
-        if is_member_list_suspect(replies):
+        if may_have_stale_members(replies):
             # A client that sends no other requests never hears of a change. Refresh the list even
             # if a silent member has used up the time, so that the next call is right.
             known = dict(discovery.members)

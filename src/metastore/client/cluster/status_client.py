@@ -113,12 +113,14 @@ def replies_by_member(
     return by_member
 
 
-def is_member_list_suspect(replies: Mapping[int, Mapping[str, Any]]) -> bool:
+def may_have_stale_members(replies: Mapping[int, Mapping[str, Any]]) -> bool:
     """Returns whether a member has not replied, or the nodes report other members than these."""
     statuses = without_errors(parse_statuses(replies))
+    if len(statuses) < len(replies):
+        return True
     members = newest_members(statuses.values())
     reported = {member.node_id for member in members if member.state != MemberState.AWAITED}
-    return not reported == statuses.keys() == replies.keys()
+    return reported != replies.keys()
 
 
 async def ask_raft_status(

@@ -141,6 +141,15 @@ def test_a_hanging_node_does_not_prevent_finding_a_moved_member(hanging: Any) ->
         eventually("node 3 is found", lambda: not client.admin.status(timeout_s=0.3)[3].error)
 
 
+def test_a_client_that_only_asks_for_statuses_notices_changed_members(cluster: Any) -> None:
+    with Client(cluster[1].address) as client:
+        assert list(client.admin.status()) == [1]
+        cluster.nodes.append(FakeNode(cluster, 2))
+        eventually("node 2 is listed", lambda: 2 in client.admin.status())
+        cluster.nodes.pop().stop()
+        eventually("node 2 is gone", lambda: 2 not in client.admin.status(timeout_s=0.1))
+
+
 def test_a_starting_node_without_an_id_counts_as_the_member_at_its_address(cluster: Any) -> None:
     starting = cluster[1]._status_answer() | {"node_id": 0}
     cluster[1]._status_answer = lambda: starting
