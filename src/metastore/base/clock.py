@@ -2,6 +2,9 @@
 
 On Linux and macOS, `time.monotonic` stops while the machine is suspended. A process that used it
 could still rely on a lease that had already expired for all other processes.
+
+An application's tests may also freeze `time.monotonic` and `time.time` with freezegun, while the
+nodes keep running. Freezegun does not affect the functions of this module.
 """
 
 import time
@@ -14,3 +17,6 @@ now: Callable[[], float] = partial(time.clock_gettime, BOOTTIME_CLOCK)
 """Returns the seconds since an arbitrary moment.
 
 The value never decreases, and it also grows while the machine is suspended."""
+
+real_time: Callable[[], float] = partial(time.clock_gettime, time.CLOCK_REALTIME)
+"""Returns the Unix time in seconds, as a node on this machine sees it."""

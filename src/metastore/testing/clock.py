@@ -11,7 +11,7 @@ from functools import cache, partial
 from typing import Self
 
 from metastore import Client, ClientMisused, InvalidRequest
-from metastore.base import redirection
+from metastore.base import clock, redirection
 from metastore.client.coroutine_runner import run
 from metastore.client.jobs.calls import RUN_CONTEXTS, Call
 from metastore.client.jobs.dispatcher import CALL_OBSERVERS, Dispatcher
@@ -144,7 +144,7 @@ class Clock:
         self._runs_count += 1
         # A postponement is not progress, because it can repeat forever.
         if failure is None or not Failure.of(failure).is_postponement:
-            self._progress_at = time.monotonic()
+            self._progress_at = clock.now()
 
     @contextmanager
     def _running(self) -> Iterator[None]:
@@ -171,7 +171,7 @@ class Clock:
         # The nodes keep the real time, so the messages move instead. They are read before the next
         # run can begin, whose messages must keep their whole delay.
         messages = run(delayed_messages(self._backend))
-        real_ms = int(time.clock_gettime(time.CLOCK_REALTIME) * 1000)  # freezegun patches time.time
+        real_ms = int(clock.real_time() * 1000)
         delays_ms = [one.due_ms - real_ms for one in messages if one.due_ms > real_ms]
         step_ms = min([next_ms - self._now_ms, *delays_ms])
         self._set(self._now_ms + step_ms)
@@ -179,7 +179,7 @@ class Clock:
 
     def _settle(self, raises: bool) -> None:
         """Waits for a round without runs, because any run can make work for the others."""
-        count, self._progress_at = -1, time.monotonic()
+        count, self._progress_at = -1, clock.now()
         while count != self._runs_count and not self._gives_up(raises):
             count = self._runs_count
             found = self._application.dispatchers()
@@ -194,7 +194,7 @@ class Clock:
         while busy := [f"the {one.kind} {one.name!r}" for one in found if not one.is_idle]:
             if self._gives_up(raises):
                 return
-            if time.monotonic() > self._progress_at + SILENCE_S_MAX:
+            if clock.now() > self._progress_at + SILENCE_S_MAX:
                 raise TimeoutError(f"{', '.join(busy)} did not finish within {SILENCE_S_MAX:g} s")
             time.sleep(POLL_INTERVAL_S)
 

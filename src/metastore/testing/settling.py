@@ -5,9 +5,9 @@ the leader. And a node collects its details, such as sizes, alarms and counters,
 tick, so they can be older than the applied index in the same status.
 """
 
-import time
 from collections.abc import Callable, Sequence
 
+from metastore.base import clock
 from metastore.client.cluster.node_status import StatusReply
 from metastore.testing.waiting import eventually
 from metastore.transport.protocol.detailed_status import (
@@ -28,7 +28,7 @@ class StatusPoller:
     ) -> None:
         self._ask = ask
         self._node_ids = node_ids
-        self._deadline_s = time.monotonic() + timeout_s
+        self._deadline_s = clock.now() + timeout_s
 
     def settle(self) -> dict[int, StatusReply]:
         """Waits until all nodes have applied what was committed before this call. Returns statuses
@@ -67,7 +67,7 @@ class StatusPoller:
                     return reply
                 return None
 
-            left_s = max(0.0, round(self._deadline_s - time.monotonic(), 1))
+            left_s = max(0.0, round(self._deadline_s - clock.now(), 1))
             return eventually(f"node {node_id} {what}", matching, left_s)
 
         return {node_id: wait(node_id) for node_id in self._node_ids}

@@ -1,11 +1,11 @@
 """Requeues or discards dead letters by ID."""
 
 import re
-import time
 from collections.abc import Sequence
 
 from metastore.activity.queues import queue_prefix
 from metastore.activity.reader import first_keys
+from metastore.base import clock
 from metastore.client import ops
 from metastore.client.activity.reading import RequestReader, Requests
 from metastore.client.comparisons import create_revision
@@ -68,7 +68,7 @@ async def _end(requests: Requests, prefix: bytes, keys: Sequence[bytes], is_requ
     def ending(dead: bytes) -> Operation:
         message_id, priority = parse_dead_key(dead.removeprefix(prefix))
         if is_requeued:
-            index_key = ready_key(message_id, round(time.time() * 1000), priority)
+            index_key = ready_key(message_id, round(clock.real_time() * 1000), priority)
             change = ops.put(prefix + index_key, join_value(0, b""))
         else:
             change = ops.delete(prefix + BODIES + message_id)

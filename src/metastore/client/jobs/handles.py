@@ -12,6 +12,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Generic, Self, TypeVar
 
+from metastore.base import clock
 from metastore.client.arguments import to_timeout
 from metastore.client.jobs.calls import Threads
 from metastore.client.jobs.dispatcher import LOG, Dispatcher, dispatchers
@@ -45,8 +46,8 @@ class BaseHandle(ProcessBound, Generic[Started]):
         timeout_s = to_timeout(timeout_s)
         dispatcher = self._dispatcher
         dispatcher.stop()
-        deadline = math.inf if timeout_s is None else time.monotonic() + timeout_s
-        while not dispatcher.has_ended and time.monotonic() < deadline:
+        deadline = math.inf if timeout_s is None else clock.now() + timeout_s
+        while not dispatcher.has_ended and clock.now() < deadline:
             if dispatcher.is_calling_here or dispatcher.renewer.is_interrupted():
                 return
             yield POLL_INTERVAL_S
@@ -146,7 +147,7 @@ def finish_runs(renewer: LeaseRenewer, timeout_s: float | None) -> Iterator[floa
 
 def finish(stopped: Iterable[Dispatcher], timeout_s: float | None) -> Iterator[float]:
     """As `finish_runs`, for these jobs and consumers."""
-    started_at, limit_s = time.monotonic(), FINISH_S if timeout_s is None else timeout_s
+    started_at, limit_s = clock.now(), FINISH_S if timeout_s is None else timeout_s
     awaited = []
     for one in stopped:
         one.stop()
@@ -157,9 +158,9 @@ def finish(stopped: Iterable[Dispatcher], timeout_s: float | None) -> Iterator[f
     has_warned = False
     try:
         while awaited := [
-            one for one in awaited if one.is_busy and time.monotonic() < one.awaited_until
+            one for one in awaited if one.is_busy and clock.now() < one.awaited_until
         ]:
-            if time.monotonic() - started_at >= QUIET_S and not has_warned:
+            if clock.now() - started_at >= QUIET_S and not has_warned:
                 has_warned = True
                 text = "waiting up to %g s for runs to finish: names=%r"
                 LOG.warning(text, limit_s, [one.name for one in awaited])
