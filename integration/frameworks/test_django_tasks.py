@@ -45,7 +45,7 @@ async def fan_out(context):
 """
 
 TESTS = """
-import json, os
+import enum, json, os
 from datetime import timedelta
 from unittest import mock
 from django.db import transaction
@@ -88,6 +88,12 @@ class BackendTests(TestCase):
         taken = queue.take_many(3)
         assert [message.json()["args"] for message in taken] == [[100], [0], [-100]]
         queue.done_many(taken)
+
+    def test_a_queue_name_can_be_a_string_enum(self):
+        names = enum.Enum("Names", {"USUAL": "default"}, type=str)
+        result = add.using(queue_name=names.USUAL).enqueue(1, second=2)
+        run(result)
+        assert result.status == "SUCCESSFUL"
 
     def test_an_id_cannot_be_guessed_and_a_purge_leaves_nothing(self):
         result, store = fail.enqueue(""), metastore.Client()
@@ -262,7 +268,7 @@ def project(programs: Programs) -> Iterator[Project]:
 
 
 def test_tasks_run_in_the_tests_of_a_project(project: Project) -> None:
-    assert "Ran 16 tests" in project.run("manage.py", "test")
+    assert "Ran 17 tests" in project.run("manage.py", "test")
     assert not (project.root / "shop-store").exists()
 
 

@@ -93,9 +93,10 @@ class LastRuns:
 
 def lead(store: Client, name: str, work: Callable[[LastRuns], object], ttl_s: int) -> Leader:
     """Calls `work` in a thread whenever this process is elected. `work` must run until `lost`."""
+    prefix = name + "/"  # an f-string would insert the name of a `(str, Enum)` member
 
     def load_and_work(leadership: Leadership) -> None:
-        work(LastRuns(store, f"{name}/{LAST_RUNS}", leadership))
+        work(LastRuns(store, prefix + LAST_RUNS, leadership))
 
     # The namespace keeps all keys of a scheduler below its name, so a token needs only one prefix.
-    return store.namespace(f"{name}/").lead_in_background("leader", load_and_work, ttl_s=ttl_s)
+    return store.namespace(prefix).lead_in_background("leader", load_and_work, ttl_s=ttl_s)
