@@ -1,10 +1,9 @@
 """An application's test freezes the time with freezegun, while the nodes keep the real time."""
 
 import threading
-from collections.abc import Iterator
+from typing import Any
 
 import pytest
-from freezegun import freeze_time
 
 from metastore import Client, Unavailable
 from metastore.testing import Clock, LocalCluster
@@ -13,10 +12,10 @@ from metastore.testing.waiting import WAIT_S, eventually
 pytestmark = pytest.mark.metastore(nodes=1)
 
 
-@pytest.fixture
-def store(metastore_store: Client) -> Iterator[Client]:
-    with freeze_time("2020-01-01"):
-        yield metastore_store
+def freeze_time(date: str = "2020-01-01") -> Any:
+    import freezegun  # not installed for the default tier, which also collects this module
+
+    return freezegun.freeze_time(date)
 
 
 @pytest.mark.parametrize("date", ["2020-01-01", "2090-01-01"])
@@ -31,15 +30,17 @@ def test_a_delayed_message_is_delivered_on_time(metastore_store: Client, date: s
     assert [moment.hour for moment in delivered_at] == [5]
 
 
-def test_status_requests_time_out(store: Client, metastore_cluster: LocalCluster) -> None:
+def test_status_requests_time_out(metastore_cluster: LocalCluster) -> None:
+    store = metastore_cluster.client()
     store.admin.known_nodes()
     metastore_cluster.pause(1)
-    assert store.admin.status(timeout_s=0.1)[1].state == "unreachable"
-    with pytest.raises(Unavailable):
+    with freeze_time():
+        assert store.admin.status(timeout_s=0.1)[1].state == "unreachable"
+    with freeze_time(), pytest.raises(Unavailable):
         store.get_raft_status(timeout_s=0.1)
 
 
-def test_stopping_a_busy_consumer_times_out(store: Client) -> None:
+def test_stopping_a_busy_consumer_times_out(metastore_store: Client) -> None:
     started = threading.Event()
     released = threading.Event()
 
@@ -47,13 +48,14 @@ def test_stopping_a_busy_consumer_times_out(store: Client) -> None:
         started.set()
         released.wait(WAIT_S)
 
-    store.queue("mails").put("")
-    with store.queue("mails").consume(work) as consumer:
+    queue = metastore_store.queue("mails")
+    queue.put("")
+    with freeze_time(), queue.consume(work) as consumer:
         assert started.wait(WAIT_S)
         assert not consumer.stop(timeout_s=0.01)
         released.set()
 
 
 def test_waiting_for_a_condition_times_out() -> None:
-    with freeze_time("2020-01-01"), pytest.raises(TimeoutError):
+    with freeze_time(), pytest.raises(TimeoutError):
         eventually("nothing", lambda: False, timeout_s=0.01)

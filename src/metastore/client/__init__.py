@@ -20,6 +20,7 @@
     results, errors     what calls return and raise
     exception_groups    finds the exceptions that a task group has wrapped
     arguments           checks keys, ranges and other arguments
+    model_aliases       chooses the names under which the fields of a pydantic model are stored
     coroutine_runner    lets the threaded client run the coroutines that both clients share
     process_bound       objects that belong to one process, and what a fork does to them
 

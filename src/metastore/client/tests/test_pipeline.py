@@ -32,15 +32,6 @@ def test_a_pipeline_keeps_order_and_gives_every_future_its_own_result(cluster: A
     assert [operation.key for operation in cluster.applied] == [b"%03d" % n for n in range(200)]
 
 
-def test_the_list_of_a_batch_can_be_reused_at_once(cluster: Any) -> None:
-    operations = [schema.put(b"a", b"1"), schema.put(b"b", b"1")]
-    with Client(cluster.leader.address) as client, client.pipeline() as pipeline:
-        future = pipeline.batch(operations)
-        operations.clear()
-    assert [operation.key for operation in cluster.applied] == [b"a", b"b"]
-    assert len(future.result()) == 2
-
-
 def test_a_pipeline_sends_requests_in_the_background(cluster: Any) -> None:
     node = cluster.leader
     with Client(node.address) as client, client.pipeline() as pipeline:

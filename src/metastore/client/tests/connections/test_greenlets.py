@@ -16,7 +16,7 @@ PROGRAM = """
 import os, resource, threading, time
 from metastore import Client
 
-resource.setrlimit(resource.RLIMIT_NOFILE, (2048, 2048))
+resource.setrlimit(resource.RLIMIT_NOFILE, (2048, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 others = [os.dup(2) for _ in range({open_count})]
 with Client({address!r}) as client, client.watch("a") as watch:
     waiting = threading.Thread(target=watch.get, args=(10,))
