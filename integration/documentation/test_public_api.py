@@ -94,7 +94,7 @@ def test_no_public_signature_has_any_or_untyped_options() -> None:
             problems.append(f"{thing.__name__}: an attribute is Any")
         for function in functions_of(thing):
             hints = hints_of(function)
-            if function.__name__ in ("json", "get_json") and "kind" not in hints:
+            if function.__name__ in ("json", "get_json") and hints["kind"] is object:
                 hints["return"] = object  # Any is intended here, as in `json.loads`
             if Any in parts_of(list(hints.values())) or "return" not in hints:
                 problems.append(f"{function.__qualname__}: Any")
