@@ -117,6 +117,28 @@ def test_a_worker_that_lost_its_key_returns_with_its_newest_value(
     assert "registered again" in caplog.text
 
 
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_worker_returns_with_its_previous_value_after_a_value_was_refused(
+    simulated: SimulatedCluster, caplog: pytest.LogCaptureFixture, is_lost: bool
+) -> None:
+    client, too_large = simulated.client(), bytes(2 << 20)
+    registry = client.registry("workers")
+    with registry.register("host-a", "first", ttl_s=TTL_S) as worker:
+        worker.set_value("second")
+        if is_lost:
+            simulated.kill(1)
+            simulated.run_for(2 * TTL_S)
+            worker.set_value(too_large)
+            simulated.start(1)
+        else:
+            with pytest.raises(InvalidRequest):
+                worker.set_value(too_large)
+            client.delete(worker.key)
+        simulated.run_for(4 * TTL_S)
+        assert registry.workers()["host-a"].text == "second"
+    assert caplog.text.count("value was refused") == is_lost
+
+
 @pytest.mark.parametrize("is_same_client", [False, True])
 def test_a_replaced_worker_returns_only_when_its_name_is_free(
     simulated: SimulatedCluster, is_same_client: bool
@@ -125,8 +147,10 @@ def test_a_replaced_worker_returns_only_when_its_name_is_free(
     rivals = registry if is_same_client else simulated.client().registry("workers")
     worker, leaving = registry.register("host-a"), registry.register("host-b")
     with rivals.register("host-a", "rival"), rivals.register("host-b", "rival"):
+        registered = registry.workers()
         leaving.close()
         simulated.run_for(30)
+        assert registry.workers() == registered, "a rival's key was deleted in the meantime"
         with pytest.raises(LeaseLost, match="another worker"):
             worker.set_value("back")
         assert [item.text for item in registry.workers().values()] == ["rival", "rival"]
