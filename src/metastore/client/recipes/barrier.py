@@ -52,6 +52,11 @@ class _Party(Contender):
     async def _is_full(self) -> bool:
         return False  # a party can pass however many others have arrived
 
+    async def _leave_unless_first(self, leased: LeasedKey) -> bool:
+        """Always leaves, because being first does not let a party pass."""
+        await self._end(leased, ops.delete(leased.key))
+        return True
+
     async def _wait(self, leased: LeasedKey, view: QueueView, deadline: float) -> bool:
         key = self._state_key
         while True:

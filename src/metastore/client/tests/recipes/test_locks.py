@@ -305,6 +305,53 @@ def test_a_refused_caller_that_does_not_wait_writes_nothing(client: Client, limi
     client.close()
 
 
+@pytest.mark.parametrize(
+    ("limit", "deleted", "has_won"),
+    [
+        pytest.param(1, ["7-1", "7-2"], True, id="first"),
+        pytest.param(2, ["7-1", "7-2"], True, id="first of a semaphore"),
+        pytest.param(1, ["7-2"], False, id="behind the holder"),
+        pytest.param(1, ["7-1"], False, id="behind the next holder"),
+        pytest.param(1, ["7-1", "7-2", "8-"], False, id="own key deleted"),
+    ],
+)
+def test_a_waiter_that_has_timed_out_gets_the_lock_only_if_its_key_is_first(
+    simulated: SimulatedCluster,
+    client: Client,
+    monkeypatch: pytest.MonkeyPatch,
+    limit: int,
+    deleted: list[str],
+    has_won: bool,
+) -> None:
+    others = simulated.client().namespace("_semaphores/a/")
+    others.batch([ops.lease_grant(60, 7), ops.put("7-1", "", lease=7), ops.put("7-2", "", lease=7)])
+    semaphore = client.semaphore("a", limit, lease=client.lease(60, 8))
+    perform, deadline = client._perform, simulated.now + 1
+
+    def change_the_queue_after_the_deadline(*arguments: Any) -> Any:
+        if simulated.now >= deadline:
+            others.put("7-3", "", lease=7)  # a later waiter
+            for prefix in deleted:
+                others.delete(prefix, prefix=True)
+        return perform(*arguments)
+
+    monkeypatch.setattr(client, "_perform", change_the_queue_after_the_deadline)
+    requests = count_requests(client)
+    assert bool(semaphore.acquire(timeout_s=1.1)) == has_won
+    assert (requests(), len(others.range("8-", prefix=True))) == (2, has_won)
+    client.close()
+
+
+def test_a_caller_that_does_not_wait_is_not_refused_by_its_own_failed_attempt(
+    client: Client,
+) -> None:
+    fail_next(client, Unavailable("no reply"), is_applied=True)
+    with pytest.raises(Unavailable):
+        client.lock("a").acquire()
+    with client.lock("a", blocking=False) as held:
+        assert keys_of(client) == [held.key]
+
+
 def test_a_former_leader_campaigns_again_within_its_timeout(simulated: SimulatedCluster) -> None:
     chief = simulated.client(timeout_s=30).election("chief")
     assert chief.campaign()
