@@ -11,6 +11,7 @@ import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
@@ -116,20 +117,25 @@ def test_apscheduler_keeps_the_time_of_the_first_run_at_a_restart(programs: Prog
 
     store = programs.open()
 
-    def first_run_after_start(marker: str, **options: object) -> datetime:
+    def first_run_after_start(marker: str, trigger: str, **options: object) -> datetime:
         scheduler = BackgroundScheduler(jobstores={"default": LeaderJobStore(store)})
-        scheduler.add_job(print, "interval", id="weekly", weeks=1, **options)
+        scheduler.add_job(print, trigger, id="report", **options)
         scheduler.add_job(store.put, args=[marker, ""], misfire_grace_time=None)
         scheduler.start()
         try:
             eventually("the scheduler leads", lambda: store.get(marker))
-            return scheduler.get_job("weekly").next_run_time
+            return scheduler.get_job("report").next_run_time
         finally:
             scheduler.shutdown()
 
-    assert first_run_after_start("first") == first_run_after_start("second")
+    weekly = partial(first_run_after_start, trigger="interval", weeks=1)
+    assert weekly("first") == weekly("second")
     later = datetime.now(UTC) + timedelta(days=30)
-    assert first_run_after_start("postponed", start_date=later) == later
+    assert weekly("postponed", start_date=later) == later
+    # Another time zone makes another schedule.
+    yearly = partial(first_run_after_start, trigger="cron", month=later.month, day=later.day)
+    in_tokyo = yearly("east", timezone="Asia/Tokyo")
+    assert yearly("west", timezone="UTC") == in_tokyo + timedelta(hours=9)
 
 
 def test_a_leader_that_has_not_noticed_its_loss_records_no_run(
@@ -301,6 +307,31 @@ def test_live_settings_refuse_an_invalid_start_and_outlast_invalid_bytes(
         store.put("config/ports", b"\xff")
         eventually("the error is logged", lambda: settings.current and "utf-8" in caplog.text)
         assert settings.current.ports == [1, 2]
+
+
+@pytest.mark.parametrize("order", [["env_settings"], ["env_settings", "init_settings"]])
+def test_the_keys_of_live_settings_override_the_sources_that_a_class_chooses(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch, order: list[str]
+) -> None:
+    from pydantic_settings import BaseSettings
+
+    from metastore.integrations.pydantic_settings import LiveSettings
+
+    class Settings(BaseSettings, frozen=True):
+        host: str
+        port: int
+
+        @classmethod
+        def settings_customise_sources(cls, _: object, **sources: object) -> tuple[object, ...]:
+            return tuple(sources[name] for name in order)
+
+    monkeypatch.setenv("HOST", "mail")
+    monkeypatch.setenv("PORT", "25")
+    store = programs.open()
+    store.put("config/port", "587")
+    with LiveSettings(Settings, store, "config/") as settings:
+        assert settings.current == Settings.model_construct(host="mail", port=587)
+    assert Settings().port == 25
 
 
 def test_settings_wait_for_a_quorum_at_startup(caplog: pytest.LogCaptureFixture) -> None:
