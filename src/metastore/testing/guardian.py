@@ -21,6 +21,7 @@ from typing import IO
 
 # Seconds to wait for large folders. After that, the guardian continues in the background.
 _CLOSE_S_MAX = 30.0
+_END = "end"  # the line that has the same effect as closing the input
 _COMMAND = (sys.executable, "-I", "-S", os.path.abspath(__file__))
 
 
@@ -64,7 +65,7 @@ class Guardian:
             self._process = None
             self._registered.clear()
             with contextlib.suppress(OSError), _pipe_to(process):
-                _write(process, ["end"])  # a forked child can keep the pipe open
+                _write(process, [_END])  # a forked child can keep the pipe open
             with contextlib.suppress(subprocess.TimeoutExpired):
                 process.wait(_CLOSE_S_MAX)
 
@@ -137,7 +138,7 @@ def _guard() -> None:
     registered: dict[str, None] = {}
     for line in sys.stdin.buffer:
         text = line.decode("utf-8", "surrogateescape").rstrip("\n")
-        if text == "end":
+        if text == _END:
             break
         if text.startswith("+"):
             registered[text[1:]] = None

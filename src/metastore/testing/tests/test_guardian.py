@@ -126,6 +126,21 @@ assert one.poll() is None
     eventually("all of the parent is gone", lambda: not (is_there(sleeper) or is_there(guardian)))
 
 
+def test_a_forked_child_does_not_keep_the_guardian_from_closing(
+    started: list[subprocess.Popen[str]], folder: Path
+) -> None:
+    more = """
+reader, writer = os.pipe()
+if os.fork() == 0:
+    os.close(writer)
+    os.read(reader, 1)  # returns when the parent has exited
+    os._exit(0)
+GUARDIAN.close()
+"""
+    run(started, folder, more)
+    assert not folder.exists()
+
+
 def test_a_killed_guardian_is_replaced_by_a_guardian_of_the_same_processes_and_folders(
     started: list[subprocess.Popen[str]], folder: Path
 ) -> None:

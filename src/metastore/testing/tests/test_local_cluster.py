@@ -7,7 +7,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 import psutil
@@ -87,7 +87,20 @@ def test_a_paused_node_can_be_stopped_and_exits_without_an_error(cluster: LocalC
     assert cluster.wait_until_gone(follower) == 0
     assert "node stopped" in cluster.logs(follower, of_this_start=True)
     cluster.restart(follower)
+    assert cluster.running == cluster.node_ids
     assert "node stopped" not in cluster.logs(follower, of_this_start=True)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("end", [LocalCluster.stop, LocalCluster.kill])
+def test_pause_stop_and_kill_default_to_all_running_nodes(
+    cluster: LocalCluster, end: Callable[[LocalCluster], None]
+) -> None:
+    cluster.kill(1)
+    cluster.pause()
+    assert (cluster.is_paused(2), cluster.is_paused(3)) == (True, True)
+    end(cluster)
+    assert cluster.running == []
 
 
 def test_an_isolated_leader_is_replaced_and_gets_the_new_data_when_the_links_are_restored(
