@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from urllib.parse import urlsplit
 
-from metastore.node.settings import this_machine
+from metastore.node.settings import routed_host, this_machine
 from metastore.node.settings.schema import (
     HEARTBEATS_PER_ELECTION_MIN,
     NetworkMissing,
@@ -310,14 +310,17 @@ def _of(members: Sequence[ListedMember]) -> str:
 
 
 def _routed_host(settings: Settings, origins: Origins) -> str:
-    """Returns the IP address of this machine on its route to the nodes in `join`."""
+    """Returns the IP address of this machine on its route to the nodes in `join`. Without a route,
+    returns the address of the last start, provided that this machine has it."""
     others = [parse_bind_address(socket) for socket in settings.join]
-    host = this_machine.host_towards(others)
-    if not host:
-        expected = "a node that this machine can resolve and has a route to, or --address"
-        hosts = ",".join(other.host for other in others)
-        raise NetworkMissing(origins.get("join", "default"), "join", hosts, expected)
-    return host
+    if host := this_machine.host_towards(others):
+        return host
+    stored = routed_host.read(settings.data_dir)
+    if stored and this_machine.has_address(stored):
+        return stored
+    expected = "a node that this machine can resolve and has a route to, or --address"
+    hosts = ",".join(other.host for other in others)
+    raise NetworkMissing(origins.get("join", "default"), "join", hosts, expected)
 
 
 def _default_binds(address: NodeAddress) -> NodeAddress:

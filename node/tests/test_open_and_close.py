@@ -21,7 +21,8 @@ from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import SystemEnvironment
 from metastore.node.services.capacity import Capacity
-from metastore.node.settings.schema import NodeSettingsInvalid, Settings
+from metastore.node.settings import routed_host
+from metastore.node.settings.schema import NetworkMissing, NodeSettingsInvalid, Settings
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import open_data_directory
 from metastore.node.tests.bootstrap import listed_in
@@ -133,3 +134,23 @@ def test_a_node_that_has_run_with_a_secret_starts_without_one_only_if_it_is_inse
         start()
     start(insecure=True)
     start()
+
+
+def test_a_node_keeps_its_address_when_the_name_in_join_stops_resolving(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def getaddrinfo(host: str, *arguments: Any, **options: Any) -> Any:
+        return real(names.get(host, host), *arguments, **options, flags=socket.AI_NUMERICHOST)
+
+    real, names = socket.getaddrinfo, {"localhost": "127.0.0.1"}
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    flags = [f"--data-dir={tmp_path}", "--join=localhost:10"]
+    settings = load(flags, {})
+    with opening.open_directory(settings) as directory:
+        opening.note_start(settings, Capacity(0), directory, logs.get_logger())
+    names.clear()
+    assert load(flags, {}) == settings
+
+    routed_host.write(tmp_path, "203.0.113.1")  # as in a directory from another machine
+    with pytest.raises(NetworkMissing):
+        load(flags, {})
