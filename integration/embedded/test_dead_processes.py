@@ -10,6 +10,7 @@ import pytest
 
 from integration.support.opened_folders import Programs, next_line, node_of
 from metastore import Client
+from metastore.embedded import files
 from metastore.testing.waiting import eventually
 
 HOLDER = """
@@ -56,6 +57,14 @@ def test_a_dead_process_loses_the_locks_of_all_its_leases(programs: Programs) ->
     os.kill(start_holder(programs, before=other), signal.SIGKILL)
     assert is_free(store, 30)
     assert store.lock("other").acquire(timeout_s=30)
+
+
+def test_the_last_process_loses_its_lock_if_it_dies_just_after_a_chmod(programs: Programs) -> None:
+    holder = start_holder(programs)
+    (programs.folder / files.DATA / "identity").chmod(0o600)
+    os.kill(holder, signal.SIGKILL)
+    log = programs.folder / files.LOG  # a client would be another user, and keep the node running
+    eventually("the lease is revoked", lambda: "was revoked" in log.read_text())
 
 
 def test_a_process_without_its_link_keeps_its_lock_until_it_ends(programs: Programs) -> None:

@@ -27,6 +27,17 @@ def test_the_client_of_a_copy_never_reaches_the_original(programs: Programs) -> 
     assert original.range("", prefix=True).count == 1
 
 
+def test_a_copy_that_overwrites_an_unused_folder_is_served_at_once(programs: Programs) -> None:
+    with programs.open() as store:
+        store.put("key", "copied")
+    stop_node(programs.folder)
+    copy = shutil.copytree(programs.folder, programs.root / "copy")
+    with programs.open() as store:
+        store.put("key", "overwritten")
+    shutil.copytree(copy, programs.folder, dirs_exist_ok=True)
+    assert programs.open().get("key").text == "copied"
+
+
 def test_a_copy_with_hard_links_does_not_reach_the_running_original(programs: Programs) -> None:
     programs.open().put("key", "value")
     shutil.copytree(programs.folder, programs.root / "copy", copy_function=os.link)

@@ -48,7 +48,8 @@ from metastore.transport.status_socket import StatusServer
 LOG = logging.getLogger("metastore.folder")
 LOG_BYTES_MAX = 5 << 20
 POLL_INTERVAL_S = 1.0  # how often the folder's files are checked
-TOOL_S = 0.5  # time for a running `chown -R` or `shutil.rmtree`, which fails if a socket vanishes
+# Lets a running `chown -R` or `shutil.rmtree` finish, which would fail if a socket vanished.
+EXIT_DELAY_S = 0.5
 # Maximum number of disconnected processes that are still watched for their exit. The leases of
 # older ones are left to expire.
 CLOSED_USERS_MAX = 256
@@ -69,6 +70,36 @@ class FolderUser:
     is_attached: bool = False
     knows_of_stop: bool = False
     leases: Sequence[int] = ()
+
+
+class WatchedFile:
+    """Detects that a file was overwritten, even with the same content and modification time. That
+    looks the same as a `chmod` or `chown`, so these count as changes, too."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._version = self._version_or_none()
+        self._content = self._content_or_none()
+
+    def has_changed(self) -> bool:
+        return self._version_or_none() != self._version
+
+    def forget_metadata_changes(self) -> None:
+        """Forgets the changes so far, unless the content has changed."""
+        version = self._version_or_none()
+        if version != self._version and self._content_or_none() == self._content:
+            self._version = version
+
+    def _version_or_none(self) -> tuple[int, ...] | None:
+        with suppress(OSError):
+            return version_of(self._path.stat())
+        return None
+
+    def _content_or_none(self) -> bytes | None:
+        with suppress(OSError):
+            if self._path.is_file():  # reading a FIFO would block
+                return self._path.read_bytes()
+        return None
 
 
 class Control:
@@ -113,7 +144,7 @@ class Control:
         )
         if self._machine.state is State.REPLAYING:
             files.correct_modes(Path())
-            self._identity_version = _identity_version_or_none()
+            self._identity_file = WatchedFile(Path(files.DATA, IDENTITY_FILE))
             self._client = Client(
                 Target([folder_endpoint(Path())], read_security(started.secret_file))
             )
@@ -137,9 +168,9 @@ class Control:
         A false alarm, as after `chown`, only ends a node that was about to stop."""
         if self._is_needed() or self._machine.state is not State.SERVING:
             return
-        if _identity_version_or_none() != self._identity_version:
+        if self._identity_file.has_changed():
             LOG.info("the unused node is exiting, because its files were changed")
-            time.sleep(TOOL_S)  # the node's loop and the control thread both wait here
+            time.sleep(EXIT_DELAY_S)  # the node's loop and the control thread both wait here
             for name in (files.SOCKET, files.STATUS):
                 with suppress(OSError):
                     os.unlink(name)
@@ -159,8 +190,6 @@ class Control:
                 with self._lock:
                     if self._is_closed:
                         return
-                    if not ready and self._is_needed():  # forget a `chmod` of a folder in use
-                        self._identity_version = _identity_version_or_none()
                     self.exit_if_overwritten()
                     if time.monotonic() >= next_look_at:
                         self._look_after_folder()
@@ -288,6 +317,8 @@ class Control:
             links.send(user.link, messages.Failed(str(error)))
         except (OSError, ValueError):
             pass
+        # A `chmod` of the folder in use must not end the node before it revokes this user's leases.
+        self._identity_file.forget_metadata_changes()
         self._users.remove(user)
         self._selector.unregister(user.link)
         if self._machine.on_disconnect(user.link, time.monotonic()):
@@ -351,12 +382,6 @@ def is_displaced(folder: Path) -> bool:
     with suppress(OSError):
         return not os.path.samefile(folder, ".") and (folder / files.DATA / IDENTITY_FILE).exists()
     return False
-
-
-def _identity_version_or_none() -> tuple[int, ...] | None:
-    with suppress(OSError):
-        return version_of(os.stat(f"{files.DATA}/{IDENTITY_FILE}"))
-    return None
 
 
 def _on_failed_thread(error: BaseException) -> None:
