@@ -260,6 +260,12 @@ def test_something_that_is_no_folder_is_refused(folder: str) -> None:
         metastore.open(folder)
 
 
+def test_the_error_for_the_path_of_a_file_says_that_it_is_a_file(programs: Programs) -> None:
+    programs.folder.touch()
+    with pytest.raises(metastore.SettingsInvalid, match="is a file"):
+        programs.open()
+
+
 def test_the_path_may_be_longer_than_that_of_a_socket(programs: Programs) -> None:
     store = programs.open("a" * 90 + "/" + "b" * 90)
     assert store.put("key", "value")
@@ -337,6 +343,29 @@ def test_new_settings_take_over_and_are_remembered(
     node_of(programs.folder).kill()
     old.put("key", "value")
     assert (programs.folder / files.LOG).read_text().splitlines()[-1].startswith("{")
+
+
+def test_an_edit_of_the_settings_file_applies_unless_the_node_cannot_run_with_it(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = programs.root / "settings.toml"
+    monkeypatch.setenv("METASTORE_CONFIG", str(config))
+    config.write_text('quota_bytes = "20MiB"')
+    old = programs.open()
+    config.write_text('quota_bytes = "30MiB"')
+    programs.open()
+    assert f"quota_bytes={30 << 20}" in (programs.folder / files.LOG).read_text()
+
+    node = node_of(programs.folder)
+    config.write_text("no TOML")
+    with pytest.raises(metastore.SettingsInvalid, match="valid TOML"):
+        programs.open()
+    assert node_of(programs.folder) == node
+
+    config.write_text('cluster_id = "other"')  # fails only after the running node has stopped
+    with pytest.raises(metastore.MetastoreError, match="belongs to cluster_id"):
+        programs.open()
+    assert old.put("key", "value")
 
 
 def test_a_newer_version_takes_over_and_old_users_continue(programs: Programs) -> None:

@@ -169,8 +169,7 @@ class Host:
             files.write_last_start(Path(), started)
         self._last = started
         if self._control is not None:
-            self._control.serve(started, self._missing_host, loop.node.status_board)
-            loop.before_turn = self._control.exit_if_overwritten
+            self._serve(self._control)
         elif self._machine.state is State.STARTING:
             self._machine.handle(Event.OPENED)
 
@@ -191,9 +190,12 @@ class Host:
                 self._differs,
                 self._finish_snapshot,
             )
-            self._control.serve(self._last, self._missing_host, self._loop.node.status_board)
-            # Even an unused node writes, for example when a key expires.
-            self._loop.before_turn = self._control.exit_if_overwritten
+            self._serve(self._control)
+
+    def _serve(self, control: Control) -> None:
+        control.serve(self._last, self._missing_host, self._loop.node.status_board)
+        # Even an unused node writes, for example when a key expires.
+        self._loop.before_turn = control.exit_if_overwritten
 
     def _finish_snapshot(self) -> bool:
         """Stops throttling the snapshot that is being saved. Returns whether there is one."""
@@ -205,13 +207,16 @@ class Host:
         wanted = _without_empty(_merged(self._last, start))
         if implied | wanted != implied | _without_empty(self._given):
             return True
-        # The file can be missing from this container.
-        path = start.settings.get("config", "")
-        if not (os.path.isfile(path) and os.access(path, os.R_OK)):
-            return False
-        with suppress(NodeSettingsInvalid):  # the successor reports this error to the user
-            return read_file(Path(path)) != self._config
-        return True
+        return self._was_edited(start.settings.get("config", ""))
+
+    def _was_edited(self, config_path: str) -> bool:
+        """Returns whether the values in the settings file have changed since the node read them."""
+        if not (os.path.isfile(config_path) and os.access(config_path, os.R_OK)):
+            return False  # the file may exist only in the user's container
+        try:
+            return read_file(Path(config_path)) != self._config
+        except NodeSettingsInvalid:
+            return True  # the successor reports the error to the user, and this node keeps running
 
 
 def _checked_settings(
