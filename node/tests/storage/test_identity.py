@@ -143,6 +143,18 @@ def test_a_directory_that_is_deleted_while_its_node_runs_is_noticed(tmp_path: Pa
     directory.close()
 
 
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_a_directory_that_is_moved_while_its_node_runs_is_noticed(
+    tmp_path: Path, is_replaced: bool
+) -> None:
+    with closing(open_data_directory(tmp_path / "data", CLUSTER, 1, "memory")) as directory:
+        directory.path.rename(tmp_path / "old")
+        if is_replaced:
+            start(directory.path)
+        with pytest.raises(DataDirectoryUnusable, match="moved while the node was running"):
+            directory.check_exists()
+
+
 def test_the_data_directory_of_an_etcd_is_recognised(tmp_path: Path) -> None:
     (tmp_path / "member").mkdir()
     with pytest.raises(DataDirectoryForeign, match="etcd data"):
