@@ -72,6 +72,15 @@ def test_a_closed_segment_never_has_the_size_of_a_padded_copy(disk: Any, bytes_l
     assert recovered.hard_state == HARD_STATE
 
 
+def test_closing_does_not_truncate_a_segment_that_was_overwritten(tmp_path: Path) -> None:
+    segment, copy = tmp_path / SEGMENT.name, b"a longer log" * 100
+    with closing(WriteAheadLog(tmp_path)) as log:
+        log.recover()
+        log.append([entry(1)], None, None)
+        segment.write_bytes(copy)
+    assert segment.read_bytes() == copy
+
+
 def test_a_failed_log_is_neither_truncated_nor_synced_when_it_closes(
     disk: Any, power_cuts: Callable[..., bool]
 ) -> None:
