@@ -124,6 +124,26 @@ def test_a_connection_uses_the_address_of_a_name_at_which_a_process_listens(
     assert router.poll(WAIT_S * 1000)
 
 
+@pytest.mark.extended  # waits for the connect timeout
+@pytest.mark.linux  # like a firewall, Linux drops the packets to a listener with a full backlog
+def test_a_name_with_several_addresses_does_not_wait_long_for_a_silent_one(
+    context: "zmq.Context[Any]", answers: Any
+) -> None:
+    answers["firewalled"] = ["127.0.0.1", "127.0.0.2"]
+    addresses_of(dialing.names, "firewalled")
+    with (
+        socket.create_server(("127.0.0.1", 0), backlog=0) as listener,
+        socket.socket() as in_backlog,
+        context.socket(zmq.DEALER) as dealer,
+        dealer.get_monitor_socket(zmq.EVENT_CONNECT_RETRIED) as failures,
+    ):
+        in_backlog.connect(listener.getsockname())
+        Dialing(dealer, f"tcp://firewalled:{listener.getsockname()[1]}")
+        has_given_up = failures.poll(WAIT_S * 1000)
+        dealer.disable_monitor()
+    assert has_given_up
+
+
 @pytest.mark.parametrize("later", [["::1"], ["127.0.0.1", "::1"]], ids=["moved", "both"])
 def test_a_peer_is_reached_though_its_name_led_to_another_node_before(
     node: Callable[..., PeerTransport], answers: Any, later: list[str]

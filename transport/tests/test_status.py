@@ -92,6 +92,15 @@ def test_an_unknown_method_or_an_internal_error_gets_an_error_reply(
     assert ask(raw, server, method("raft_status")) == ANSWER
 
 
+def test_a_socket_that_correlates_its_requests_gets_its_answer(
+    server: StatusServer, raw: Any
+) -> None:
+    socket = raw(server.address, zmq.REQ)
+    socket.setsockopt(zmq.REQ_CORRELATE, 1)
+    socket.send(method("raft_status"))
+    assert msgpack.unpackb(socket.recv()) == ANSWER
+
+
 def test_a_request_without_an_empty_delimiter_frame_is_answered_without_one(
     server: StatusServer, raw: Any
 ) -> None:
