@@ -249,6 +249,17 @@ def test_the_revision_of_an_empty_etcd_snapshot_is_at_least_its_compacted_revisi
     assert make(empty, tmp_path / "other").revision == 1
 
 
+def test_the_empty_row_of_a_bumped_revision_is_valid_only_if_it_is_compacted(
+    tmp_path: Path,
+) -> None:
+    keys = [etcd.put(b"a", b"1", 2), (buckets.encode_revision(100, 0), b"")]
+    bumped = etcd.write(tmp_path / "bumped", keys, meta=etcd.meta(scheduled=100))
+    made = make(bumped, tmp_path / "new")
+    assert (made.revision, made.key_count) == (100, 1)
+    with pytest.raises(StorageDamaged):
+        make(etcd.write(tmp_path / "damaged", keys), tmp_path / "other")
+
+
 def test_a_key_whose_lease_is_missing_is_restored_without_a_lease(tmp_path: Path) -> None:
     snapshot = etcd.write(tmp_path / "etcd", KEYS)
     assert make(snapshot, tmp_path / "new").keys_without_lease == 1
