@@ -240,19 +240,30 @@ def test_a_bad_setting_is_exit_code_2_of_the_real_process() -> None:
     assert done.stderr.count("\n") == 1
 
 
+@pytest.mark.parametrize(
+    ("binding", "advice"),
+    [
+        ("rocksdict", "engine requires the rocksdict package: run pip install 'metastore"),
+        ("rocksdb", "install faust-streaming-rocksdb"),
+    ],
+    ids=["default binding", "other binding"],
+)
 def test_an_engine_that_is_not_installed_is_refused_before_the_directory_is_created(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    binding: str,
+    advice: str,
 ) -> None:
     """Otherwise, the directory would belong to an engine that cannot run."""
     monkeypatch.setattr(log_lines, "configure", lambda *_: None)
     monkeypatch.setattr(opening, "find_spec", lambda name: None)
     data_dir = tmp_path / "data"
-    code = process.main(["--node-id", "1", "--data-dir", str(data_dir), "--engine", "rocksdb"])
-    assert code == NodeExitCode.CONFIGURATION
-    assert (
-        "engine requires the rocksdict package: run pip install 'metastore"
-        in capsys.readouterr().err
+    code = process.main(
+        [f"--data-dir={data_dir}", "--engine=rocksdb", f"--rocksdb-binding={binding}"]
     )
+    assert code == NodeExitCode.CONFIGURATION
+    assert advice in capsys.readouterr().err
     assert not data_dir.exists()
 
 

@@ -23,9 +23,11 @@ from metastore.node.runtime.status import details_of
 from metastore.node.runtime.system_environment import ThreadDied
 from metastore.node.runtime.voting_rules import TERM_LEAP_MAX
 from metastore.node.storage.snapshots import Saved, Sent, SnapshotReceived, Unusable
-from metastore.node.tests.driven_node import Runtime
+from metastore.node.tests.driven_node import Runtime, Sockets
+from metastore.node.tests.leader_messages import append
 from metastore.node.tests.sole_node import Bench
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.envelope import Canceled, Watched, WatchFlag, WatchRequest
 
 DAMAGE = StorageDamaged("a block is damaged")
 
@@ -151,6 +153,36 @@ def test_a_peer_that_reports_a_backlog_is_unfit_to_lead(node: Runtime) -> None:
     node.sockets.payloads.append((2, encode_notice(HasBacklog())))
     node.loop.turn()
     assert list(node.cluster._unfit()) == [2]
+
+
+def test_a_stopping_follower_tells_the_leader_that_it_is_unfit_to_lead(
+    make_runtime: Callable[..., Runtime], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sent: list[tuple[object, ...]] = []
+    monkeypatch.setattr(Sockets, "send", lambda _, *message: sent.append(message))
+    report = (2, encode_notice(HasBacklog()))
+    node = make_runtime((1, 2, 3))
+    node.receive(append([], commit=1))
+    node.pass_ticks(1)
+    assert report not in sent
+    node.loop.request_stop()
+    node.pass_ticks(1)
+    assert report in sent
+
+
+@pytest.mark.parametrize(("start_revision", "reply"), [(0, Canceled), (2, Watched)])
+def test_a_node_that_replays_its_log_accepts_only_watches_with_a_start_revision(
+    tmp_path: Path, start_revision: int, reply: type
+) -> None:
+    first = Bench(tmp_path)
+    first.do(schema.put(b"key", b"old"))
+    first.loop.end()
+    bench = Bench(tmp_path, is_started=False)
+    bench.loop.begin()
+    bench.send(WatchRequest(1, b"key", b"", start_revision, WatchFlag.CURRENT, 1))
+    bench.run_until(lambda: bool(bench.environment.replies))
+    bench.loop.end()
+    assert isinstance(bench.environment.replies[0], reply)
 
 
 def test_a_node_alone_registers_the_ports_that_the_system_chose(tmp_path: Path) -> None:
