@@ -4,6 +4,7 @@ The leases live for an hour here, so a lock that becomes free has not expired.
 """
 
 import os
+import re
 import signal
 
 import pytest
@@ -64,7 +65,8 @@ def test_the_last_process_loses_its_lock_if_it_dies_just_after_a_chmod(programs:
     (programs.folder / files.DATA / "identity").chmod(0o600)
     os.kill(holder, signal.SIGKILL)
     log = programs.folder / files.LOG  # a client would be another user, and keep the node running
-    eventually("the lease is revoked", lambda: "was revoked" in log.read_text())
+    eventually("the node reacts", lambda: re.search("was revoked|is exiting", log.read_text()))
+    assert "was revoked" in log.read_text()
 
 
 def test_a_process_without_its_link_keeps_its_lock_until_it_ends(programs: Programs) -> None:
