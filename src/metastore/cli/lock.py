@@ -107,7 +107,8 @@ def lock(
     foreground. SIGTERM and SIGHUP are forwarded to COMMAND; SIGINT is not, because the terminal
     sends it. If COMMAND ends after a signal, its descendants are stopped before the lock is
     released. On macOS, and if this process is killed, descendants whose parent has already ended
-    are not found.
+    are not found. If COMMAND ends without a signal, its background processes keep running without
+    the lock, so a script must `wait` for them.
     """
     with ExitStack() as stack:
         stack.enter_context(interrupted_by_sigterm())

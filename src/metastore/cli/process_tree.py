@@ -22,6 +22,7 @@ import psutil
 from metastore.base.system import reap_children, set_child_subreaper
 
 POLL_S = 0.02
+KILL_S_MAX = 1.0  # a process of another user, or one that waits for a disk, can outlast SIGKILL
 
 Finder = Callable[[], list[psutil.Process]]
 
@@ -91,11 +92,18 @@ def tree_of(process_id: int) -> list[psutil.Process]:
 
 def stop_tree(tree: list[psutil.Process], stop_s: float, orphans: Finder = list) -> None:
     """Sends SIGTERM to the processes and their descendants, then SIGKILL to any that are still
-    running after `stop_s` seconds. Returns when all have exited or been sent SIGKILL."""
+    running after `stop_s` seconds. Returns when all have exited, or KILL_S_MAX seconds later."""
     deadline = time.monotonic() + stop_s
     tree = _running_with_descendants(tree + orphans())
     _send(tree, psutil.Process.terminate)
-    _send(wait_for_tree(tree, deadline - time.monotonic(), orphans), psutil.Process.kill)
+    tree = wait_for_tree(tree, deadline - time.monotonic(), orphans)
+    # One round is not enough, because a process can fork between its listing and its SIGKILL.
+    deadline = time.monotonic() + KILL_S_MAX
+    while tree:
+        _send(tree, psutil.Process.kill)
+        if time.monotonic() >= deadline:
+            return
+        tree = wait_for_tree(tree, POLL_S, orphans)
 
 
 def wait_for_tree(

@@ -13,14 +13,17 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+import psutil
 import pytest
 from click.testing import Result
 
 from metastore.cli import lock
+from metastore.cli.process_tree import stop_tree, tree_of
 from metastore.cli.terminal import interrupts
 from metastore.client.recipes.acquisition import Acquisition
 from metastore.client.tests.fake_cluster import use_real_state
 from metastore.client.tests.scripted_watches import send_events, watches
+from metastore.testing.waiting import eventually
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.operations import LeaseKeepAlive
 
@@ -31,11 +34,13 @@ Run = Callable[..., Result]
 
 
 @contextmanager
-def running(cluster: Any, *arguments: str) -> Iterator["subprocess.Popen[bytes]"]:
+def running(cluster: Any, *arguments: str, **options: Any) -> Iterator["subprocess.Popen[bytes]"]:
     """Runs the command in a new process. Kills the process if the block fails or takes too long."""
     command = [sys.executable, "-m", "metastore.cli.main"]
     command += ["--endpoints", cluster.leader.address, *arguments]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+    with subprocess.Popen(
+        command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, **options
+    ) as process:
         watchdog = threading.Timer(WAIT_S, process.kill)
         watchdog.start()
         try:
@@ -236,15 +241,68 @@ def test_the_command_and_its_children_end_if_metastore_is_killed(cluster: Any, n
 
 
 @pytest.mark.linux
-def test_a_signal_stops_orphaned_workers_but_no_daemon(cluster: Any) -> None:
+@pytest.mark.parametrize("cause", ["SIGTERM", "SIGINT", "killed script", "lost lock"])
+def test_lock_stops_the_orphaned_workers_of_an_interrupted_script_but_no_daemon(
+    run: Run, cluster: Any, cause: str
+) -> None:
     use_real_state(cluster)
-    worker = "( (sleep 15; echo worker) & )"
-    daemon = "(setsid sh -c 'echo runs; sleep 3; echo daemon' &)"
-    script = f"{worker}; {daemon}; echo runs; sleep 15"
-    with running(cluster, "lock", "jobs", "--", "sh", "-c", script) as process:
-        assert [line_of(process), line_of(process)] == [b"runs", b"runs"]
-        process.send_signal(signal.SIGTERM)
-        assert [line_of(process), line_of(process)] == [b"daemon", b""]
+    # Each process prints its ID when it is ready, and runs until the test closes its input.
+    script = """
+        exec 3<&0
+        trap 'exit 1' TERM INT
+        echo $(sh -c 'trap "" TERM; echo $$; exec cat <&3 >&2' &)
+        echo $(setsid sh -c 'echo $$; exec cat <&3 >&2' &)
+        cat <&3 &
+        echo $$
+        wait
+    """
+    words = ("lock", "jobs", "--ttl", "4", "--", "sh", "-c", script)
+    with running(cluster, *words, stdin=subprocess.PIPE, process_group=0) as process:
+        worker, daemon, shell = (int(line_of(process)) for _ in range(3))
+        if cause == "lost lock":
+            run("del", "_locks/jobs/", "--prefix")
+            process.wait()
+        elif cause == "killed script":
+            os.kill(shell, signal.SIGKILL)
+        else:
+            os.killpg(process.pid, signal.Signals[cause])
+        eventually("the lock is free", lambda: not cluster.data)
+        assert not tree_of(worker)
+        assert tree_of(daemon)
+
+
+@pytest.mark.linux
+def test_lock_reaps_the_orphans_that_it_adopts(cluster: Any) -> None:
+    use_real_state(cluster)
+    script = "exec 3<&0; echo $(cat <&3 >&2 & echo $!); read line; exit 7"
+    words = ("lock", "jobs", "--", "sh", "-c", script)
+    with running(cluster, *words, stdin=subprocess.PIPE) as process:
+        orphan = psutil.Process(int(line_of(process)))
+        orphan.kill()
+        eventually("no zombie is left", lambda: not orphan.is_running())
+        process.communicate()
+    assert process.returncode == 7
+
+
+def test_an_orphan_that_appears_after_the_first_sigkill_is_killed_too() -> None:
+    stubborn = ["sh", "-c", "trap '' TERM; echo runs; exec cat"]
+    with (
+        subprocess.Popen(stubborn, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as worker,
+        subprocess.Popen(["cat"], stdin=subprocess.PIPE) as late,
+    ):
+        assert line_of(worker) == b"runs"
+        stop_tree(tree_of(worker.pid), 0.0, lambda: tree_of(late.pid) if worker.poll() else [])
+    assert late.returncode == -signal.SIGKILL
+
+
+def test_lock_and_its_command_survive_a_hangup_under_nohup(run: Run, cluster: Any) -> None:
+    use_real_state(cluster)
+    old_handler = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        done = run("lock", "jobs", "--", "sh", "-c", "kill -HUP $PPID $$; exit 7")
+    finally:
+        signal.signal(signal.SIGHUP, old_handler)
+    assert done.exit_code == 7
 
 
 def test_a_lock_without_a_command_is_held_until_ctrl_c(cluster: Any) -> None:
