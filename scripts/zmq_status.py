@@ -14,6 +14,7 @@ cluster's health, use `metastore status`.
 
 import argparse
 import json
+import os
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -115,6 +116,7 @@ def arguments() -> argparse.Namespace:
     )
     parser.add_argument(
         "--secret-file",
+        type=os.path.expanduser,
         metavar="PATH",
         help="the cluster's secret file [default: the token in METASTORE_URL, or "
         "METASTORE_SECRET_FILE]",

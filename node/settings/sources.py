@@ -5,6 +5,7 @@ docs/operations/settings.md are generated from the schema, so this module has al
 individual settings.
 """
 
+import os
 import sys
 import tomllib
 from collections.abc import Mapping, Sequence
@@ -128,7 +129,7 @@ def parse_flags(argv: Sequence[str]) -> dict[str, Any]:
 def read_file(path: Path) -> dict[str, Any]:
     """Returns the raw values of a TOML file. Raises NodeSettingsInvalid."""
     try:
-        with open_to_read(path) as file:
+        with open_to_read(Path(os.path.expanduser(path))) as file:
             return tomllib.load(file)
     except OSError as error:
         reason = error.strerror or str(error)

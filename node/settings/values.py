@@ -7,6 +7,7 @@ the setting are not available here.
 
 import hashlib
 import math
+import os
 import re
 from collections.abc import Callable
 from dataclasses import MISSING, dataclass, field
@@ -95,7 +96,7 @@ def parse_path(value: object) -> Path:
     if not isinstance(value, str | Path) or not str(value) or "\0" in str(value):
         raise ValueError("a path")
     try:
-        return Path(value).absolute()
+        return Path(os.path.expanduser(value)).absolute()
     except FileNotFoundError:
         raise ValueError("an absolute path, because the working directory was deleted") from None
 

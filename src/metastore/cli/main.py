@@ -219,6 +219,7 @@ def _finite(_: click.Context, __: click.Parameter, value: float) -> float:
 @click.option(
     "--secret-file",
     envvar="METASTORE_SECRET_FILE",
+    type=os.path.expanduser,
     metavar="PATH",
     help="The cluster's secret file, for administrators. Other users set METASTORE_URL to their "
     "token URL, which includes the addresses. [env METASTORE_SECRET_FILE; default: the file "

@@ -1,5 +1,6 @@
 """Options that several commands share."""
 
+import os
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,6 +18,7 @@ class TrustedPath(click.Path):
     through base/trusted_paths.py."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        value = os.path.expanduser(value)  # a shell leaves the ~ in --option=~/path
         try:
             if not (self.allow_dash and value == "-"):
                 trusted_paths.check(value)
@@ -31,6 +33,7 @@ class TrustedFile(click.File):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if value == "-":
             return super().convert(value, param, ctx)
+        value = os.path.expanduser(value)
         try:
             # Click's context closes the file when the command ends.
             file = open(value, self.mode, opener=trusted_paths.open_path)  # noqa: SIM115
@@ -82,7 +85,8 @@ def given_globals(ctx: click.Context) -> list[str]:
 
 
 def warn_of_unused_globals(ctx: click.Context, command: str, used: Collection[str] = ()) -> None:
-    """This is no error, because a shell alias can add the same options to every command."""
+    """Warns of the given global options that are not in `used`. They are not refused, because a
+    shell alias can add the same options to every command."""
     if unused := [name for name in given_globals(ctx) if name not in used]:
         warn(f"`{command}` ignores {', '.join(unused)}")
 
@@ -93,7 +97,7 @@ def with_secret_file(ctx: click.Context, flags: Mapping[str, Any]) -> dict[str, 
         return dict(flags)
     path = global_options(ctx).secret_file
     is_repeated = ctx.get_parameter_source("secret_file") is ParameterSource.COMMANDLINE
-    if is_repeated and flags["secret_file"] != path:
+    if is_repeated and os.path.expanduser(flags["secret_file"]) != path:
         ctx.fail("--secret-file is given twice, with different files")
     if not path:
         ctx.fail("--secret-file is empty")

@@ -20,7 +20,7 @@ from metastore.cli.etcd.etcd_flags import (
     stable_name,
 )
 from metastore.cli.etcd.etcd_mapping import MemberLayout, data_dir, layout_of, node_settings
-from metastore.cli.options import with_secret_file
+from metastore.cli.options import global_options, with_secret_file
 from metastore.client.client import Client
 from metastore.client.errors import Unavailable
 from metastore.engines.contract import FromLaterRelease
@@ -84,8 +84,7 @@ def etcd(ctx: click.Context, /, **given: tuple[str, ...]) -> None:
     encrypted, and +3000 also serves MetaStore clients. `metastore --secret-file FILE etcd` has the
     same effect.
     """
-    secret = with_secret_file(ctx, {})
-    secret_file = secret.get("secret_file") or os.environ.get("METASTORE_SECRET_FILE") or None
+    secret_file = global_options(ctx).secret_file
     flags = read_flags(given, os.environ | {"METASTORE_SECRET_FILE": secret_file or ""})
     directory = Path(data_dir(flags))
     layout = layout_of(flags, has_data=(directory / IDENTITY_FILE).exists())
@@ -95,7 +94,7 @@ def etcd(ctx: click.Context, /, **given: tuple[str, ...]) -> None:
         flags.remarks.append(_NEEDS_TOKENS)
     for remark in flags.remarks:
         click.echo(f"metastore etcd: {remark}", err=True)
-    ctx.exit(process.run({**settings, **secret}))
+    ctx.exit(process.run(with_secret_file(ctx, settings)))
 
 
 def _replaced_variables(settings: Iterable[str], environ: Mapping[str, str]) -> Iterator[str]:

@@ -10,6 +10,7 @@ produces a warning. Many flags lost their `experimental-` prefix in 3.6, and bot
 accepted.
 """
 
+import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -285,7 +286,7 @@ def read_flags(given: Mapping[str, Sequence[str]], environ: Mapping[str, str]) -
     file = dict(pairs).get(CONFIG_FILE) or from_environment.get(CONFIG_FILE)
     if file:
         flags.remarks.append(f"--config-file {file}: all other flags and variables are ignored")
-        _take_file(flags, Path(file))
+        _take_file(flags, Path(os.path.expanduser(file)))
         return flags
     for variable, value in sorted(environ.items()):
         if not value:
