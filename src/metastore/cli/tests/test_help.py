@@ -113,6 +113,7 @@ def test_a_common_option_after_the_command_gets_a_hint(command: list[str]) -> No
         ("--cluster . local --help", "`local` does not take --cluster"),
         ("--secret-file a local --help", "`local` does not take --secret-file"),
         ("--secret-file a serve --secret-file b", "given twice"),
+        ("--secret-file= serve", "--secret-file is empty"),
         ("--secret-file no-such-secret ready --data-dir data", "no-such-secret"),
         ("--endpoints other --timeout 1 inspect", "`inspect` ignores --endpoints, --timeout"),
         ("--endpoints other doctor no-such-folder", "ignores --endpoints"),
