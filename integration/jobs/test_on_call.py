@@ -164,6 +164,9 @@ def test_an_unused_name_looks_like_a_typo_but_can_be_paused(
         "mails --state done",
         "mails --message=",
         "mails --purge",
+        "mails --purge --yes --limit 1",
+        "mails --message ID --limit 1",
+        "--limit 1",
         "mails/#x --pause --yes",
         "--pause",
     ],
@@ -205,6 +208,19 @@ def test_a_purge_shows_the_count_and_asks(
         )
     assert b"Delete 1 ready and 1 delayed messages" in done.stderr
     assert (first.queue("mails").count(), done.returncode) == (left, bool(left))
+
+
+def test_discarding_all_needs_a_confirmation_and_deletes_only_dead_letters(
+    node: LocalCluster, first: Client
+) -> None:
+    queue = first.queue("mails", max_attempts=1)
+    queue.put("dead")
+    queue.take().fail()
+    ready = queue.put("ready")
+    words = ("queues", "mails", "--discard", "all")
+    assert "deletes 1 dead letter of the queue mails" in command(node, *words, code=2).stderr
+    assert command(node, *words, "--yes").stdout == "discarded 1 dead letter\n"
+    assert queue.message(ready).state == "ready"
 
 
 def test_an_export_is_complete_and_an_overview_says_what_it_shortens(

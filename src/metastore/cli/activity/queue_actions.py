@@ -123,17 +123,29 @@ class QueueActions:
         queue = self._read_info()
         if not is_confirmed:
             counts = f"{queue.ready_count} ready and {queue.delayed_count} delayed"
-            messages = f"{counts} messages of {self._title}"
-            if not sys.stdin.isatty():
-                raise click.UsageError(f"this deletes {messages}; pass --yes if you intend that")
-            if not click.confirm(f"Delete {messages}?", err=True):
-                fail("nothing was deleted")
+            self._confirm_deletion(f"{counts} messages")
         total = queue.ready_count + queue.delayed_count
         with progress_bar() as show:
             count = run(self._control.purge(lambda done: show("purging", done, total)))
         self._report(f"purged {_counted(count, 'message')}", {"purged": count})
 
-    def end_dead_letters(self, given: Sequence[str], *, is_requeued: bool) -> None:
+    def requeue(self, ids: Sequence[str]) -> None:
+        self._end_dead_letters(ids, is_requeued=True)
+
+    def discard(self, ids: Sequence[str], *, is_confirmed: bool) -> None:
+        if ALL in ids and not is_confirmed:
+            self._confirm_deletion(_counted(self._read_info().dead_letter_count, "dead letter"))
+        self._end_dead_letters(ids, is_requeued=False)
+
+    def _confirm_deletion(self, amount: str) -> None:
+        """Exits unless the user agrees. Raises click.UsageError if there is no terminal to ask."""
+        messages = f"{amount} of {self._title}"
+        if not sys.stdin.isatty():
+            raise click.UsageError(f"this deletes {messages}; pass --yes if you intend that")
+        if not click.confirm(f"Delete {messages}?", err=True):
+            fail("nothing was deleted")
+
+    def _end_dead_letters(self, given: Sequence[str], *, is_requeued: bool) -> None:
         ids = None if ALL in given else sorted(map(to_message_id, given))
         queue = self._namespace, self._name
         count = run(end_dead_letters(self._requests, *queue, ids, is_requeued=is_requeued))

@@ -105,7 +105,8 @@ def _ids_option(name: str, text: str, *, allows_all: bool = True) -> Callable[[A
 @click.option(
     "--yes",
     is_flag=True,
-    help="Purge without asking, or pause a queue that has no messages and no consumers.",
+    help="Do not ask before --purge or `--discard all`. Also needed to pause a queue that has no "
+    "messages and no consumers.",
 )
 @click.option(
     "--limit",
@@ -150,9 +151,9 @@ def queues(
     given = [f"--{option.replace('_', '-')}" for option, value in options.items() if value]
     if len(given) > 1:
         ctx.fail(f"{' and '.join(given)} are mutually exclusive")
-    if name is None and given:
+    if name is None and (given or limit):
         ctx.fail("specify the NAME of a queue")
-    if limit and given and not (options["state"] or options["message"]):
+    if limit and given and not options["state"]:
         ctx.fail(f"--limit only shortens listings, and cannot be combined with {given[0]}")
     with open_client(ctx) as client:
         requests = client._make_backend()
@@ -194,8 +195,10 @@ def _act(
         queue.cancel(options["cancel"])
     elif options["purge"]:
         queue.purge(is_confirmed=yes)
-    elif ids := options["requeue"] or options["discard"]:
-        queue.end_dead_letters(ids, is_requeued=bool(options["requeue"]))
+    elif options["requeue"]:
+        queue.requeue(options["requeue"])
+    elif options["discard"]:
+        queue.discard(options["discard"], is_confirmed=yes)
     else:
         queue.show_overview(ctx, limit)
 
