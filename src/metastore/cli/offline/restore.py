@@ -31,7 +31,12 @@ from metastore.node.settings.values import DEFAULT_CLUSTER
 from metastore.offline import liveness
 from metastore.offline.directory import BAD, NOT_READ, is_damage, text_of
 from metastore.offline.etcd.bolt import is_etcd_snapshot
-from metastore.offline.recover import RecoveryRefused, RecoveryUnfinished, open_recovery
+from metastore.offline.recover import (
+    RecoveryPlan,
+    RecoveryRefused,
+    RecoveryUnfinished,
+    open_recovery,
+)
 from metastore.offline.restore import RestoreRefused, initial_members_in, new_identity
 from metastore.offline.restore import restore as restore_backup
 from metastore.transport.limits import DEFAULT_LIMITS, SETTING_BYTES_MAX
@@ -375,16 +380,8 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
             progress_bar() as show,
             open_recovery(data_dir, node_id, show, is_forced=force) as recovery,
         ):
-            for sentence in recovery.plan.sentences():
-                click.echo(sentence)
-            running = _running_members(recovery.plan)
-            if running and not force:
-                raise RecoveryRefused(
-                    f"other nodes are still running ({', '.join(map(str, running))}); recovering "
-                    "now could cause a split brain. Stop them first, or use --force"
-                )
-            if not yes and not _is_confirmed():
-                raise RecoveryRefused("not confirmed")
+            with show.hidden():
+                _confirm_plan(recovery.plan, force=force, yes=yes)
             done = recovery.carry_out()
     except RecoveryUnfinished as error:
         fail(error)
@@ -406,7 +403,21 @@ def _note(data_dir: Path, action: str, **fields: str) -> None:
         warn(f"could not record this {action} in the node's log: {error}")
 
 
-def _running_members(plan: Any) -> list[int]:
+def _confirm_plan(plan: RecoveryPlan, *, force: bool, yes: bool) -> None:
+    """Prints the plan, and asks whether to carry it out. Raises RecoveryRefused."""
+    for sentence in plan.sentences():
+        click.echo(sentence)
+    running = _running_members(plan)
+    if running and not force:
+        raise RecoveryRefused(
+            f"other nodes are still running ({', '.join(map(str, running))}); recovering "
+            "now could cause a split brain. Stop them first, or use --force"
+        )
+    if not yes and not _is_confirmed():
+        raise RecoveryRefused("not confirmed")
+
+
+def _running_members(plan: RecoveryPlan) -> list[int]:
     """Prints how each of the other members answers. Returns the node ids of members with which the
     cluster may still run."""
     replies = liveness.ask(plan.others, plan.identity.cluster_id, liveness.TIMEOUT_S)

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -28,6 +28,7 @@ from metastore.client.results import (
 from metastore.client.watch import Event
 
 if TYPE_CHECKING:
+    from rich.progress import Progress
     from rich.table import Table
 
 TABLE, JSON, YAML = "table", "json", "yaml"
@@ -214,14 +215,34 @@ def write_line_now(line: bytes) -> None:
     sys.stdout.buffer.flush()
 
 
-Show: TypeAlias = Callable[[str, int, int], None]
-"""(description of the work, finished amount, total amount). The total is 0 if it is unknown."""
+class ProgressBar:
+    """Shows the progress of a command. Without a terminal, `progress` is None."""
+
+    def __init__(self, progress: "Progress | None") -> None:
+        self._progress = progress
+
+    def __call__(self, description: str, done: int, total: int) -> None:
+        """Shows the finished and the total amount of work. The total is 0 if it is unknown."""
+        if self._progress is not None:
+            (task,) = self._progress.task_ids
+            self._progress.update(
+                task, description=description, completed=done, total=total or None
+            )
+
+    @contextmanager
+    def hidden(self) -> Iterator[None]:
+        """Removes the bar during the block, because it would overwrite a prompt."""
+        if self._progress is not None:
+            self._progress.stop()
+        yield
+        if self._progress is not None:
+            self._progress.start()
 
 
 @contextmanager
-def progress_bar() -> Iterator[Show]:
+def progress_bar() -> Iterator[ProgressBar]:
     if not sys.stderr.isatty():
-        yield lambda description, done, total: None
+        yield ProgressBar(None)
         return
     from rich.console import Console
     from rich.progress import Progress
@@ -229,12 +250,8 @@ def progress_bar() -> Iterator[Show]:
     # By default, rich would divert what a command prints for a file or a pipe to the terminal.
     console = Console(stderr=True)
     with Progress(console=console, transient=True, redirect_stdout=sys.stdout.isatty()) as progress:
-        task = progress.add_task("", total=None)
-
-        def show(description: str, done: int, total: int) -> None:
-            progress.update(task, description=description, completed=done, total=total or None)
-
-        yield show
+        progress.add_task("", total=None)
+        yield ProgressBar(progress)
 
 
 def make_table(

@@ -1,8 +1,11 @@
 """The commands of the offline tools: what they print, and the exit codes."""
 
 import json
+import os
 import socket
+import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -273,6 +276,30 @@ def test_recover_needs_a_confirmation_and_makes_the_node_the_only_member(
     again = run("recover", path, "--node-id", 1, "--yes")
     assert again.exit_code == 1
     assert "start it normally" in again.stderr
+
+
+@pytest.mark.extended
+def test_recover_hides_its_progress_bar_while_it_asks(backup: Path, tmp_path: Path) -> None:
+    restore(backup, tmp_path / "data", "--members", "1,2")
+    command = [sys.executable, "-m", "metastore", "recover", f"{tmp_path}/data", "--node-id=1"]
+    environment = os.environ | {"TERM": "xterm"}
+    controller, device = os.openpty()
+    shown = b""
+    with (
+        subprocess.Popen(
+            command, stdin=device, stdout=device, stderr=device, env=environment
+        ) as process,
+        open(controller, "r+b", 0) as terminal,
+    ):
+        os.close(device)
+        terminal.write(b"y\n")
+        with suppress(OSError):  # the process has closed the terminal
+            while piece := terminal.read(1 << 16):
+                shown += piece
+        assert process.wait() == 0
+    before, prompt, _ = shown.partition(b"Continue? [y/N]")
+    assert prompt
+    assert b"\x1b[?25h" in before  # the bar shows the cursor again when it stops
 
 
 def test_recover_is_refused_while_a_process_listens_at_another_voters_address(
