@@ -24,9 +24,11 @@ def command(script: str, *arguments: str) -> list[str]:
     return [sys.executable, str(SCRIPTS / script), *arguments]
 
 
-def run(script: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+def run(script: str, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
     line = command(script, *arguments)
-    return subprocess.run(line, env=ENVIRONMENT, capture_output=True, text=True, check=False)
+    return subprocess.run(
+        line, env=ENVIRONMENT | variables, capture_output=True, text=True, check=False
+    )
 
 
 def recorded(directory: Path) -> ClusterLayout:
@@ -38,8 +40,9 @@ def recorded(directory: Path) -> ClusterLayout:
 @pytest.fixture
 def directory(tmp_path: Path) -> Iterator[Path]:
     """Returns a folder for a cluster, whose nodes are stopped after the test."""
-    yield tmp_path
-    laid = layout.read(tmp_path)
+    folder = tmp_path / "my cluster"  # the printed commands must quote this name
+    yield folder
+    laid = layout.read(folder)
     if laid is not None:
         processes.stop(laid.nodes)
 
@@ -107,7 +110,6 @@ def test_a_killed_node_of_a_detached_cluster_can_be_restarted_and_the_cluster_st
     assert len({answer["leader_id"] for answer in answers}) == 1
     asked = run("zmq_status.py", "--json", again.node(1).status, again.node(2).address)
     assert [json.loads(line)["node_id"] for line in asked.stdout.splitlines()] == [1, 2]
-    assert run("zmq_status.py", "127.0.0.1:1", again.node(1).address).returncode == 1
     assert run("launch_local_cluster.py", "--stop", *where).returncode == 0
     assert not any(processes.is_running(node) for node in again.nodes)
     assert run("zmq_status.py", again.node(1).address).returncode == 1
@@ -136,7 +138,7 @@ def test_a_cluster_with_a_secret_uses_the_same_one_after_a_restart(directory: Pa
     launched = run("launch_local_cluster.py", "--nodes", "1", "--secret", "--detach", *where)
     assert launched.returncode == 0, launched.stderr
     laid = recorded(directory)
-    assert f"METASTORE_SECRET_FILE={laid.secret_file}" in launched.stdout
+    assert f"METASTORE_SECRET_FILE='{laid.secret_file}'" in launched.stdout
     secret = read_secret_file(laid.secret_file)[0].value.hex()
     assert secret not in launched.stdout + (directory / "cluster.json").read_text()
     assert run("zmq_status.py", laid.node(1).address).returncode == 1
@@ -169,6 +171,29 @@ def test_a_cluster_with_gateways_prints_their_urls_and_serves_etcd_clients(direc
     again = run("launch_local_cluster.py", *place, "--detach")
     assert recorded(directory).nodes[0].etcd in again.stdout
     assert run("launch_local_cluster.py", *place, "--stop").returncode == 0
+
+
+def test_the_launcher_ignores_a_proxy_and_an_exported_secret_and_quotes_its_paths(
+    directory: Path,
+) -> None:
+    words = ("--data-dir", str(directory), "--nodes", "1", "--etcd", "--detach")
+    exported = {
+        "http_proxy": "http://127.0.0.1:1",
+        "no_proxy": "",
+        "METASTORE_SECRET_FILE": "other",
+    }
+    launched = run("launch_local_cluster.py", *words, **exported)
+    assert launched.returncode == 0, launched.stderr
+    assert "this cluster has no secret" in launched.stderr
+    for ending in ("status", "--start", "--stop"):
+        assert f"'{directory}' {ending}" in launched.stdout
+
+
+def test_the_status_script_fails_if_one_of_its_addresses_is_silent(directory: Path) -> None:
+    run("launch_local_cluster.py", "--data-dir", str(directory), "--nodes", "1", "--detach")
+    asked = run("zmq_status.py", "127.0.0.1:1", recorded(directory).node(1).address)
+    assert " leader " in asked.stdout
+    assert asked.returncode == 1
 
 
 def test_the_status_script_names_the_port_at_which_nobody_replied() -> None:

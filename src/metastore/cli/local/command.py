@@ -1,5 +1,6 @@
 """The command `metastore local`, which also runs as scripts/launch_local_cluster.py."""
 
+import os
 import shlex
 import shutil
 import signal
@@ -15,7 +16,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import click
 
-from metastore.cli.exit_codes import ExitCode, fail
+from metastore.cli.exit_codes import ExitCode, fail, warn
 from metastore.cli.local import folders, processes, status
 from metastore.cli.local import layout as layouts
 from metastore.cli.local.layout import NODES_MAX, ClusterLayout, LayoutFailed, NodeLayout
@@ -34,8 +35,9 @@ _REPLY_SECONDS = 5.0
 
 def _lists(node: NodeLayout, urls: Collection[str], security: ClientSecurity | None) -> bool:
     """Returns whether the gateway responds, and its node's member list contains all `urls`."""
+    without_proxy = build_opener(ProxyHandler({}))  # urllib uses http_proxy even for loopback
     try:
-        build_opener(ProxyHandler({})).open(f"{node.etcd}/version", timeout=_REPLY_SECONDS).close()
+        without_proxy.open(f"{node.etcd}/version", timeout=_REPLY_SECONDS).close()
     except (OSError, HTTPException):
         return False
     (reply,) = status.ask_all([node.status], "status", _REPLY_SECONDS, security)
@@ -214,7 +216,10 @@ def _short(path: Path) -> str:
     help="Number of nodes.  [default: 3]",
 )
 @click.option(
-    "--engine", type=click.Choice(["memory", "rocksdb"]), help="Storage engine.  [default: memory]"
+    "--engine",
+    type=click.Choice(["memory", "rocksdb"]),
+    help="Storage engine. An existing cluster can switch to rocksdb, but not back.  "
+    "[default: memory]",
 )
 @click.option(
     "--data-dir",
@@ -276,11 +281,19 @@ def local(
             layout = folders.prepare(
                 directory, nodes, engine, base_port, with_secret=secret, with_etcd=etcd
             )
+            _warn_of_exported_secret(layout)
             _launch(Launcher(directory, layout), keep=data_dir is not None, detach=detach)
     except (LayoutFailed, SecretFileInvalid) as failure:
         fail(failure, ExitCode.USAGE)
     except LaunchFailed as failure:
         fail(failure)
+
+
+def _warn_of_exported_secret(layout: ClusterLayout) -> None:
+    exported = os.environ.get("METASTORE_SECRET_FILE")
+    if exported and exported != layout.secret_file:
+        secret = f"uses {layout.secret_file}" if layout.secret_file else "has no secret"
+        warn(f"`local` ignores METASTORE_SECRET_FILE, and this cluster {secret}; see --secret")
 
 
 def _launch(session: Launcher, *, keep: bool, detach: bool) -> None:

@@ -1,7 +1,8 @@
 """Chooses the folder and the layout of a local cluster.
 
 The folder is given by the user, is temporary, or belongs to a running cluster. A cluster in an
-existing folder keeps its IDs and data, and also its ports if they are still free.
+existing folder keeps its IDs and data, and also its ports if they are still free. A copied or
+moved folder uses only its own files, although cluster.json has absolute paths.
 """
 
 import os
@@ -69,28 +70,23 @@ def _reuse(
     engine: str | None,
     base_port: int | None,
 ) -> ClusterLayout:
-    origin = _origin_or_none(directory, kept)
-    # On the same ports, the clients and nodes of a copy would reach those of the original.
-    is_copy = origin is not None and _has_cluster(origin)
-    if origin is not None:
-        original = layouts.read(origin) if is_copy else None
-        if original is not None and any(map(is_running, original.nodes)):
+    is_copy = False
+    if (origin := _origin_or_none(directory, kept)) is not None:
+        original = layouts.read(origin) if _has_cluster(origin) else None
+        if original is not None and original.cluster_id == kept.cluster_id:
+            is_copy = True
             # A node whose address has changed first looks for itself at the old one.
-            raise LayoutFailed(f"{directory} is a copy of {origin}; stop that cluster first")
+            if any(map(is_running, original.nodes)):
+                raise LayoutFailed(f"{directory} is a copy of {origin}; stop that cluster first")
         kept = layouts.relocated(kept, origin, directory)
     running = [str(node.node_id) for node in kept.nodes if is_running(node)]
     if running:
         raise LayoutFailed(
             f"the cluster in {directory} is already running (nodes {', '.join(running)}); with "
-            f"--data-dir {directory}, use --start NODE_ID to restart a killed node, or --stop to "
-            "stop the cluster"
+            f"--data-dir {shlex.quote(str(directory))}, use --start NODE_ID to restart a killed "
+            "node, or --stop to stop the cluster"
         )
-    # The data decides, because an earlier switch to RocksDB may have failed.
-    stored = {stored_engine(Path(node.data_dir)) for node in kept.nodes}
-    if "rocksdb" in (engine, *stored):  # each node converts its data; there is no way back
-        kept = replace(kept, engine="rocksdb")
-    elif "memory" in (engine, *stored):
-        kept = replace(kept, engine="memory")
+    kept = replace(kept, engine=_next_engine(kept, engine))
     for name, given, found in (("nodes", nodes, len(kept.nodes)), ("engine", engine, kept.engine)):
         if given is not None and given != found:
             raise LayoutFailed(
@@ -98,16 +94,27 @@ def _reuse(
                 f"use --{name} {found}, or choose another --data-dir"
             )
     fresh = replace(kept, nodes=[replace(node, pid=0) for node in kept.nodes])
+    # On the same ports, the clients and nodes of a copy would reach the original.
     if base_port is None and not is_copy and all(map(is_free, layouts.ports_of(kept))):
         return fresh
     moved = layouts.moved(fresh, _ports(len(kept.nodes), base_port))
     return _with_gateways(moved, base_port) if kept.nodes[0].etcd else moved
 
 
+def _next_engine(layout: ClusterLayout, wanted: str | None) -> str:
+    """Returns the engine for the next start. The data takes precedence over cluster.json, because
+    an earlier switch to RocksDB may have failed."""
+    stored = {stored_engine(Path(node.data_dir)) for node in layout.nodes}
+    if "rocksdb" in stored:  # nodes convert their data to RocksDB, but never back
+        return "rocksdb"
+    if wanted is not None:
+        return wanted
+    return "memory" if "memory" in stored else layout.engine
+
+
 def _origin_or_none(directory: Path, layout: ClusterLayout) -> Path | None:
     """Returns the folder from which this one was copied or moved since its last start."""
-    paths = (Path(node.data_dir) for node in layout.nodes)
-    origin = next((path.parent for path in paths if (directory / path.name).exists()), directory)
+    origin = Path(layout.nodes[0].log).parent
     if _has_cluster(origin):
         return None if origin.samefile(directory) else origin
     # Nodes that were running during a move are still recognized by their old paths.

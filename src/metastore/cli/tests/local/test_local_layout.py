@@ -13,6 +13,7 @@ from click.testing import Result
 from metastore.base import system
 from metastore.cli.local import folders, layout
 from metastore.cli.local.layout import LayoutFailed
+from metastore.node.storage.identity import open_data_directory
 from metastore.testing.ports import PORT_LOW
 from metastore.transport.encryption.secret import read_secret_file
 from metastore.transport.free_ports import HOST, random_ports
@@ -97,19 +98,17 @@ def test_an_existing_cluster_whose_ports_are_in_use_gets_new_ports_but_keeps_its
 
 @pytest.mark.parametrize(("nodes", "engine"), [(5, None), (None, "memory")])
 def test_an_existing_cluster_refuses_another_number_of_nodes_or_a_return_to_memory(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, nodes: int | None, engine: str | None
+    tmp_path: Path, nodes: int | None, engine: str | None
 ) -> None:
     folders.prepare(tmp_path, 3, "rocksdb", None)
-    monkeypatch.setattr(folders, "stored_engine", lambda _: "rocksdb")
+    open_data_directory(tmp_path / "node-1", 5, 1, "rocksdb").close()
     with pytest.raises(LayoutFailed, match="holds a cluster with"):
         folders.prepare(tmp_path, nodes, engine, None)
 
 
-def test_a_cluster_keeps_its_engine_if_the_switch_to_rocksdb_has_failed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_cluster_keeps_its_engine_if_the_switch_to_rocksdb_has_failed(tmp_path: Path) -> None:
     folders.prepare(tmp_path, 3, "memory", None)
-    monkeypatch.setattr(folders, "stored_engine", lambda _: "memory")
+    open_data_directory(tmp_path / "node-1", 5, 1, "memory").close()
     assert folders.prepare(tmp_path, None, "rocksdb", None).engine == "rocksdb"
     assert folders.prepare(tmp_path, None, None, None).engine == "memory"
 
@@ -118,7 +117,6 @@ def test_a_cluster_keeps_its_engine_if_the_switch_to_rocksdb_has_failed(
 def test_a_copied_or_moved_cluster_uses_its_own_files(tmp_path: Path, is_copy: bool) -> None:
     old, new = tmp_path / "old", tmp_path / "new"
     first = folders.prepare(old, 3, None, None, with_secret=True)
-    Path(first.node(1).data_dir).mkdir()
     (shutil.copytree if is_copy else shutil.move)(old, new)
     with pytest.raises(LayoutFailed, match="copied or moved"):
         folders.find_detached(new, starts=True)

@@ -2,6 +2,7 @@
 status requests."""
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -125,6 +126,19 @@ def test_a_running_cluster_is_not_started_twice(make: Make, tmp_path: Path) -> N
     session.start(session.layout.nodes)
     with pytest.raises(LayoutFailed, match="is already running"):
         folders.prepare(tmp_path, None, None, None)
+
+
+def test_a_copy_neither_starts_beside_its_original_nor_stops_it(make: Make, tmp_path: Path) -> None:
+    session = make("memory")
+    session.start(session.layout.nodes)
+    session.wait_until_served()
+    copy = tmp_path / "copy"
+    copy.mkdir()
+    shutil.copy(tmp_path / "cluster.json", copy)
+    with pytest.raises(LayoutFailed, match="is a copy of"):
+        folders.prepare(copy, None, None, None)
+    _, found = folders.find_detached(copy)
+    assert not any(map(processes.is_running, found.nodes))
 
 
 def test_a_process_that_is_not_a_node_is_not_stopped(make: Make) -> None:
