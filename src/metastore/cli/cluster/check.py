@@ -11,6 +11,7 @@ from metastore.cli.exit_codes import ExitCode, fail, warn
 from metastore.cli.options import global_options
 from metastore.cli.terminal.printing import (
     TABLE,
+    UNCUT_WIDTH,
     make_table,
     number_option,
     output_option,
@@ -124,7 +125,12 @@ def _comparable_hashes(ctx: click.Context, wanted: int) -> tuple[int, list[dict[
         with open_client(ctx) as client:
             nodes = [node for node in client.admin.known_nodes() if node.client]
             revision = wanted or client.admin.hash().hash_revision
-        rows = [_hash_of(ctx, n.node_id, address_for_client(n.client), revision) for n in nodes]
+        try:
+            rows = [_hash_of(ctx, n.node_id, address_for_client(n.client), revision) for n in nodes]
+        except Compacted:
+            if wanted:
+                raise
+            continue
         if len({row["compacted_revision"] for row in rows if "hash" in row}) <= 1:
             return revision, rows
     raise Unavailable("the nodes have compacted different revisions; run `check` without --hash")
@@ -136,7 +142,7 @@ def _compare_hashes(ctx: click.Context, wanted: int, output: str) -> None:
         columns = ("node", "hash", "compacted", "address")
         fields = ("node_id", "hash", "compacted_revision", "address")
         cells = [[row.get(field, "-") for field in fields] for row in rows]
-        click.echo(table_text(make_table(columns, cells, numbers=columns[:3])))
+        click.echo(table_text(make_table(columns, cells, numbers=columns[:3]), UNCUT_WIDTH))
     else:
         write_document({"revision": revision, "nodes": rows}, output)
     if len({row["hash"] for row in rows if "hash" in row}) > 1:

@@ -3,8 +3,10 @@
 from collections.abc import Callable
 from typing import Any
 
+import pytest
 from click.testing import Result
 
+from metastore.cli.cluster.check import HASH_ROUNDS_MAX
 from metastore.client.tests.fake_cluster import use_real_state
 from metastore.transport.protocol.operations import (
     Compact,
@@ -145,3 +147,14 @@ def test_check_hash_exits_with_1_if_nodes_differ_and_with_3_if_a_node_was_not_co
     cluster[2].stop()
     found = run(*endpoints, "check", "--hash", "--rev", "9")
     assert (found.exit_code, "node 2 was not compared" in found.stderr) == (3, True)
+
+
+@pytest.mark.parametrize("compacted", [[0, 9, 2, 5, 9], [Code.OUT_OF_RANGE, "COMPACTED"]])
+@pytest.mark.parametrize(("rounds", "code"), [(1, 0), (HASH_ROUNDS_MAX, 3)])
+def test_check_hash_repeats_a_round_during_which_the_cluster_compacts(
+    make_cluster: Any, run: Run, compacted: list[Any], rounds: int, code: int
+) -> None:
+    cluster = make_cluster(2, leader_id=1)
+    same = [0, 9, 1, -1, 9]
+    answer_hashes(cluster, [same, same, compacted] * rounds + [same])
+    assert run("--endpoints", cluster[1].address, "check", "--hash").exit_code == code
