@@ -257,7 +257,8 @@ def _show_live(views: Iterable[ClusterView]) -> None:
     with Live(auto_refresh=False) as live:
         for view in views:
             lines = [f"{view.time:%Y-%m-%d %H:%M:%S} UTC", *view.verdict.lines()]
-            live.update(Group(_table(view), Text("\n".join(lines))), refresh=True)
+            table = Text.from_ansi(table_text(_table(view), UNCUT_WIDTH))
+            live.update(Group(table, Text("\n".join(lines))), refresh=True)
 
 
 def _print(view: ClusterView, output: str) -> None:
