@@ -20,7 +20,7 @@ from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import warn
 from metastore.cli.keys import level_option, scan_one_revision
 from metastore.cli.options import TrustedFile
-from metastore.cli.terminal.json_lines import BadLine, decode_line, encode_line, has_lease
+from metastore.cli.terminal.json_lines import BadLine, decode_line, encode_line
 from metastore.cli.terminal.printing import progress_bar
 from metastore.client.arguments import Level, prefix_range
 from metastore.client.client import Client
@@ -55,8 +55,8 @@ class LoadFailed(InvalidRequest):
 
 def read_batches(lines: Iterable[bytes], skipped: list[int] | None = None) -> Iterator[LineBatch]:
     """Yields the lines as batches. Raises LoadFailed at the first invalid line. The batch with this
-    line is not yielded. With `skipped`, lines with a lease are left out, and it gets their numbers.
-    """
+    line is not yielded. If `skipped` is given, lines with a lease are left out, and their numbers
+    are appended to it."""
     batch = LineBatch(1)
     end_bytes = 0
     for number, line in enumerate(lines, 1):
@@ -64,10 +64,10 @@ def read_batches(lines: Iterable[bytes], skipped: list[int] | None = None) -> It
         if not line.strip():
             continue
         try:
-            key, value = decode_line(line)
+            key, value, lease = decode_line(line)
         except BadLine as error:
             raise LoadFailed(f"line {number}: {error}") from None
-        if skipped is not None and has_lease(line):
+        if lease and skipped is not None:
             skipped.append(number)
             continue
         size_bytes = len(key) + len(value)

@@ -27,12 +27,9 @@ def encode_line(key: bytes, value: bytes | None, lease: int = 0) -> bytes:
     """Returns the JSON line for a pair, without a newline. If `value` is None, the line contains
     only the key."""
     fields = pair_fields(key, value)
-    return encode_fields(fields | {"lease": f"{lease:x}"} if lease else fields)
-
-
-def has_lease(line: bytes) -> bool:
-    """Returns whether a valid line describes a key that had a lease."""
-    return b'"lease"' in line and json.loads(line).get("lease") not in (None, "", "0", 0)
+    if lease:
+        fields["lease"] = f"{lease:x}"
+    return encode_fields(fields)
 
 
 def pair_fields(key: bytes, value: bytes | None) -> dict[str, int | str]:
@@ -46,8 +43,8 @@ def encode_fields(fields: Mapping[str, Any]) -> bytes:
     return json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode()
 
 
-def decode_line(line: bytes) -> tuple[bytes, bytes]:
-    """Returns (key, value). Raises BadLine if the line is invalid."""
+def decode_line(line: bytes) -> tuple[bytes, bytes, int]:
+    """Returns (key, value, lease ID or 0). Raises BadLine if the line is invalid."""
     try:
         fields = json.loads(line, object_pairs_hook=_unique_fields)
     except BadLine:
@@ -62,7 +59,7 @@ def decode_line(line: bytes) -> tuple[bytes, bytes]:
     key = _decode_field(fields, "key")
     if not key:
         raise BadLine("the key is empty")
-    return key, _decode_field(fields, "value")
+    return key, _decode_field(fields, "value"), _decode_lease(fields)
 
 
 def encode_field(name: str, data: bytes) -> dict[str, str]:
@@ -89,6 +86,13 @@ def _decode_field(fields: dict[str, Any], name: str) -> bytes:
         ) from None
     except (binascii.Error, ValueError) as error:
         raise BadLine(f"{coded_name} is not valid base64: {error}") from None
+
+
+def _decode_lease(fields: dict[str, Any]) -> int:
+    try:
+        return int(fields.get("lease") or "0", 16)
+    except (TypeError, ValueError):
+        raise BadLine('lease is not a hexadecimal string, such as "5f3a"') from None
 
 
 def _unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

@@ -15,6 +15,7 @@ from metastore import __version__
 from metastore.cli import bulk
 from metastore.cli.terminal.json_lines import encode_line
 from metastore.client.cluster.status_client import STATUS_TIMEOUT_S
+from metastore.client.tests.fake_cluster import use_real_state
 from metastore.transport.addresses import NodeAddress
 
 Run = Callable[..., Result]
@@ -304,7 +305,11 @@ def test_the_client_does_not_import_the_node_or_the_engines() -> None:
 
 
 def test_load_skips_keys_that_had_a_lease_unless_told_to_keep_them(run: Run, cluster: Any) -> None:
-    data = encode_line(b"a", b"1", lease=95) + b'\n{"key":"b","value":"lease","lease":"0"}\n'
+    use_real_state(cluster)
+    run("lease", "grant", "60", "--id", "5f")
+    run("put", "a", "1", "--lease", "5f")
+    data = run("dump").stdout + '{"key":"b","value":"2","lease":"0"}\n'
+    run("del", "a")
     assert "skipped 1 keys" in run("load", "-", input=data).stderr
     assert list(cluster.data) == [b"b"]
     assert "skipped" not in run("load", "-", "--keep-leased", input=data).stderr

@@ -8,10 +8,12 @@ from metastore.cli.terminal.json_lines import BadLine, decode_line, encode_line
 from metastore.client.arguments import prefix_range
 
 
-@given(st.binary(min_size=1), st.binary())
-def test_any_key_value_pair_survives_encoding_and_decoding(key: bytes, value: bytes) -> None:
-    line = encode_line(key, value)
-    assert decode_line(line) == (key, value)
+@given(st.binary(min_size=1), st.binary(), st.integers())
+def test_any_key_value_pair_survives_encoding_and_decoding(
+    key: bytes, value: bytes, lease: int
+) -> None:
+    line = encode_line(key, value, lease)
+    assert decode_line(line) == (key, value, lease)
     assert b"\n" not in line
     assert encode_line(*decode_line(line)) == line
 
@@ -35,6 +37,7 @@ def test_text_stays_readable_and_other_bytes_become_base64() -> None:
         ('{"key": "a", "value": 1}', "value is not a string"),
         ('{"key": "", "value": "1"}', "the key is empty"),
         ('{"key": "a", "value": "1", "ttl": 3}', "unknown field 'ttl'"),
+        ('{"key": "a", "value": "1", "lease": 3}', "lease is not a hexadecimal string"),
         ('{"key": "a", "key": "b", "value": "1"}', "duplicate"),
         ('{"key_base64": "Y", "value": "1"}', "not valid base64"),
         ('{"key_base64": "Y Q==", "value": "1"}', "not valid base64"),
