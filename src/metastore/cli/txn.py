@@ -102,7 +102,8 @@ def parse_operation(text: str) -> Operation:
             return ops.delete(os.fsencode(key))
         case ["del", "", "--prefix"]:  # an empty prefix often comes from an unset shell variable
             raise click.UsageError(
-                "an empty prefix deletes all keys; run `del '' --prefix --yes` if you intend that"
+                "an empty prefix deletes all keys; if you intend that, run "
+                "`metastore del '' --prefix` outside the transaction"
             )
         case ["del", key, "--prefix"]:
             return ops.delete(*prefix_range(os.fsencode(key)))

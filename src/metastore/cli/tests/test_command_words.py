@@ -26,8 +26,6 @@ def test_txn_operations_of_every_kind_are_parsed() -> None:
     assert parse_operation("get a/ --prefix") == ops.range("a/", "a0")
     assert parse_operation("del a") == ops.delete("a")
     assert parse_operation("del a --prefix") == ops.delete(b"a", b"b")
-    with pytest.raises(click.UsageError, match="deletes all keys"):
-        parse_operation("del '' --prefix")
 
 
 def test_input_lines_are_parsed_as_one_transaction() -> None:
@@ -47,6 +45,7 @@ def test_input_lines_are_parsed_as_one_transaction() -> None:
         ("if size a = 1", "is not a condition"),
         ("\nif version a = x", "line 2: 'x' is not a number"),
         ("if lease a = xyz", "'xyz' is not a lease ID"),
+        ("else del '' --prefix", "line 1: an empty prefix deletes all keys"),
         ("then put a", "is not an operation"),
         ("then put a b --lease -1", "'-1' is not a lease ID"),
         ("then put a 'b", "cannot be split into words: No closing quotation"),
