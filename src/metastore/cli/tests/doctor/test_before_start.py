@@ -86,6 +86,14 @@ def test_a_directory_of_another_node_is_an_error(arguments: list[str]) -> None:
     )
 
 
+def test_a_node_id_that_the_cluster_has_chosen_is_no_error(tmp_path: Path) -> None:
+    arguments = [f"--data-dir={tmp_path}", "--listen=127.0.0.1:0", "--join=127.0.0.1:1"]
+    arguments.append("--address=127.0.0.1:7005")
+    open_data_directory(tmp_path, load(arguments, NOTHING).cluster_id, 4, "memory").close()
+    found = check_start(parse_flags(arguments), NOTHING)
+    assert [finding for finding in found if finding.severity == ERROR] == []
+
+
 def test_a_secret_file_that_others_can_read_is_an_error(
     arguments: list[str], tmp_path: Path
 ) -> None:

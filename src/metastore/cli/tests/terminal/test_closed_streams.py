@@ -4,6 +4,7 @@ traceback, and the exit code says what happened."""
 import os
 import subprocess
 import sys
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -36,6 +37,16 @@ def test_put_stores_nothing_if_the_standard_input_is_closed(cluster: Any) -> Non
     assert (done.returncode, done.stdout) == (74, "")
     assert done.stderr == "metastore: cannot read or write: standard input is closed\n"
     assert run(cluster, "2>&-", "get", "a").returncode == 1
+
+
+def test_a_partial_write_to_an_unbuffered_output_is_an_error(cluster: Any, tmp_path: Path) -> None:
+    assert run(cluster, "", "put", "a", "x" * 5000).returncode == 0
+    # Without -B, the limit on the file size could also truncate Python's bytecode files.
+    command = [sys.executable, "-u", "-B", "-m", "metastore.cli.main"]
+    command += ["--endpoints", cluster.leader.address, "dump"]
+    limited = ["sh", "-c", 'ulimit -f 1; exec "$@" > dump', "sh", *command]
+    done = subprocess.run(limited, cwd=tmp_path, capture_output=True, timeout=60, check=False)
+    assert done.returncode == 74
 
 
 def test_a_secret_to_a_closed_standard_output_is_refused(cluster: Any) -> None:

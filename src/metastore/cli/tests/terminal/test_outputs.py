@@ -17,7 +17,7 @@ from click.testing import CliRunner, Result
 
 from metastore.base.atomic_files import atomic_write
 from metastore.cli.main import cli
-from metastore.cli.terminal.outputs import output_file
+from metastore.cli.terminal.outputs import STANDARD_OUTPUT, output_argument, output_file
 from metastore.client.tests.backup_node import BackupNode
 from metastore.client.tests.stored_backups import write_backup
 from metastore.transport.addresses import address_for_client
@@ -89,6 +89,12 @@ def test_a_backup_to_the_standard_output_prints_its_messages_to_the_standard_err
     assert done.stdout_bytes == (folder / "backup").read_bytes()
     assert done.stderr.startswith("standard output: revision 7 (index 3)")
     assert os.listdir(folder) == ["backup"]
+
+
+@pytest.mark.usefixtures("capsys")  # the output is not a terminal, even with pytest -s
+@pytest.mark.parametrize("name", ["/dev/stdout", "/dev/fd/1"])
+def test_the_paths_of_the_standard_output_are_treated_like_a_dash(name: str) -> None:
+    assert output_argument.convert(name, None, None) == STANDARD_OUTPUT
 
 
 def test_a_backup_can_be_written_to_a_fifo_without_replacing_the_fifo(
