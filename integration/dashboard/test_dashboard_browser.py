@@ -552,3 +552,12 @@ def test_with_a_secret_the_page_has_the_permissions_of_a_token(open_page: Open) 
         cluster.client().admin.token_revoke("ann")
         headline(page, "^Sign in to see the cluster.$")
         api.expect(page.locator("#key pre")).to_be_hidden()
+
+
+def test_an_open_page_adopts_a_new_secret_in_its_address(
+    one_node: LocalCluster, open_page: Open
+) -> None:
+    page = open_page(one_node.etcd_endpoints[0])
+    with page.expect_event("load"):
+        page.evaluate("location.hash = '#new-secret/jobs'")
+    assert page.evaluate("import('./route.js').then(route => route.secret)") == "new-secret"

@@ -7,7 +7,10 @@ const secretInAddress = () => /^#?([\w-]*)/.exec(location.hash)[1];
 export const secret = secretInAddress();
 
 // A restarted command prints an address that differs only after the #, which loads no new page.
-addEventListener("hashchange", () => ["", secret].includes(secretInAddress()) || location.reload());
+addEventListener("hashchange", () => {
+  const given = secretInAddress();
+  if (given && given !== secret) location.reload();
+});
 
 const VIEWS = ["cluster", "jobs", "locks", "keys"];
 
