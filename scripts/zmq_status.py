@@ -57,6 +57,7 @@ def request(endpoint: str, method: str = "raft_status", curve: "CurveClient | No
 
 
 def has_ipv4(endpoint: str) -> bool:
+    """Returns whether the host has an IPv4 address. With `ipv6`, ZeroMQ would not prefer it."""
     with suppress(OSError):
         return bool(gethostbyname(urlsplit(endpoint).hostname or ""))
     return False
@@ -74,7 +75,7 @@ def ask(endpoint: str, method: str, security: "ClientSecurity | None") -> dict[s
 
 
 def status_socket(address: str) -> str:
-    """Raises BadAddress."""
+    """Returns the status socket that an ADDRESS argument means. Raises BadAddress."""
     from metastore.transport.addresses import parse_node_address
 
     node = parse_node_address(address)
@@ -122,6 +123,8 @@ def arguments() -> argparse.Namespace:
         "METASTORE_SECRET_FILE]",
     )
     options = parser.parse_args()
+    if options.full and not options.json:
+        parser.error("--full requires --json")
     options.addresses = ",".join(options.addresses).split(",")
     return options
 

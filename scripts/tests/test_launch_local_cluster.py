@@ -208,3 +208,7 @@ def test_a_missing_secret_file_is_refused(tmp_path: Path) -> None:
     refused = run("zmq_status.py", "tcp://127.0.0.1:1", "--secret-file", str(tmp_path / "none"))
     assert refused.returncode == 2
     assert "No such file" in refused.stderr
+
+
+def test_the_full_status_is_refused_for_a_table() -> None:
+    assert run("zmq_status.py", "127.0.0.1:1", "--full").returncode == 2
