@@ -272,6 +272,7 @@ class Connection:
         # When the client first queued a HELLO after it last heard from the node.
         self._hello_at = 0.0
         self._outbox: deque[tuple[int, bytes]] = deque()
+        self._linger_ms_min = 0
         self._now = now
 
     def send_hello(self, request_id: int, cluster_id: int) -> None:
@@ -428,13 +429,24 @@ class Connection:
         """Returns whether the node has not answered the first HELLO in time."""
         return not self.is_ready and now - self.made_at > CONNECT_S_MAX
 
+    def cancel_watches(self) -> None:
+        """Ends the watches at the node before `close`, if this is possible without waiting. The
+        node would otherwise keep them until it fails to send a progress notification."""
+        if self.is_broken:
+            return
+        cancels = [envelope.Cancel(request_id).encode() for request_id in self.streams]
+        for start in range(0, len(cancels), FRAMES_MAX):
+            # Bypass the outbox, whose calls must stay unsent.
+            if self.channel.send(cancels[start : start + FRAMES_MAX]):
+                self._linger_ms_min = SESSION_CLOSE_MS_MAX
+
     def close(self, linger_ms: int = 0) -> None:
         """Closes the connection. `linger_ms` is the time in milliseconds for sending messages that
         are already in the channel. Closing again has no effect."""
         if self.is_closed:
             return
         self.is_broken = self.is_closed = True
-        self.channel.close(linger_ms)
+        self.channel.close(max(linger_ms, self._linger_ms_min))
 
 
 def end_call(call: PendingRequest, error: MetastoreError, reason: str) -> None:
