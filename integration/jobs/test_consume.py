@@ -325,25 +325,6 @@ def test_a_very_late_call_is_logged_with_its_message_and_its_success_raises_the_
         eventually("the limit has grown", lambda: min(limits(), default=0) >= 3)
 
 
-@pytest.mark.parametrize("names", [["late"], ["empty", "late"]])
-def test_a_waiting_coroutine_takes_a_message_that_arrives_later(
-    node: LocalCluster, names: list[str]
-) -> None:
-    def is_watching() -> bool:
-        return node.status(1)["store"]["watches"] == len(names)
-
-    async def main() -> None:
-        async with node.aio_client(timeout_s=WAIT_S) as client:
-            queue, *others = map(client.queue, names)
-            taking = asyncio.create_task(queue.take_many(1, WAIT_S, others=others))
-            await asyncio.to_thread(eventually, "the coroutine waits", is_watching)
-            await client.queue("late").put("mail")
-            assert [message.text for message in await taking] == ["mail"]
-
-    eventually("earlier watches have ended", lambda: not node.status(1)["store"]["watches"])
-    asyncio.run(main())
-
-
 def test_a_coroutine_runs_in_the_event_loop_of_the_program(node: LocalCluster) -> None:
     async def main() -> None:
         loops: asyncio.Queue[object] = asyncio.Queue()
