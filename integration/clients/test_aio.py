@@ -1,6 +1,8 @@
 """Tests of the asyncio client with three real nodes. In one test, the leader is killed."""
 
 import asyncio
+import subprocess
+import sys
 from collections.abc import Callable
 
 import pytest
@@ -57,6 +59,36 @@ def test_an_election_observer_receives_each_new_leader(shared_cluster: SharedClu
             await second.resign()
 
     asyncio.run(main())
+
+
+FORKED_READER = """
+import asyncio, os, sys
+from metastore import aio
+
+client = aio.Client(sys.argv[1], timeout_s=30)
+watch = client.watch("forked")
+
+async def write():
+    await watch.get(0)
+    for number in range(50):  # uses up the watch's credit
+        await client.put("forked", str(number))
+    assert (await watch.get(30)).item.text == "0"
+
+async def read():
+    async with client:
+        for number in range(1, 50):
+            assert (await watch.get(10)).item.text == str(number)
+
+asyncio.run(write())
+if os.fork():
+    sys.exit(os.wait()[1] != 0)
+asyncio.run(read())
+"""
+
+
+def test_a_watch_with_a_full_buffer_resumes_after_a_fork(shared_cluster: SharedCluster) -> None:
+    command = [sys.executable, "-c", FORKED_READER, ",".join(shared_cluster.endpoints)]
+    subprocess.run(command, check=True)
 
 
 @pytest.mark.long

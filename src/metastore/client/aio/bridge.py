@@ -136,7 +136,7 @@ class Bridge(ForkAware):
 
     def _restart(self) -> None:
         # The futures refer to tasks of the parent, whose `finally` blocks must not run here.
-        abandon(self._driving, self._loop, self._pending, self._window)
+        abandon(self._driving, self._loop, self._pending, self._window, self._followers)
         self._start()
 
     async def perform(self, call: PendingRequest) -> PendingRequest:
@@ -188,7 +188,7 @@ class Bridge(ForkAware):
         `timeout_s` seconds."""
         thread = self._thread()
         waiting = self._expect(None)
-        wait = Wait(is_done, lambda: partial(_complete, waiting), asks=asks)
+        wait = Wait(is_done, partial(_complete, waiting), asks=asks)
         thread.begin_wait(wait)
         try:
             async with asyncio.timeout(timeout_s):
@@ -202,36 +202,20 @@ class Bridge(ForkAware):
                 thread.end_wait(wait)
         return True
 
-    def listen(self, stream: WatchState, arrived: deque[EventBatch]) -> Waiting:
-        """Returns a future that is done when the stream has a batch, has failed or is closed. If a
-        batch has arrived by then, it is in `arrived`, even if no coroutine waits for the future."""
+    def check_usable(self) -> None:
+        """Raises the error that a new call would raise: ClientMisused or Unavailable."""
+        self._thread()
 
-        def finish() -> Callback:
-            batch = self._driver.take_batch(stream)
-            return partial(take, batch)
-
-        def take(batch: EventBatch | None) -> None:
-            # Add the batch and complete the future in one step. Otherwise a reader could find the
-            # batch first, and then mistake the same future for the arrival of the next batch.
-            if batch is not None:
-                arrived.append(batch)
-            _complete(waiting)
-
-        thread = self._thread()
-        waiting = self._expect(None)
-        thread.begin_wait(Wait(stream.has_updates, finish))
-        return waiting
-
-    def open_stream(self, stream: WatchState) -> None:
-        """Begins a watch. Calls that are made after this one are sent when a node has accepted the
-        watch, so that the watch delivers their changes."""
-        thread = self._thread()
+    def open_stream(self, stream: WatchState, follower: Follower) -> None:
+        """Works like `follow`, but calls that are made after this one are sent when a node has
+        accepted the watch, so that the watch delivers their changes."""
+        self.check_usable()
         stream.known_revision = self._driver.known_revision
         # Only a watch without a start revision could miss a later write.
         if not stream.next_revision:
             self._watches_count += 1
             stream.number = self._watches_count
-        thread.open_stream(stream)
+        self.follow(stream, follower)
 
     def follow(self, stream: WatchState, follower: Follower) -> None:
         """Opens the stream and passes everything that arrives to the follower, and finally the
@@ -258,6 +242,7 @@ class Bridge(ForkAware):
 
     def drop_stream(self, stream: WatchState) -> None:
         """Closes the stream a little later. The garbage collector can call this method."""
+        self._followers.pop(stream, None)
         if self._driving is not None:
             self._driving.drop_stream(stream)
 

@@ -31,15 +31,12 @@ Lent: TypeAlias = Sequence[tuple[WatchState, Sequence[EventBatch], MetastoreErro
 
 class Wait:
     """A condition that a coroutine of the event loop waits for. The thread checks `is_done()` after
-    every turn, while the driver's lock is held. When the result is True, the thread calls `finish`,
-    which returns the function that the loop must call. With `asks`, the driver repeatedly sends
-    HELLO frames to the nodes during the wait."""
+    every turn, while the driver's lock is held. When the result is True, the loop calls `on_done`.
+    With `asks`, the driver repeatedly sends HELLO frames to the nodes during the wait."""
 
-    def __init__(
-        self, is_done: Predicate, finish: Callable[[], Callback], *, asks: bool = False
-    ) -> None:
+    def __init__(self, is_done: Predicate, on_done: Callback, *, asks: bool = False) -> None:
         self.is_done = is_done
-        self.finish = finish
+        self.on_done = on_done
         self.asks = asks
 
 
@@ -90,9 +87,6 @@ class DriverThread:
     def end_wait(self, wait: Wait) -> None:
         """Removes a wait that `begin_wait` has added."""
         self._enqueue(lambda: self._waits.pop(wait, None))
-
-    def open_stream(self, stream: WatchState) -> None:
-        self._enqueue(partial(self._open, stream))
 
     def close_stream(self, *streams: WatchState) -> None:
         self._enqueue(partial(self._close, *streams))
@@ -171,15 +165,17 @@ class DriverThread:
             self._commands.popleft()()
 
     def _post_callbacks(self) -> None:
-        while self._finished:
-            self._calls_count -= 1
-            self._post(self._finished.popleft())
+        # Events go first, so that a caller finds those that had arrived before its reply.
+        finished_count = len(self._finished)
         if self._updated_streams:
             streams, self._updated_streams = self._updated_streams, {}
             self._post(partial(self._deliver, self._driver.lend(streams)))
+        for _ in range(finished_count):
+            self._calls_count -= 1
+            self._post(self._finished.popleft())
         for wait in [wait for wait in self._waits if wait.is_done()]:
             del self._waits[wait]
-            self._post(wait.finish())
+            self._post(wait.on_done)
 
     def _submit(self, calls: Sequence[tuple[PendingRequest, Callback]]) -> None:
         self._calls_count += len(calls)
@@ -187,13 +183,11 @@ class DriverThread:
             call.on_done = partial(self._finished.append, callback)
         self._driver.submit([call for call, _ in calls])
 
-    def _open(self, stream: WatchState) -> None:
+    def _follow(self, stream: WatchState) -> None:
+        self._driver.check_open()  # first, because a driver resets `on_update` after a fork
+        stream.on_update = lambda: self._updated_streams.update({stream: None})
         self._streams.add(stream)
         self._driver.open_stream(stream)
-
-    def _follow(self, stream: WatchState) -> None:
-        stream.on_update = lambda: self._updated_streams.update({stream: None})
-        self._open(stream)
 
     def _close(self, *streams: WatchState) -> None:
         self._streams.difference_update(streams)

@@ -6,19 +6,56 @@ accepted it.
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import suppress
 from datetime import timedelta
+from enum import Enum, auto
 
 from metastore.base import clock
-from metastore.client.aio.bridge import Bridge, Waiting
+from metastore.client.aio.bridge import Bridge
 from metastore.client.connections.driver import FOREVER_S, Predicate
-from metastore.client.connections.watch_state import EventBatch, WatchState
-from metastore.client.errors import ClientMisused, Unavailable
+from metastore.client.connections.watch_state import CREDIT_FRAMES, EventBatch, WatchState
+from metastore.client.errors import ClientMisused, MetastoreError, Unavailable
 from metastore.client.namespace import Namespace
-from metastore.client.process_bound import AsyncOnly
+from metastore.client.process_bound import AsyncOnly, abandon
 from metastore.client.watch import BaseWatch, Event, Revision
 
-HANDOVER_S = 1.0  # time allowed for the driver thread to deliver a batch that has already arrived
+
+class _State(Enum):
+    NEW = auto()  # the next use sends the watch to a node
+    OPENING = auto()  # the next use waits until a node has accepted the watch
+    OPEN = auto()
+    CLOSED = auto()
+
+
+class _Inbox:
+    """Everything that the event loop has received for one stream.
+
+    The bridge refers to the inbox instead of the watch, so that an abandoned watch is garbage
+    collected.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
+        self.loop = loop  # None until the stream is opened
+        self.batches: deque[EventBatch] = deque()
+        self.error: MetastoreError | None = None  # follows the batches
+        self.read_count = 0  # batches that were read, and whose credit has not been returned yet
+        self.changed = asyncio.Event()
+
+    def receive(self, batches: Sequence[EventBatch], error: MetastoreError | None) -> None:
+        for batch in batches:
+            # Backpressure does not limit progress notifications, so keep only the last of a series.
+            if not batch.events and self.batches and not self.batches[-1].events:
+                self.batches.pop()
+            self.batches.append(batch)
+        self.error = self.error or error
+        self.changed.set()
+
+    def wake_readers(self) -> None:
+        """Any thread can call this method."""
+        if self.loop is not None:
+            with suppress(RuntimeError):  # the loop is closed, so no coroutine waits there
+                self.loop.call_soon_threadsafe(self.changed.set)
 
 
 class Watch(BaseWatch, AsyncOnly):
@@ -37,9 +74,8 @@ class Watch(BaseWatch, AsyncOnly):
         super().__init__(stream, clock.now, namespace)
         self._bridge = bridge
         self._timeout_s = timeout_s
-        self._batches: deque[EventBatch] = deque()
-        self._update: Waiting | None = None
-        self._is_begun = self._is_open = self._is_closed = False
+        self._inbox = _Inbox()
+        self._state = _State.NEW
         try:
             asyncio.get_running_loop()
         except RuntimeError:
@@ -94,89 +130,110 @@ class Watch(BaseWatch, AsyncOnly):
 
     def __del__(self) -> None:
         # After `async for ... break`, no code closes the watch.
-        if getattr(self, "_is_begun", False) and not self._is_closed:
+        if getattr(self, "_state", None) in (_State.OPENING, _State.OPEN):
             self._bridge.drop_stream(self._stream)
 
     def _begin(self) -> None:
-        self._bridge.open_stream(self._stream)
-        self._is_begun = True
+        self._inbox = _Inbox(asyncio.get_running_loop())
+        self._bridge.open_stream(self._stream, self._inbox.receive)
+        self._state = _State.OPENING
 
     async def _open(self) -> None:
         """Waits until a node has accepted the watch. If this wait is cancelled, the watch
         continues."""
         self._follow_fork()
-        if self._is_open or self._is_closed:
-            return
-        if not self._is_begun:
+        if self._state is _State.NEW:
             self._begin()
-        stream = self._stream
-        is_ready = await self._bridge.wait(stream.is_ready, self._timeout_s)
-        if not is_ready or (stream.error is not None and not stream.is_created):
-            if stream is self._stream:  # another coroutine may have replaced the stream already
-                self._bridge.close_stream(stream)
-                # Replace the failed stream, so that the next use of the watch opens it again.
-                self._stream, self._is_begun = stream.anew(), False
-            text = f"no node is serving the watch; {stream.stale_reason}"
-            raise (stream.error or Unavailable(text)).with_traceback(None)
-        self.revision = max(self.revision, stream.first_revision - 1)
-        self._is_open = True
-        self._listen()
+        if self._state is not _State.OPENING:
+            return
+        stream, inbox = self._stream, self._inbox
+
+        def is_decided() -> bool:
+            return stream.is_created or inbox.error is not None or self._was_closed()
+
+        await self._wait_until(is_decided, clock.now() + self._timeout_s)
+        if self._was_closed():
+            return
+        if stream is self._stream:  # otherwise, another coroutine has given the stream up
+            if stream.is_created:
+                self.revision = max(self.revision, stream.first_revision - 1)
+                self._state = _State.OPEN
+                return
+            self._give_up()
+        assert inbox.error is not None
+        raise inbox.error.with_traceback(None)
+
+    def _give_up(self) -> None:
+        """Replaces a stream that no node has accepted, so that the next use tries again."""
+        self._bridge.close_stream(self._stream)
+        text = f"no node is serving the watch; {self._stream.stale_reason}"
+        self._inbox.receive((), Unavailable(text))
+        self._stream = self._stream.anew()
+        self._state = _State.NEW
 
     def _ask_progress(self) -> None:
         self._bridge.ask_progress(self._stream)
 
     def _close(self) -> None:
-        self._is_closed = True
+        self._follow_fork()
+        self._state = _State.CLOSED
         self._bridge.close_stream(self._stream)
+        self._inbox.wake_readers()
 
     def _restart(self) -> None:
         super()._restart()
-        self._batches, self._update = deque(), None
-        if self._is_begun and not self._is_closed:
+        abandon(self._inbox)  # it refers to the waiting tasks of the parent
+        self._inbox = _Inbox()
+        if self._state in (_State.OPENING, _State.OPEN):
             # No thread uses the stream now, and the loop must not see its old state.
             self._stream.rewind(self._untaken_revision)
-            self._is_begun = self._is_open = False  # the next read reopens the watch
+            self._state = _State.NEW
 
     def _was_closed(self) -> bool:
-        return self._is_closed  # the driver's thread closes the stream later
+        return self._state is _State.CLOSED  # the driver's thread closes the stream later
+
+    def _has_unread(self) -> bool:
+        return bool(self._unread or self._inbox.batches)
 
     def _has_updates(self) -> bool:
-        return bool(self._batches) or super()._has_updates()
+        return self._has_unread() or self._inbox.error is not None or self._was_closed()
 
     def _take_batch(self) -> EventBatch | None:
-        return self._batches.popleft() if self._batches and not self._is_closed else None
+        inbox = self._inbox
+        if not inbox.batches:
+            return None
+        batch = inbox.batches.popleft()
+        inbox.read_count += bool(batch.events)
+        if inbox.read_count * 2 >= CREDIT_FRAMES:
+            self._bridge.acknowledge((self._stream, inbox.read_count))
+            inbox.read_count = 0
+        return batch
 
     async def _wait(self, deadline: float, is_woken: Predicate = lambda: False) -> bool:
-        while not self._is_closed:
-            if self._batches or self._unread or is_woken():
-                return True
-            update = self._listen()
-            if update.get_loop() is not asyncio.get_running_loop():
-                # The future belongs to the other loop, so it would never wake this one.
-                raise ClientMisused("the watch belongs to another event loop; create a new one")
-            remaining_s = min(deadline - clock.now(), FOREVER_S)
-            # Has arrived in time, but is still in the driver's thread.
-            if self._stream.has_updates():
-                remaining_s = max(remaining_s, HANDOVER_S)
-            # Unlike wait_for, this does not cancel `update` at the time-out. The next call waits
-            # for the same future.
-            await asyncio.wait([update], timeout=max(0.0, remaining_s))
-            if not update.done():
-                if clock.now() < deadline:
-                    continue
-                return False
-            update.result()
-            # Another coroutine may have taken this batch while more of them wait in the stream.
-            error = self._stream.error
-            is_on_its_way = self._stream.has_batch() or self._update is not update
-            if error is not None and not (self._batches or self._unread or is_on_its_way):
-                raise error.with_traceback(None)
+        def can_read() -> bool:
+            return self._has_unread() or is_woken()
+
+        if not (self._was_closed() or can_read()):
+            await self._wait_until(lambda: self._has_updates() or is_woken(), deadline)
+        if self._was_closed():
+            return False
+        if can_read():
+            return True
+        if self._inbox.error is not None:
+            raise self._inbox.error.with_traceback(None)
         return False
 
-    def _listen(self) -> Waiting:
-        """Returns the future for the next batch. The first call requests the first batch in
-        advance, so that `get` with a time-out of 0 can return an event."""
-        # A completed future is stale, because its batch has already been consumed.
-        if self._update is None or self._update.done():
-            self._update = self._bridge.listen(self._stream, self._batches)
-        return self._update
+    async def _wait_until(self, is_done: Predicate, deadline: float) -> None:
+        """Waits until `is_done` or the deadline. Even after the deadline, the loop runs once, so
+        that a reader that only polls receives what has arrived."""
+        inbox = self._inbox
+        self._bridge.check_usable()
+        if inbox.loop is not asyncio.get_running_loop():
+            raise ClientMisused("the watch belongs to another event loop; create a new one")
+        while not is_done():
+            inbox.changed.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(deadline - clock.now(), FOREVER_S)):
+                    await inbox.changed.wait()
+            if clock.now() >= deadline:
+                return

@@ -93,14 +93,13 @@ class WatchState:
         return self.next_revision <= self._missed_revision
 
     def anew(self) -> "WatchState":
-        """Returns a stream that has not been opened yet. The new stream begins with the first
-        unread event."""
-        unread = next((batch.events[0][0][MOD] for batch in self._batches if batch.events), 0)
-        return WatchState(self.key, self.range_end, unread or self.next_revision, self._flags)
+        """Returns a stream with the same start that has not been opened yet."""
+        return WatchState(self.key, self.range_end, self.first_revision, self._flags)
 
     def rewind(self, revision: int) -> None:
         """Drops all that has arrived. The next node begins at `revision`."""
         self._batches.clear()
+        self._lent_count = 0
         self.next_revision, self.number, self.error = revision, 0, None
         self.endpoint, self.is_answered, self.retry_at = "", False, 0.0
         self.stale_reason = "the watch is being reopened"
@@ -129,7 +128,6 @@ class WatchState:
     def on_watched(self, frame: envelope.Watched) -> None:
         if self.is_created and self._flags & WatchFlag.CURRENT:
             self._missed_revision = frame.revision
-        self.is_created = self.is_answered = True
         self.accepted_revision = frame.revision
         self.stale_reason = ""
         # Only a watch without a start revision gets its start from the node. Later nodes may be
@@ -137,6 +135,8 @@ class WatchState:
         if not self.next_revision:
             self.next_revision = max(frame.revision, self.known_revision) + 1
             self.first_revision = self.next_revision
+        # Set last, because an event loop reads these fields without the lock.
+        self.is_created = self.is_answered = True
         self.notify()
 
     def on_events(self, frame: envelope.Events, events: Sequence[WatchEvent]) -> int:

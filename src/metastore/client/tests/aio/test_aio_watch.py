@@ -1,17 +1,16 @@
 """Watches of the asyncio client: events arrive in order, and a cancelled reader loses none."""
 
 import asyncio
-import threading
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from metastore import ClientClosed, ClientMisused, Compacted, Unavailable, aio, ops
-from metastore.client.aio.bridge import Bridge
 from metastore.client.connections import watch_manager
+from metastore.client.connections.watch_state import CREDIT_FRAMES
 from metastore.client.tests.aio_running import WAIT_S, eventually, run
 from metastore.client.tests.scripted_watches import put, send_events, watches
+from metastore.client.watch import Feed
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.operations import LeaseKeepAlive, Put
 
@@ -117,7 +116,7 @@ def test_cancelling_the_first_read_does_not_end_a_watch(cluster: Any) -> None:
         await eventually(lambda: len(watches(node)) == 1)
         node.push(envelope.Watched(watches(node)[0].request_id, 1).encode())
         send_events(node, 2, put(b"a", 2))
-        await eventually(watch._stream.has_batch)
+        await eventually(watch._has_updates)
         async with watch:
             assert watch.revision == 1  # the event is still unread
             event = await watch.get(WAIT_S)
@@ -170,7 +169,8 @@ def test_a_read_with_a_zero_timeout_returns_an_event_that_has_arrived(cluster: A
         async with client.watch("a") as watch:
             assert await watch.get(0.0) is None
             send_events(node, 2, put(b"a", 2))
-            await eventually(lambda: bool(watch._batches))
+            await eventually(lambda: bool(watch._inbox.batches))
+            assert Feed(watch).has_updates()
             event = await watch.get(0.0)
             assert event is not None
             assert event.item.mod_revision == 2
@@ -188,42 +188,11 @@ def test_a_compacted_asyncio_watch_delivers_earlier_events_before_it_raises_comp
             send_events(node, 4, put(b"a", 4))
             send_events(node, 5, put(b"a", 5))
             node.push(envelope.Canceled(watches(node)[-1].request_id, 9, "compacted").encode())
-            await eventually(lambda: watch._stream.error is not None)
+            await eventually(lambda: watch._inbox.error is not None)
             assert [(await anext(watch)).item.mod_revision for _ in range(2)] == [4, 5]
             for _ in range(2):
                 with pytest.raises(Compacted, match="9"):
                     await watch.get(WAIT_S)
-
-    run(cluster, body)
-
-
-def test_an_event_that_arrives_just_before_a_compaction_is_still_read(
-    cluster: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    node = cluster.leader
-    may_go_on = threading.Event()
-    post = Bridge.post
-
-    def post_and_pause(bridge: Bridge, callback: Callable[[], None]) -> None:
-        post(bridge, callback)
-        may_go_on.wait(WAIT_S)
-
-    async def body(client: aio.Client) -> None:
-        async with client.watch("a", start_revision=3) as watch:
-            monkeypatch.setattr(Bridge, "post", post_and_pause)
-            send_events(node, 4, put(b"a", 4))
-            await eventually(lambda: bool(watch._batches))
-            assert (await anext(watch)).item.mod_revision == 4
-            # The client thread pauses after its first post. Another event arrives meanwhile.
-            event = ((b"a", b"", 5, 5, 1, 0), None)
-            watch._stream.on_events(envelope.Events(1, 5, b"x", is_fragment=False), [event])
-            watch._stream.error = Compacted("compacted", 9)
-            reader = asyncio.create_task(watch.get(WAIT_S))
-            await asyncio.sleep(0)
-            may_go_on.set()
-            assert (await reader).item.mod_revision == 5
-            with pytest.raises(Compacted):
-                await watch.get(WAIT_S)
 
     run(cluster, body)
 
@@ -233,8 +202,10 @@ def test_a_watch_that_no_node_accepts_raises_unavailable_and_is_cancelled(cluste
     node.answers_watches = False
 
     async def body(client: aio.Client) -> None:
-        with pytest.raises(Unavailable, match="no node is serving the watch"):
-            await anext(client.watch("a", timeout_s=0.1))
+        watch = client.watch("a", timeout_s=0.1)
+        for reader in [asyncio.create_task(watch.get()) for _ in range(2)]:
+            with pytest.raises(Unavailable, match="no node is serving the watch"):
+                await reader
         await eventually(lambda: isinstance(node.watch_frames[-1], envelope.Cancel))
 
     run(cluster, body)
@@ -268,6 +239,7 @@ def test_a_garbage_collected_watch_is_cancelled_at_the_node(cluster: Any) -> Non
         send_events(node, 2, put(b"b", 2))
         await reader
         del reader
+        assert not client._bridge._followers
         await eventually(lambda: isinstance(node.watch_frames[-1], envelope.Cancel))
 
     run(cluster, body)
@@ -284,3 +256,39 @@ def test_a_watch_cannot_be_used_in_another_event_loop(cluster: Any) -> None:
     with pytest.raises(ClientMisused, match="belongs to another event loop"):
         asyncio.run(look())
     asyncio.run(client.close())
+
+
+def test_the_driver_thread_checks_nothing_for_a_waiting_reader(cluster: Any) -> None:
+    async def body(client: Any) -> None:
+        async with client.watch("a") as watch:
+            reader = asyncio.create_task(watch.get())
+            await client.get("a")
+            assert not client._bridge._driving._waits
+        assert await reader is None
+
+    run(cluster, body)
+
+
+def test_a_watch_that_is_not_read_buffers_a_limited_number_of_batches(cluster: Any) -> None:
+    node = cluster.leader
+
+    async def credits_count(client: aio.Client) -> int:
+        await client.get("a")  # the request follows all credit so far
+        return sum(isinstance(frame, envelope.Credit) for frame in node.watch_frames)
+
+    async def body(client: aio.Client) -> None:
+        async with client.watch("a", progress=True) as watch:
+            batches = watch._inbox.batches
+            for revision in range(2, 2 + CREDIT_FRAMES):
+                send_events(node, revision, put(b"a", revision))
+            send_events(node, 100)
+            await eventually(lambda: len(batches) == CREDIT_FRAMES + 1)
+            send_events(node, 101)
+            await eventually(lambda: batches[-1].revision == 101)
+            assert len(batches) == CREDIT_FRAMES + 1
+            assert await credits_count(client) == 0
+            for _ in range(CREDIT_FRAMES):
+                await anext(watch)
+            assert await credits_count(client) == 2
+
+    run(cluster, body)

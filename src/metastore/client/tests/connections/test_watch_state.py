@@ -174,9 +174,8 @@ def test_a_watch_resumes_on_a_new_connection_after_malformed_events(cluster: Any
         assert keys(watch, 1) == [b"a"]
 
 
-def test_a_restarted_watch_begins_at_the_first_unread_revision() -> None:
+def test_a_restarted_watch_repeats_the_events_that_arrived_while_it_was_given_up() -> None:
     stream = watch_state.WatchState(b"a", b"", 3, 0)
+    stream.on_events(envelope.Events(1, 5, b"x"), [put(b"a", 5)])
+    stream.lend()
     assert stream.anew().next_revision == 3
-    stream._batches.append(watch_state.EventBatch(6, (((b"a", b"1", 5, 5, 1, 0), None),)))
-    stream.next_revision = 7
-    assert stream.anew().next_revision == 5
