@@ -51,7 +51,11 @@ class SharedIterator(ForkAware, Iterator[T]):
 
 
 def run_each(generator: AsyncGenerator[T, None]) -> Iterator[T]:
-    """Yields the items of the generator, and closes the generator at the end of the iteration."""
+    """Yields the items of the generator, and closes the generator at the end of the iteration.
+
+    The generator must not yield from within an `async for` over another generator, because an event
+    loop that runs in this thread would close the inner one when the loop ends.
+    """
     return SharedIterator(_each(generator))
 
 

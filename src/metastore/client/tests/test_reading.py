@@ -1,5 +1,7 @@
 """Known nodes and their statuses, scans over many pages, and replies that are too large."""
 
+import asyncio
+from collections.abc import Callable, Iterator
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
@@ -8,6 +10,7 @@ import pytest
 from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, Compacted, KeyValue, RangeResult, ResponseTooLarge, Unavailable
 from metastore.cli.keys import scan_one_revision
+from metastore.client import paging
 from metastore.client.connections import routing
 from metastore.client.coroutine_runner import run_each
 from metastore.client.paging import scan_pages
@@ -104,3 +107,30 @@ def test_the_steps_of_status_and_disarm_share_one_time_limit(cluster: Any) -> No
         assert [alarm.name for alarm in client.admin.disarm(timeout_s=30).alarms] == ["NOSPACE"]
     assert 0 < ask.call_args.args[1] < 30
     assert 0 < perform.call_args.args[1] < 30
+
+
+ITERATIONS: dict[str, Callable[[Client], Iterator[object]]] = {
+    "scan": lambda client: client.scan("key/", prefix=True),
+    "revisions": lambda client: client.watch("key/", prefix=True).revisions(),
+    "changes": lambda client: client.mirror("key/").changes(5),
+    "observe": lambda client: client.election("chief").observe(5),
+}
+
+
+@pytest.mark.parametrize("name", ITERATIONS)
+def test_a_threaded_iteration_outlives_the_event_loop_in_which_it_began(
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    monkeypatch.setattr(paging, "PAGE_KEYS_FIRST", 1)
+    client = simulated.client()
+    items = ITERATIONS[name](client)
+
+    async def read_one() -> object:
+        return next(items, None)
+
+    client.put("key/a", "")
+    client.put("key/b", "")
+    with client.election("chief") as chief:
+        assert asyncio.run(read_one()) is not None
+        chief.proclaim("news")
+        assert asyncio.run(read_one()) is not None
