@@ -154,20 +154,20 @@ class Watch(BaseWatch, AsyncOnly):
         await self._wait_until(is_decided, clock.now() + self._timeout_s)
         if self._was_closed():
             return
-        if stream is self._stream:  # otherwise, another coroutine has given the stream up
-            if stream.is_created:
-                self.revision = max(self.revision, stream.first_revision - 1)
-                self._state = _State.OPEN
-                return
-            self._give_up()
-        assert inbox.error is not None
-        raise inbox.error.with_traceback(None)
+        is_replaced = stream is not self._stream  # by another coroutine that has given up
+        if stream.is_created and not is_replaced:
+            self.revision = max(self.revision, stream.first_revision - 1)
+            self._state = _State.OPEN
+            return
+        error = inbox.error or Unavailable(f"no node is serving the watch; {stream.stale_reason}")
+        if not is_replaced:
+            self._replace_stream(error)
+        raise error.with_traceback(None)
 
-    def _give_up(self) -> None:
-        """Replaces a stream that no node has accepted, so that the next use tries again."""
+    def _replace_stream(self, error: MetastoreError) -> None:
+        """Fails all readers of a stream that no node has accepted. The next use tries again."""
         self._bridge.close_stream(self._stream)
-        text = f"no node is serving the watch; {self._stream.stale_reason}"
-        self._inbox.receive((), Unavailable(text))
+        self._inbox.receive((), error)
         self._stream = self._stream.anew()
         self._state = _State.NEW
 
