@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from integration.simulator.simulated import SimulatedCluster
+from integration.support.opened_folders import Programs, node_of
 from integration.support.shared_cluster import SharedCluster
 from metastore import (
     Client,
@@ -21,8 +22,10 @@ from metastore import (
     aio,
     ops,
 )
+from metastore.client.connections import connection, driver
 from metastore.client.log import LOG
 from metastore.client.recipes.mirror import UPDATE_S_MAX
+from metastore.node.runtime.parts import services
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 from metastore.transport.encryption.secret import create_secret_file
@@ -93,6 +96,74 @@ def test_a_mirror_that_missed_compacted_changes_returns_the_differences(
         assert "c" in mirror
     assert found == {("put", "a"), ("put", "c"), ("delete", "b")}
     assert sorted(mirror) == ["a", "c"]
+
+
+@pytest.mark.parametrize("simulated", [3], indirect=True)
+def test_a_mirror_behind_a_compaction_serves_its_last_values_during_an_outage(
+    simulated: SimulatedCluster,
+) -> None:
+    mirror, other = simulated.client().mirror("config/"), simulated.client(timeout_s=30)
+    for number in range(20):  # more than the node sends in advance
+        other.put("config/port", str(number))
+        simulated.run_for(0.1)
+    other.admin.compact(other.put("other", "").revision)
+    simulated.run_for(1)
+    simulated.partition([1], [2], [3])
+    last_known = mirror["port"]
+    simulated.run_for(10)
+    assert not mirror.is_current
+    began = simulated.now
+    assert mirror["port"] == last_known
+    assert simulated.now - began < 0.01
+    simulated.heal()
+    other.put("config/port", "80")
+    simulated.run_for(10)
+    assert mirror["port"].text == "80"
+    assert mirror.is_current
+
+
+def test_the_first_read_of_an_idle_mirror_is_current(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(services, "PROGRESS_MS", 100)
+    with SimulatedCluster(1) as simulated:
+        mirror = simulated.client().mirror("config/")
+        simulated.run_for(0.1 * 4 * connection.RECEIVE_MESSAGES_MAX)
+        simulated.client().put("config/port", "80")
+        simulated.run_for(1)
+        assert "port" in mirror
+
+
+def test_a_mirror_waits_for_the_rest_of_a_large_change_but_only_once_for_a_frozen_node(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client, other = programs.open(), programs.open()
+    mirror, node = client.mirror("config/"), node_of(programs.folder)
+
+    def pause() -> None:
+        client._driver._turned_at -= 1
+
+    def put_more_than_a_socket_holds(key: str) -> None:
+        with other.watch("config/", prefix=True) as witness:
+            other.put(f"config/{key}", bytes(1_000_000))
+            next(witness)
+        other.get("other")  # the node has finished the turn in which it served the watches
+        pause()
+
+    monkeypatch.setattr(driver, "BACKLOG_S_MAX", 30)
+    monkeypatch.setattr("metastore.client.recipes.mirror.UPDATE_S_MAX", 30)
+    put_more_than_a_socket_holds("first")
+    assert "first" in mirror
+
+    monkeypatch.undo()
+    put_more_than_a_socket_holds("second")
+    node.suspend()
+    try:
+        eventually("the node is frozen", lambda: node.status() == "stopped")
+        assert "second" not in mirror
+        pause()
+        client._driver.push()
+        assert not client._driver._backlogged
+    finally:
+        node.resume()
 
 
 def test_an_access_to_a_mirror_returns_while_the_keys_change_all_the_time(

@@ -375,7 +375,9 @@ class Connection:
 
     def may_have_backlog(self, received_count: int) -> bool:
         """Returns whether more may be waiting behind the frames that `receive` has just yielded."""
-        return received_count >= BACKLOG_FRAMES_MIN or self.channel.has_partial_frame
+        # A node that has frozen in the middle of a frame must not delay every later read.
+        is_sending = self.channel.has_partial_frame and not self._is_hello_pending()
+        return received_count >= BACKLOG_FRAMES_MIN or is_sending
 
     def has_forwarded(self) -> bool:
         """Returns whether the node is forwarding calls to the leader."""
