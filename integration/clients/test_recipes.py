@@ -4,6 +4,7 @@ client/tests/recipes has the tests that need only one thread, in simulated time.
 """
 
 import asyncio
+import math
 import signal
 import subprocess
 import sys
@@ -153,7 +154,7 @@ def test_a_background_leader_hands_over_after_its_work_has_returned(
                 eventually("both wait", lambda: len(held(other)) == 3)
             eventually("one has left", lambda: len(held(other)) == 2)
             assert leader.is_leader
-            assert leader.stop() if ending == "stop" else client.close() is None
+            assert leader.stop() if ending == "stop" else client.close(math.inf) is None
             eventually("the next one works", lambda: "next" in events)
     assert events == ["begin", "begin", "end, and still leads: True", "next"]
 
@@ -215,6 +216,28 @@ def test_an_asyncio_leader_is_cancelled_before_the_next_one_leads(
         assert await client.election("cron").leader() is None, kept
 
     in_asyncio(node, main)
+
+
+def test_an_asyncio_close_finishes_after_its_caller_is_cancelled(node: LocalCluster) -> None:
+    async def main(client: aio.Client) -> None:
+        has_begun, may_end = asyncio.Event(), asyncio.Event()
+
+        async def work(_: object) -> None:
+            has_begun.set()
+            await may_end.wait()
+
+        await client.registry("workers").register("a", ttl_s=LONG_S)
+        await client.queue("mails").put("")
+        client.queue("mails").consume(work)
+        await has_begun.wait()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(client.close(math.inf), 0.01)
+        may_end.set()
+        await asyncio.to_thread(eventually, "nothing is held", lambda: not held(other))
+        await asyncio.to_thread(eventually, "the client is closed", lambda: client.is_closed)
+
+    with node.client(timeout_s=WAIT_S) as other:
+        in_asyncio(node, main)
 
 
 PROGRAM = """

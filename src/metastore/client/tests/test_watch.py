@@ -277,3 +277,12 @@ def test_a_watch_with_invalid_arguments_is_refused_before_sending(
     with client_of(cluster.leader) as client, pytest.raises(InvalidRequest, match=words):
         client.watch(*arguments, **options)
     assert cluster.leader.hellos_count == 0
+
+
+def test_a_closed_watch_discards_the_rest_of_a_revision(cluster: Any) -> None:
+    with client_of(cluster.leader) as client:
+        with client.watch("a", "z") as watch:
+            send_events(cluster.leader, 2, put(b"b", 2), put(b"c", 2))
+            assert keys(watch, 1) == [b"b"]
+        assert list(watch) == []
+        assert list(watch.revisions()) == []

@@ -292,3 +292,14 @@ def test_a_watch_that_is_not_read_buffers_a_limited_number_of_batches(cluster: A
             assert await credits_count(client) == 2
 
     run(cluster, body)
+
+
+def test_a_closed_asyncio_watch_discards_the_rest_of_a_revision(cluster: Any) -> None:
+    async def body(client: aio.Client) -> None:
+        async with client.watch("a", "z") as watch:
+            send_events(cluster.leader, 2, put(b"b", 2), put(b"c", 2))
+            await anext(watch)
+        assert not watch.is_current
+        assert await watch.get() is None
+
+    run(cluster, body)
