@@ -30,6 +30,7 @@ from metastore import (
     aio,
 )
 from metastore.client.coroutine_runner import run
+from metastore.client.recipes import contender
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import WAIT_S, eventually
 
@@ -442,6 +443,12 @@ def node() -> Iterator[LocalCluster]:
         yield cluster
 
 
+@pytest.fixture(autouse=True)
+def no_polling(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A lock's waiter wakes regularly to check its lease, which would hide a missed wake-up."""
+    monkeypatch.setattr(contender, "POLL_INTERVAL_S", TTL_S)
+
+
 @pytest.fixture(params=["threads", "asyncio"])
 def scene(request: pytest.FixtureRequest, node: LocalCluster) -> Iterator[Scene]:
     if request.param == "threads":
@@ -495,7 +502,11 @@ def test_a_waiting_call_fails_when_its_client_is_closed(scene: Scene, name: str)
 
 @pytest.mark.parametrize("ending", ["woken", "stopped", "closed"])
 @pytest.mark.parametrize("name", BACKGROUND_ROWS)
-def test_background_work_runs_only_if_it_is_woken(scene: Scene, name: str, ending: str) -> None:
+def test_background_work_runs_only_if_it_is_woken(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch, name: str, ending: str
+) -> None:
+    if ending == "stopped":  # a stopped leader's thread keeps its watch until its next check
+        monkeypatch.setattr(contender, "POLL_INTERVAL_S", TIMEOUT_S)
     start, obstacle = BACKGROUND_ROWS[name]
     wake = scene.obstruct(obstacle)
     has_run = threading.Event()

@@ -279,6 +279,13 @@ def test_a_watch_with_invalid_arguments_is_refused_before_sending(
     assert cluster.leader.hellos_count == 0
 
 
+def test_closing_a_client_cancels_its_watches_at_the_node(cluster: Any) -> None:
+    node = cluster.leader
+    with client_of(node) as client:
+        watch = client.watch("a")
+    node.wait_for(lambda: envelope.Cancel(watch._stream.request_id) in node.watch_frames)
+
+
 def test_a_closed_watch_discards_the_rest_of_a_revision(cluster: Any) -> None:
     with client_of(cluster.leader) as client:
         with client.watch("a", "z") as watch:
