@@ -108,8 +108,10 @@ def test_a_mirror_behind_a_compaction_serves_its_last_values_during_an_outage(
         simulated.run_for(0.1)
     other.admin.compact(other.put("other", "").revision)
     simulated.run_for(1)
-    simulated.partition([1], [2], [3])
+    for node_id in (2, 3):
+        simulated.isolate(node_id, from_clients=True)
     last_known = mirror["port"]
+    assert last_known.text != "19"
     simulated.run_for(10)
     assert not mirror.is_current
     began = simulated.now
