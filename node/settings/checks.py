@@ -7,7 +7,6 @@ the settings.
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from urllib.parse import urlsplit
 
 from metastore.node.settings import routed_host, this_machine
 from metastore.node.settings.schema import (
@@ -74,20 +73,8 @@ def _check_urls(settings: Settings, origins: Origins, key: str, prefix: str) -> 
 def _check_gateway(settings: Settings, origins: Origins) -> None:
     """Rejects settings that the gateway would reject. The start then fails with a clear error.
     Otherwise the gateway would exit again and again, and the reason would only be in the log."""
-    for url in () if settings.insecure or settings.insecure_plaintext else settings.etcd:
-        if socket_path_or_none(url) or is_loopback(f"tcp://{urlsplit(url).netloc}"):
-            continue
-        if url.lower().startswith("http:"):
-            expected = "https, or a loopback address, or insecure_plaintext = true"
-            raise invalid(origins, "etcd", url, expected)
-        is_guarded = settings.secret_file or settings.etcd_trusted_ca_file
-        if not (is_guarded or settings.etcd_insecure_anonymous):
-            expected = (
-                "a loopback address, or secret_file, or etcd_trusted_ca_file, or "
-                "etcd_insecure_anonymous = true (anyone is an administrator until you run "
-                "`etcdctl auth enable`)"
-            )
-            raise invalid(origins, "etcd", url, expected)
+    if not (settings.insecure or settings.insecure_plaintext):
+        _check_public_urls(settings, origins)
     if len(",".join(settings.etcd_peer_urls)) > TEXT_CHARACTERS_MAX:
         expected = f"URLs of at most {TEXT_CHARACTERS_MAX} characters in total"
         raise invalid(origins, "etcd_peer_urls", settings.etcd_peer_urls, expected)
@@ -97,6 +84,20 @@ def _check_gateway(settings: Settings, origins: Origins) -> None:
     if settings.etcd_client_cert_auth and settings.etcd_trusted_ca_file is None:
         expected = "false without etcd_trusted_ca_file"
         raise invalid(origins, "etcd_client_cert_auth", True, expected)
+
+
+def _check_public_urls(settings: Settings, origins: Origins) -> None:
+    """Requires encryption and authentication where other machines can reach the gateway."""
+    if urls := settings.public_etcd_urls("http"):
+        expected = "https, or a loopback address, or insecure_plaintext = true"
+        raise invalid(origins, "etcd", urls[0], expected)
+    if urls := settings.unprotected_https_urls(settings.secret_file):
+        expected = (
+            "a loopback address, or secret_file, or etcd_trusted_ca_file, or "
+            "etcd_insecure_anonymous = true (anyone is an administrator until you run "
+            "`etcdctl auth enable`)"
+        )
+        raise invalid(origins, "etcd", urls[0], expected)
 
 
 def _check_times(settings: Settings, origins: Origins) -> None:

@@ -158,7 +158,8 @@ class EtcdSettings:
     )
     etcd_trusted_ca_file: Path | None = setting(  # noqa: RUF009 - setting() returns a field()
         parse_path_or_nothing,
-        "The CA certificates used to verify client certificates.",
+        "The CA certificates used to verify client certificates. If it is set, every TLS client "
+        "needs a certificate.",
         "With the wrong file, all clients are rejected, or unintended ones accepted.",
         None,
     )
@@ -191,7 +192,8 @@ class EtcdSettings:
     etcd_insecure_anonymous: bool = setting(
         parse_flag,
         "Allows the gateway to serve clients without a token, password or certificate, as etcd "
-        "does, even though the cluster has a secret.",
+        "does. It is needed for that if the cluster has a secret, and also for an https URL that "
+        "other machines can reach.",
         "Until you run `etcdctl auth enable`, anyone who can reach the gateway is an "
         "administrator. `status`, `doctor` and the dashboard report this setting.",
         False,
@@ -253,3 +255,15 @@ class EtcdSettings:
         "With a small value, a client's calls block until its watches and other calls finish.",
         etcd_options.STREAMS_MAX,
     )
+
+    def public_etcd_urls(self, scheme: str) -> list[str]:
+        """Returns the URLs in `etcd` that other machines can reach. `scheme` is http or https."""
+        urls = (url for url in self.etcd if url.lower().startswith(f"{scheme}:"))
+        return [url for url in urls if not parse_listen_url(url).address.is_loopback]
+
+    def unprotected_https_urls(self, secret_file: Path | None) -> list[str]:
+        """Returns the public https URLs that would admit anonymous clients although no setting of
+        the gateway allows it. A server certificate alone authenticates no client."""
+        if secret_file or self.etcd_trusted_ca_file or self.etcd_insecure_anonymous:
+            return []
+        return self.public_etcd_urls("https")

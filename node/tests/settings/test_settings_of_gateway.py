@@ -34,6 +34,7 @@ def flags(*more: str) -> Settings:
         (["--etcd", "http://0.0.0.0:1", "--insecure"], ("http://0.0.0.0:1",)),
         (["--etcd", "https://0.0.0.0:1", "--secret-file", "s", *TLS], ("https://0.0.0.0:1",)),
         (["--etcd", "https://a:1", "--etcd-insecure-anonymous", *TLS], ("https://a:1",)),
+        (["--etcd", "https://a:1", "--etcd-trusted-ca-file", "ca", *TLS], ("https://a:1",)),
     ],
 )
 def test_gateway_urls_can_be_separated_by_commas_repeated_or_without_http(
@@ -58,6 +59,8 @@ def test_a_unix_socket_is_advertised_by_default_only_if_there_is_no_other_url() 
         (["--etcd", "http://127.0.0.1"], "URLs like http://HOST:PORT"),
         (["--etcd", "http://10.0.0.1:1"], "insecure_plaintext = true"),
         (["--etcd", "http://10.0.0.1:1", "--secret-file", "s"], "insecure_plaintext = true"),
+        (["--etcd", "https://0.0.0.0:1", *TLS], "etcd_insecure_anonymous = true"),
+        (["--etcd", f"{LOCAL},HTTPS://[::]:1", *TLS], "etcd_insecure_anonymous = true"),
         (["--etcd", "https://127.0.0.1:1"], "etcd_cert_file and etcd_key_file"),
         (["--metrics", "https://127.0.0.1:1", *TLS], "metrics_cert_file and metrics_key_file"),
         (["--etcd", LOCAL, "--etcd-client-cert-auth"], "false without etcd_trusted_ca_file"),
@@ -89,6 +92,7 @@ def test_the_settings_of_the_gateway_are_passed_as_command_line_options() -> Non
     ("given", "message"),
     [
         ("--listen=http://10.0.0.1:1", "pass --insecure"),
+        ("--listen=https://a:1 --cert-file=c --cert-key-file=k", "or --insecure-anonymous"),
         ("--listen-metrics=https://127.0.0.1:1", "requires --cert-file"),
         ("--client-cert-auth", "requires --trusted-ca-file"),
         ("--bcrypt-cost=99", "--bcrypt-cost: expected"),
@@ -97,7 +101,9 @@ def test_the_settings_of_the_gateway_are_passed_as_command_line_options() -> Non
 def test_a_separate_gateway_refuses_invalid_options(
     given: str, message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(["--node", "a", given], standalone_mode=False) == 2
+    # If the options are accepted, the invalid token type ends the gateway before it waits.
+    arguments = ["--node", "a", "--auth-token", "unknown", *given.split()]
+    assert main(arguments, standalone_mode=False) == 2
     assert message in capsys.readouterr().err
 
 

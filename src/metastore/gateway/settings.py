@@ -22,7 +22,7 @@ from metastore.node.settings.values import (
     parse_path_or_nothing,
     setting,
 )
-from metastore.transport.addresses import TLS_SCHEMES, parse_listen_url, parse_node_address
+from metastore.transport.addresses import TLS_SCHEMES, parse_node_address
 from metastore.transport.errors import BadAddress
 
 # Only a node that starts its gateway sets these.
@@ -55,7 +55,10 @@ class GatewaySettings(EtcdSettings):
         number_from(1, 1 << 31), "Maximum number of concurrent connections.", "", CONNECTIONS_MAX
     )
     insecure: bool = setting(
-        parse_flag, "Allow plain http for clients on other machines.", "", False
+        parse_flag,
+        "Allow other machines to use plain http and, without a secret, to connect anonymously.",
+        "",
+        False,
     )
     log_level: str = setting(
         Choice(*log_lines.LEVELS), "Minimum level of log messages.", "", "info"
@@ -79,28 +82,28 @@ class GatewaySettings(EtcdSettings):
             parse_node_address(self.node)
         except BadAddress as error:
             raise GatewaySettingsInvalid(f"--node: {error}") from None
-        for url in self.etcd:
-            is_plain = url.lower().startswith("http:")
-            if is_plain and not (self.insecure or parse_listen_url(url).address.is_loopback):
-                raise GatewaySettingsInvalid(
-                    f"--listen {url}: other machines can reach this address; use https with "
-                    "certificates, or pass --insecure"
-                )
         has_tls = any(url.lower().startswith(TLS_SCHEMES) for url in self.etcd + self.etcd_metrics)
         if has_tls and not (self.etcd_cert_file and self.etcd_key_file):
             raise GatewaySettingsInvalid("https requires --cert-file and --cert-key-file")
-        is_guarded = self.secret_file or self.etcd_trusted_ca_file
-        for url in () if is_guarded or self.insecure or self.etcd_insecure_anonymous else self.etcd:
-            if url.lower().startswith("https:") and not parse_listen_url(url).address.is_loopback:
-                raise GatewaySettingsInvalid(
-                    f"--listen {url}: anyone who can reach this address is an administrator until "
-                    "auth is enabled; pass --secret-file, --trusted-ca-file or --insecure-anonymous"
-                )
+        if not self.insecure:
+            self._check_public_urls()
         if self.etcd_client_cert_auth and self.etcd_trusted_ca_file is None:
             raise GatewaySettingsInvalid("--client-cert-auth requires --trusted-ca-file")
         if self.etcd_tls_min_version > self.etcd_tls_max_version:
             raise GatewaySettingsInvalid(
                 "--tls-min-version must not be higher than --tls-max-version"
+            )
+
+    def _check_public_urls(self) -> None:
+        if urls := self.public_etcd_urls("http"):
+            raise GatewaySettingsInvalid(
+                f"--listen {urls[0]}: other machines can reach this address; use https with "
+                "certificates, or pass --insecure"
+            )
+        if urls := self.unprotected_https_urls(self.secret_file):
+            raise GatewaySettingsInvalid(
+                f"--listen {urls[0]}: anyone who can reach this address is an administrator until "
+                "auth is enabled; pass --secret-file, --trusted-ca-file or --insecure-anonymous"
             )
 
 
