@@ -33,7 +33,7 @@ class Overview:
     """The latest overview, for one event loop."""
 
     def __init__(self, link: NodeClient, *, is_open: bool = False) -> None:
-        """`is_open` means that this gateway allows anonymous callers despite a secret. A node
+        """`is_open` means that this gateway runs with `etcd_insecure_anonymous`. A node
         reports that only for a gateway that it started itself."""
         self._is_open = is_open
         self._link = link

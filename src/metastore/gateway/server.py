@@ -67,9 +67,9 @@ async def start_gateway(settings: GatewaySettings, stack: AsyncExitStack) -> Seq
     stack.push_async_callback(waiters.drain, GRACE_S)
     table = tuple(map(guard.guarded, methods(_services(link, authenticator, waiters, settings))))
     rules = BrowserRules()
-    is_open = security is not None and not settings.needs_credential
+    is_open = settings.etcd_insecure_anonymous
     if is_open:
-        _log.warning("anonymous callers are allowed, although the cluster has a secret")
+        _log.warning("anonymous callers are allowed while etcd auth is disabled")
     dashboard = DASHBOARD_PATH, PageServer(link, rules, is_open=is_open).serve
     web = WebApp(table, link, metrics, rules=rules, dashboard=dashboard, admit=guard.admit)
     grpc = GrpcServer(

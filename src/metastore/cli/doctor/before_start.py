@@ -131,8 +131,8 @@ def _check_keys(settings: Settings) -> Iterator[Finding]:
         text = "insecure is true, so anyone who can reach this node can read, write and vote"
         yield Finding(NOTE, text, "set secret_file, unless the network is isolated")
     if settings.has_open_gateway:
-        text = "the gateway allows anonymous callers, although the nodes use a secret"
-        advice = "give the clients tokens or certificates, and remove etcd_insecure_anonymous"
+        text = "the gateway serves unauthenticated clients while etcd auth is disabled"
+        advice = "use a secret and tokens, or client certificates; remove etcd_insecure_anonymous"
         yield Finding(WARNING, text, advice)
 
 

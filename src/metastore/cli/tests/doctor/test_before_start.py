@@ -169,6 +169,13 @@ def test_an_advertised_address_of_another_machine_is_a_note(arguments: list[str]
     assert address.text == "this node advertises 192.0.2.1, which is not an address of this machine"
 
 
+def test_an_anonymous_gateway_is_a_warning_even_without_a_secret(arguments: list[str]) -> None:
+    gateway = ["--etcd=127.0.0.1:0", "--etcd-insecure-anonymous"]
+    (finding,) = check_start(parse_flags([*arguments, *gateway]), NOTHING)
+    assert finding.severity == WARNING
+    assert "serves unauthenticated clients" in finding.text
+
+
 # --- the disk
 
 
