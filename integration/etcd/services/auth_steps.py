@@ -77,7 +77,7 @@ def _people() -> Iterator[Step]:
         add("empty"),
         add("none", options=NO_PASSWORD),
         add("none2", "x", options=NO_PASSWORD),
-        add("hash", hashedPassword=HASH_OF_A_CLIENT),
+        add("hash", "h", hashedPassword=HASH_OF_A_CLIENT),
         add("long", "x" * 100),
         add("nul", "a\0b"),
     ):
@@ -147,7 +147,7 @@ def _log_ins() -> Iterator[Step]:
         "empty": ("x", ""),
         "none": ("", "new"),
         "none2": ("x",),
-        "hash": ("a", ""),
+        "hash": ("a", "", "h"),
         "long": ("x" * 71, "x" * 72, "x" * 100, "x" * 72 + "y"),
         "nul": ("a", "a\0c", "a\0b"),
         "nobody": ("", "x"),

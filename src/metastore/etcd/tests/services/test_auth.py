@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from metastore.etcd.access.authenticator import INVALID_TOKEN, Authenticator
+from metastore.etcd.access.authenticator import AUTH_FAILED, INVALID_TOKEN, Authenticator
 from metastore.etcd.access.passwords import Passwords
 from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import auth as authpb
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.services.auth import AuthService
+from metastore.etcd.services.auth import PASSWORD_EMPTY, AuthService
 from metastore.etcd.tests.services.engine_link import EngineLink
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.tokens import Token, format_url
@@ -114,6 +114,22 @@ async def test_a_caller_without_permission_causes_no_password_hash(
         assert await outcome(service.user_add(add, caller)) == answer
         change = rpc.AuthUserChangePasswordRequest(name="ann", password="p")
         assert await outcome(service.user_change_password(change, caller)) == answer
+
+
+@pytest.mark.parametrize("hashed", ["", "a hash"])
+async def test_a_change_to_the_empty_password_is_refused(gateway: Gateway, hashed: str) -> None:
+    root = await gateway.with_root()
+    change = rpc.AuthUserChangePasswordRequest(name="ann", hashedPassword=hashed)
+    assert await outcome(gateway.service.user_change_password(change, root)) == (3, PASSWORD_EMPTY)
+    assert await outcome(gateway.log_in("ann", "")) == (3, AUTH_FAILED)
+    assert (await gateway.log_in("ann", "a")).token
+
+
+async def test_a_new_user_with_only_a_hash_is_refused(gateway: Gateway) -> None:
+    root = await gateway.with_root()
+    add = rpc.AuthUserAddRequest(name="ben", hashedPassword="a hash")
+    assert await outcome(gateway.service.user_add(add, root)) == (3, PASSWORD_EMPTY)
+    assert await outcome(gateway.log_in("ben", "")) == (3, AUTH_FAILED)
 
 
 async def test_a_user_deleted_through_one_gateway_is_refused_by_another(gateway: Gateway) -> None:
