@@ -61,6 +61,29 @@ async def test_a_candidate_whose_lease_ends_is_not_elected(
     assert caught.value.code is Status.UNKNOWN
 
 
+async def test_a_proclamation_never_changes_the_lease_of_the_leader(
+    link: EngineLink, service: ElectionService
+) -> None:
+    link.lease(7), link.lease(8)
+    leader = (await standing(service, 7)).leader
+    link.apply(schema.put(b"e/8", b"the next candidate", lease=8))
+
+    async def proclaim(lease: int, value: bytes) -> None:
+        leader.lease = lease
+        await service.proclaim(election.ProclaimRequest(leader=leader, value=value), CALLER)
+
+    await proclaim(0, b"no lease")
+    assert await leading(service) == b"no lease"
+    with pytest.raises(ApiError, match="election: not leader"):
+        await proclaim(8, b"another lease")
+    assert await leading(service) == b"no lease"
+    link.apply(schema.put(leader.key, b"detached from its lease"))
+    for lease in (0, 7):
+        with pytest.raises(ApiError, match="election: not leader"):
+            await proclaim(lease, b"too late")
+    assert await leading(service) == b"the next candidate"
+
+
 class Spectator:
     def __init__(self, service: ElectionService) -> None:
         self.seen: list[tuple[bytes, int]] = []

@@ -28,7 +28,7 @@ def asking(service: LockService, lease: int) -> "asyncio.Future[Any]":
 async def test_the_oldest_key_has_the_lock_and_the_others_follow_in_order(
     link: EngineLink, service: LockService
 ) -> None:
-    holders = [link.lease(lease) for lease in (7, 5, 6)]
+    holders = [link.lease(lease) for lease in (7, -31, 5, 6)]  # a client may choose any ID
     calls = []
     for number, lease in enumerate(holders):
         calls.append(asking(service, lease))
