@@ -97,8 +97,8 @@ def environment_of(settings: Settings, private_id: bytes = b"") -> Mapping[str, 
 
 
 class GatewayProcess:
-    """A context manager that keeps the command running. One thread waits for the process and starts
-    it again."""
+    """A context manager that keeps the command running. Only its thread starts, kills and waits
+    for the process."""
 
     def __init__(
         self,
@@ -121,8 +121,6 @@ class GatewayProcess:
         self._logger = logger
         self._clock = clock
         self._stopping = threading.Event()
-        # Protects `_process`, and ensures that no gateway process starts after `_stopping` is set.
-        self._lock = threading.Lock()
         self._process: subprocess.Popen[bytes] | None = None
         self._thread = threading.Thread(target=self._run, name="etcd gateway", daemon=True)
 
@@ -139,19 +137,15 @@ class GatewayProcess:
     def request_stop(self) -> None:
         """Asks the gateway to exit. It needs the node until then, to withdraw its lock waiters.
 
-        Signal handlers may call this method, so it does not take the lock. A gateway that starts at
-        this moment is stopped by the thread."""
+        Signal handlers may call this method. The thread notices the request within SILENT_STEP_S,
+        and ends a gateway that hangs or was just starting."""
         self._stopping.set()
         process = self._process
         if process is not None and process.stdin is not None:
             process.stdin.close()  # this makes the gateway exit
 
     def __exit__(self, *_: object) -> None:
-        with self._lock:
-            self._stopping.set()
-            process = self._process
-        if process is not None:
-            self._end(process)
+        self.request_stop()
         self._thread.join()
 
     def _run(self) -> None:
@@ -186,13 +180,11 @@ class GatewayProcess:
                     os.close(writer)
             except OSError as error:  # for example, no descriptors are free
                 return f"it could not be started: {error}"
-            if process is None:
-                return ""
             if self._is_silent(ready):
                 self._logger.error("the etcd gateway is unresponsive and will be killed")
                 process.kill()
             self._end(process)
-        code = process.wait()
+        code = process.returncode
         return f"signal {-code}" if code < 0 else f"exit code {code}"
 
     def _is_silent(self, pipe: BinaryIO) -> bool:
@@ -217,20 +209,15 @@ class GatewayProcess:
                     self._on_ready()
         return True
 
-    def _start(self, writer: int) -> "subprocess.Popen[bytes] | None":
-        """Starts the process. Returns None if the node is stopping. The gateway writes READY to
-        `writer` when it serves."""
-        with self._lock:
-            if self._stopping.is_set():
-                return None
-            command = [*self._command, "--ready-fd", str(writer)]
-            self._process = subprocess.Popen(
-                command,
-                stdin=subprocess.PIPE,
-                env=self._environment,
-                pass_fds=(writer,),
-            )
-            return self._process
+    def _start(self, writer: int) -> "subprocess.Popen[bytes]":
+        """Starts the process. The gateway writes READY to `writer` when it serves."""
+        self._process = subprocess.Popen(
+            [*self._command, "--ready-fd", str(writer)],
+            stdin=subprocess.PIPE,
+            env=self._environment,
+            pass_fds=(writer,),
+        )
+        return self._process
 
     def _end(self, process: "subprocess.Popen[bytes]") -> None:
         if process.stdin is not None:

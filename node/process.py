@@ -174,8 +174,9 @@ def run_node(
                     _serve_metrics(stack, loop, is_folder=local is not None)
                 if settings.etcd and not loop.node.is_enrolling:
                     gateway = opening.make_gateway(own_settings, loop, logger, service.on_gateway)
+                    # The gateway needs the node while it stops, and then stops the loop.
                     signals.forward_to(stack.enter_context(gateway).request_stop)
-                else:  # a gateway stops first, and then stops the loop
+                else:
                     signals.forward_to(loop.request_stop)
                 # Wake up often enough to notify the service manager's watchdog.
                 loop.sleep_s_max = min(loop.sleep_s_max, service.pause_s)

@@ -104,12 +104,16 @@ def test_a_gateway_that_has_run_for_long_is_restarted_after_the_shortest_pause(
 
 def test_a_gateway_that_does_not_stop_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(supervised, "STOP_S", 0.05)
-    logger = Lines()
-    with GatewayProcess([sys.executable, "-c", "import time; time.sleep(600)"], logger) as gateway:
+    logger, stopped = Lines(), threading.Event()
+    command = [sys.executable, "-c", "import time; time.sleep(600)"]
+    with GatewayProcess(command, logger, on_stopped=stopped.set) as gateway:
         pid = eventually("the gateway runs", lambda: gateway.pid)
-    assert "was killed" in logger.lines[0][0]
-    with pytest.raises(ProcessLookupError):
-        os.kill(pid, 0)
+        gateway.request_stop()
+        assert stopped.wait(20)
+        with pytest.raises(ProcessLookupError):
+            os.kill(pid, 0)
+    ((event, _),) = logger.lines
+    assert "was killed" in event
 
 
 def test_a_gateway_that_hangs_is_reported_and_then_restarted(

@@ -64,6 +64,7 @@ async def start_gateway(settings: GatewaySettings, stack: AsyncExitStack) -> Seq
     metrics = Metrics(settings.etcd_version)
     guard = Guard(authenticator)
     waiters = Waiters(link)
+    # This runs after the servers have cancelled their calls, and before the link is closed.
     stack.push_async_callback(waiters.drain, GRACE_S)
     table = tuple(map(guard.guarded, methods(_services(link, authenticator, waiters, settings))))
     rules = BrowserRules()
@@ -91,11 +92,17 @@ async def start_gateway(settings: GatewaySettings, stack: AsyncExitStack) -> Seq
     if settings.etcd_metrics:  # this listener serves only metrics and health checks
         no_calls = GrpcServer((), metrics=metrics)
         await WebApp((), link, metrics).listen(stack, settings.etcd_metrics, no_calls, **options)
-    stack.push_async_callback(grpc.stop, GRACE_S)
+    stack.push_async_callback(_stop_servers, grpc, web)
     stack.callback(listener.stop_listening)
     stack.callback(asyncio.ensure_future(_report_leader(link, grpc, web, rules)).cancel)
     stack.callback(asyncio.ensure_future(guard.follow_streams()).cancel)
     return listener.urls
+
+
+async def _stop_servers(grpc: GrpcServer, web: WebApp) -> None:
+    """Stops both servers at once. Otherwise, a stalled gRPC client could keep the lock waiters of
+    the web server in their queues until the node kills the gateway."""
+    await asyncio.gather(grpc.stop(GRACE_S), web.stop())
 
 
 def _services(

@@ -9,14 +9,14 @@ from metastore.client.tests.aio_running import eventually
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import WatchCompacted
 from metastore.etcd.protocol.messages import election
-from metastore.etcd.services.concurrency import ElectionService
+from metastore.etcd.services.concurrency import ElectionService, Waiters
 from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, cancelled
 from metastore.transport.protocol import schema
 
 
 @pytest.fixture
 def service(link: EngineLink) -> ElectionService:
-    return ElectionService(link)
+    return ElectionService(link, Waiters(link))
 
 
 def standing(service: ElectionService, lease: int, value: bytes = b"v") -> "asyncio.Future[Any]":

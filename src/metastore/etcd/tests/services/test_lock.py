@@ -9,7 +9,7 @@ from metastore.client.tests.aio_running import eventually
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import WatchCompacted
 from metastore.etcd.protocol.messages import lock
-from metastore.etcd.services.concurrency import LockService
+from metastore.etcd.services.concurrency import LockService, Waiters
 from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, cancelled
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import Txn
@@ -17,7 +17,7 @@ from metastore.transport.protocol.operations import Txn
 
 @pytest.fixture
 def service(link: EngineLink) -> LockService:
-    return LockService(link)
+    return LockService(link, Waiters(link))
 
 
 def asking(service: LockService, lease: int) -> "asyncio.Future[Any]":
@@ -243,7 +243,7 @@ async def test_a_request_given_up_at_one_gateway_leaves_the_entry_to_another_gat
 ) -> None:
     """Otherwise the entry of a holder is deleted, and the next client gets the lock as well."""
     link.lease(7), link.lease(8)
-    other = LockService(link)  # a gateway has its own service, but all use the same store
+    other = LockService(link, Waiters(link))  # another gateway of the same store
     await asking(service, 8)
     first = asking(service, 7)
     await eventually(lambda: len(link.watches) == 2)
@@ -260,7 +260,7 @@ async def test_a_late_request_leaves_the_entry_to_a_later_one_at_another_gateway
     link: EngineLink, service: LockService
 ) -> None:
     link.lease(7), link.lease(8)
-    other = LockService(link)
+    other = LockService(link, Waiters(link))
     await asking(other, 8)
     again = asking(other, 7)
     await eventually(lambda: len(link.watches) == 2)
