@@ -42,9 +42,10 @@ class Authority:
     def issue(
         self, folder: Path, name: str, password: bytes = b"", end: datetime.datetime = _TO
     ) -> tuple[Path, Path]:
-        """Returns (certificate, key) for `name` and the loopback addresses, valid until `end`."""
+        """Returns (certificate, key) for `name` and the loopback addresses, valid until `end`.
+        Commas in `name` separate several common names."""
         key = ec.generate_private_key(ec.SECP256R1())
-        subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+        subject = x509.Name(x509.NameAttribute(NameOID.COMMON_NAME, one) for one in name.split(","))
         places = [x509.DNSName("localhost"), x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]
         builder = self._builder(subject, key.public_key(), end).add_extension(
             x509.SubjectAlternativeName(places), critical=False

@@ -7,6 +7,7 @@ from metastore.transport.addresses import (
     HttpUrl,
     NodeAddress,
     address_for_client,
+    bind_address_of,
     parse_bind_address,
     parse_connect_address,
     parse_listen_address,
@@ -218,3 +219,19 @@ def test_a_list_of_urls_is_split_at_commas_without_duplicates() -> None:
 
 def test_a_peer_address_is_shown_as_a_url() -> None:
     assert peer_url("tcp://[::1]:7001") == "http://[::1]:7001"
+
+
+@pytest.mark.parametrize(
+    ("urls", "host"),
+    [
+        (["http://[::]:1"], "*"),
+        (["http://[::]:1", "http://0.0.0.0:2", "unix:///run/e.sock"], "*"),
+        (["http://[::]:1", "http://0.0.0.0:1"], "::"),
+        (["http://[::]:0"], "::"),
+        (["http://[::1]:1"], "::1"),
+    ],
+)
+def test_the_ipv6_wildcard_includes_ipv4_if_it_has_a_fixed_port_to_itself(
+    urls: list[str], host: str
+) -> None:
+    assert bind_address_of(urls[0], urls).host == host

@@ -2,6 +2,7 @@
 
 import os
 from concurrent.futures import ThreadPoolExecutor
+from socket import create_connection
 from typing import Any
 
 import pytest
@@ -9,6 +10,7 @@ import zmq
 
 from metastore.testing.waiting import eventually
 from metastore.transport import limits
+from metastore.transport.addresses import parse_connect_address
 from metastore.transport.errors import BadAddress, ListenFailed
 from metastore.transport.sockets import (
     close_monitor,
@@ -16,7 +18,7 @@ from metastore.transport.sockets import (
     open_monitor,
     open_router,
 )
-from metastore.transport.tests.helpers import ANY_PORT
+from metastore.transport.tests.helpers import ANY_PORT, DEADLINE_S
 
 SIZES: dict[str, Any] = {"frame_bytes_max": 4096, "send_max": 5, "receive_max": 6}
 FENCE = 100  # messages of another connection; an earlier message must have arrived before them
@@ -54,6 +56,20 @@ def test_a_connecting_socket_has_the_expected_option(
 def test_a_listening_socket_has_the_expected_option(option: str, context: zmq.Context[Any]) -> None:
     socket, _ = open_router(context, ANY_PORT, **SIZES)
     assert socket.getsockopt(getattr(zmq, option)) == ROUTER[option]
+
+
+def test_an_http_request_is_not_taken_for_messages(context: zmq.Context[Any]) -> None:
+    router, text = open_router(context, ANY_PORT, **SIZES)
+    address = parse_connect_address(text)
+    with (
+        router.get_monitor_socket(zmq.EVENT_DISCONNECTED) as disconnected,
+        create_connection((address.host, address.port)) as browser,
+    ):
+        # In ZMTP 1.0, "P" is the length of the first frame, and the body contains more frames.
+        browser.sendall(b"POST / HTTP/1.1\r\n\r\n" + b"\x02" * 300)
+        readable, _, _ = zmq.select([router, disconnected], [], [], DEADLINE_S)
+        router.disable_monitor()
+        assert readable == [disconnected]
 
 
 def test_a_connection_whose_id_is_used_twice_is_closed_when_its_client_disconnects(

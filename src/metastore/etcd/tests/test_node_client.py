@@ -17,6 +17,7 @@ from metastore.etcd.tests.scripted_link import CALLER, PLAY_S, PUT, READ, linked
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.failures import Reason
+from metastore.transport.protocol.operations import Hash, Operation
 from metastore.transport.protocol.results import PutOk, StoreOk
 
 
@@ -168,17 +169,20 @@ async def test_an_unanswered_request_raises_the_timeout_error_of_etcd(
         )
 
 
-async def test_a_delete_of_a_range_has_no_short_time_limit_while_there_is_a_leader() -> None:
+@pytest.mark.parametrize("operation", [schema.delete_range(b"a", b"z"), Hash(0)])
+async def test_work_on_many_keys_has_no_short_time_limit_while_there_is_a_leader(
+    operation: Operation,
+) -> None:
     async with linked(1, timeout_s=0.05) as (cluster, link):
         cluster[1].default_act = "ignore"
-        deleting = asyncio.ensure_future(link.ask(CALLER, schema.delete_range(b"a", b"z")))
+        working = asyncio.ensure_future(link.ask(CALLER, operation))
         for _ in range(2):
             with pytest.raises(ApiError):
                 await link.ask(CALLER, PUT)
-        assert not deleting.done()
+        assert not working.done()
         cluster.leader_id = 0
         with pytest.raises(ApiError, match=failures.TIMED_OUT):
-            await deleting
+            await working
 
 
 async def test_a_local_read_is_sent_to_another_node_if_the_own_replica_is_quarantined() -> None:

@@ -24,6 +24,7 @@ from metastore.etcd.tests.listener.fronting import (
     fronted,
     secure_channel,
 )
+from metastore.testing.waiting import eventually
 
 
 @pytest.fixture
@@ -92,10 +93,11 @@ async def test_old_versions_of_tls_are_refused(authority: Authority, files: TlsF
             await asyncio.open_connection("127.0.0.1", fronted_.port, ssl=context)
 
 
+@pytest.mark.parametrize("common_names", ["alice", "root,alice"])  # the last one counts
 def test_a_client_certificate_identifies_the_caller_only_with_client_cert_auth(
-    authority: Authority, files: TlsFiles, tmp_path: Path
+    authority: Authority, files: TlsFiles, tmp_path: Path, common_names: str
 ) -> None:
-    alice = authority.issue(tmp_path, "alice")
+    alice = authority.issue(tmp_path, common_names)
 
     async def ask(tls: TlsFiles) -> str:
         async with fronted(tls) as fronted_:
@@ -194,6 +196,19 @@ def test_the_old_certificate_stays_in_use_if_the_new_files_are_invalid(
     assert len(lines) == 2
     assert str(files.key_file) in lines[0]
     assert f"{files.cert_file}: No such file or directory" in lines[1]
+
+
+def test_a_change_of_permissions_reloads_the_certificate(files: TlsFiles) -> None:
+    """A renewal can copy the new key first, and only then make it readable."""
+    tls = Tls(files)
+    old = tls.context()
+    assert tls.context() is old
+
+    def is_reloaded_after_chmod() -> bool:
+        files.key_file.chmod(0o400)  # repeated, because file timestamps are coarse
+        return tls.context() is not old
+
+    eventually("the files are reloaded", is_reloaded_after_chmod)
 
 
 def replace(new: tuple[Path, Path], files: TlsFiles) -> None:
