@@ -28,7 +28,7 @@ def asking(service: LockService, lease: int) -> "asyncio.Future[Any]":
 async def test_the_oldest_key_has_the_lock_and_the_others_follow_in_order(
     link: EngineLink, service: LockService
 ) -> None:
-    holders = [link.lease(lease) for lease in (7, -31, 5, 6)]  # a client may choose any ID
+    holders = [link.lease(lease) for lease in (7, 5, 6)]
     calls = []
     for number, lease in enumerate(holders):
         calls.append(asking(service, lease))
@@ -39,6 +39,17 @@ async def test_the_oldest_key_has_the_lock_and_the_others_follow_in_order(
         assert answer.header.revision > 1
         assert [call.done() for call in calls[number + 1 :]].count(True) == 0
         await service.unlock(lock.UnlockRequest(key=answer.key), CALLER)
+
+
+async def test_a_lease_with_a_negative_id_can_hold_a_lock(
+    link: EngineLink, service: LockService
+) -> None:
+    link.lease(-31), link.lease(7)
+    assert (await asking(service, -31)).key == b"n/-1f"
+    second = asking(service, 7)
+    await eventually(lambda: len(link.watches) == 2)
+    await service.unlock(lock.UnlockRequest(key=b"n/-1f"), CALLER)
+    assert (await second).key == b"n/7"
 
 
 async def test_a_lock_ignores_keys_under_its_name_that_are_not_queue_entries(
