@@ -1,7 +1,7 @@
 """Reads a stored value as text or as JSON, for keys and messages alike."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import is_dataclass
 from types import UnionType
 from typing import Any, TypeVar, Union, get_args, get_origin, overload
@@ -89,7 +89,8 @@ def _to_model(kind: Any, plain: object) -> object:
     if any(hasattr(cls, "__pydantic_validator__") for cls in _classes_in(kind)):
         from pydantic import TypeAdapter  # msgspec would skip the checks of pydantic's dataclasses
 
-        return TypeAdapter(kind).validate_json(json.dumps(plain))
+        adapter = TypeAdapter(kind)
+        return _in_either_mode(adapter.validate_python, adapter.validate_json, plain)
     return msgspec.convert(plain, kind, str_keys=True, dec_hook=_validate)
 
 
@@ -99,5 +100,20 @@ def _validate(kind: Any, plain: object) -> object:
         return plain
     if not kind.model_validate.__module__.startswith("pydantic."):
         return kind.model_validate(plain)  # the JSON mode would bypass this override
-    # A strict model accepts a string for a datetime only in JSON mode.
-    return kind.model_validate_json(json.dumps(plain))
+    return _in_either_mode(kind.model_validate, kind.model_validate_json, plain)
+
+
+def _in_either_mode(
+    validate_python: Callable[[object], object],
+    validate_json: Callable[[str], object],
+    plain: object,
+) -> object:
+    """Validates in pydantic's Python mode, and in its JSON mode if that fails.
+
+    A strict model accepts a string for a datetime only in JSON mode. That mode must not come first,
+    because it would turn the string "2024" of a `datetime | str` field into a datetime.
+    """
+    try:
+        return validate_python(plain)
+    except ValueError:
+        return validate_json(json.dumps(plain))
