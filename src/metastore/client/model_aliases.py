@@ -1,4 +1,4 @@
-"""Stores each field of a pydantic model under a name that the model reads.
+"""Stores a field of a pydantic model under its serialization alias only if the model reads it.
 
 Pydantic writes a field under its serialization alias, but reads it under its validation alias. If
 the two differ, a stored field would silently be read back as its default.
@@ -11,7 +11,7 @@ from typing import Any
 
 def with_readable_names(value: Any, dumped: object) -> object:
     """Returns `dumped`, the result of dumping `value` by alias, with the fields of all models
-    renamed where necessary. Raises TypeError if a model reads a field under no name."""
+    renamed where necessary."""
     if not isinstance(dumped, dict | list):
         return dumped
     if getattr(value, "__pydantic_root_model__", False):
@@ -37,15 +37,19 @@ def _rename_fields(model: Any, dumped: dict[str, object]) -> dict[str, object]:
         if (name := names.get(key)) is None:  # an extra field
             renamed[key] = item
             continue
-        readable = _readable_names(type(model), name)
-        stored_key = key if key in readable else readable[0]
+        stored_key = key
+        if key != name:
+            readable = _readable_names(type(model), name)
+            if key not in readable:
+                unused = (one for one in readable if one not in dumped and one not in renamed)
+                stored_key = next(unused, key)
         # Unlike getattr(), vars() does not warn about a deprecated field.
         renamed[stored_key] = with_readable_names(vars(model).get(name), item)
     return renamed
 
 
 def _readable_names(model_class: Any, name: str) -> list[str]:
-    """Returns the keys under which a model reads this field. Raises TypeError if there are none."""
+    """Returns the keys under which a model reads this field."""
     config = model_class.model_config
     alias = model_class.model_fields[name].validation_alias
     if alias is None or config.get("validate_by_alias") is False:
@@ -55,9 +59,4 @@ def _readable_names(model_class: Any, name: str) -> list[str]:
     names = [path[0] for path in paths if len(path) == 1]
     if config.get("populate_by_name") or config.get("validate_by_name"):
         names.append(name)
-    if not names:
-        raise TypeError(
-            f"{model_class.__name__}.{name} has only an AliasPath, so it could not be read back; "
-            "set populate_by_name=True in the model's config"
-        )
     return names
