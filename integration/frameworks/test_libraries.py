@@ -317,13 +317,19 @@ def test_the_keys_of_live_settings_override_the_sources_that_a_class_chooses(
 
     from metastore.integrations.pydantic_settings import LiveSettings
 
+    class UnhashableSource:
+        __hash__ = None  # as in a dataclass
+
+        def __call__(self) -> dict[str, object]:
+            return {}
+
     class Settings(BaseSettings, frozen=True):
         host: str
         port: int
 
         @classmethod
         def settings_customise_sources(cls, _: object, **sources: object) -> tuple[object, ...]:
-            return tuple(sources[name] for name in order)
+            return (*(sources[name] for name in order), UnhashableSource())
 
     monkeypatch.setenv("HOST", "mail")
     monkeypatch.setenv("PORT", "25")

@@ -156,7 +156,8 @@ def _with_arguments_first(settings_cls: type[Settings]) -> type[Settings]:
 
     def sources(_: object, **usual: Any) -> tuple[object, ...]:
         chosen = settings_cls.settings_customise_sources(settings_cls, **usual)
-        return tuple(dict.fromkeys([usual["init_settings"], *chosen]))
+        arguments = usual["init_settings"]
+        return (arguments, *(source for source in chosen if source is not arguments))
 
     body = {"__module__": settings_cls.__module__, hook: staticmethod(sources)}
     return type(settings_cls.__name__, (settings_cls,), body)
