@@ -16,7 +16,15 @@ from typing import Any
 import pytest
 
 from integration.jobs.job_runs import WAIT_S, job_of
-from metastore import Client, ClientClosed, InvalidRequest, Leadership, LeaseLost, aio
+from metastore import (
+    Client,
+    ClientClosed,
+    ClientMisused,
+    InvalidRequest,
+    Leadership,
+    LeaseLost,
+    aio,
+)
 from metastore.client.recipes import leader
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
@@ -231,6 +239,17 @@ def test_a_lambda_can_pass_on_the_stop_event(
         "thread": lambda argument: asyncio.to_thread(work.regular, argument),
     }
     check_success(application, call, functions[receiver], work)
+
+
+def test_a_wait_for_the_stop_can_be_a_task_but_not_a_condition(application: Application) -> None:
+    work = Work()
+
+    async def handle(stop: Any) -> None:
+        with pytest.raises(ClientMisused, match="await"):
+            bool(stop.wait(0))
+        work.waits.append(await asyncio.create_task(stop.wait(0)))
+
+    check_success(application, "consume", lambda message: handle(message.stop), work)
 
 
 def generator(_: object) -> Any:
