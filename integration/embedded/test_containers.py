@@ -41,6 +41,7 @@ def test_a_paused_container_keeps_its_lock_while_the_node_moves(volume: Volume) 
     paused.pause()
     eventually("the lease is overdue", lambda: has_silent_holder(volume), 60)
     host.kill()
+    assert other.run("store.get('key', timeout_s=60)") is None  # waits for the new node
     assert other.run("bool(store.lock('job').acquire(timeout_s=3))") is False
     eventually("the new node has found the lease overdue", lambda: has_silent_holder(volume), 60)
     paused.resume()
