@@ -89,8 +89,9 @@ def _decode_field(fields: dict[str, Any], name: str) -> bytes:
 
 
 def _decode_lease(fields: dict[str, Any]) -> int:
+    lease = fields.get("lease") or 0
     try:
-        return int(fields.get("lease") or "0", 16)
+        return lease if isinstance(lease, int) else int(lease, 16)
     except (TypeError, ValueError):
         raise BadLine('lease is not a hexadecimal string, such as "5f3a"') from None
 

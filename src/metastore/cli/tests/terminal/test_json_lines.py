@@ -37,7 +37,7 @@ def test_text_stays_readable_and_other_bytes_become_base64() -> None:
         ('{"key": "a", "value": 1}', "value is not a string"),
         ('{"key": "", "value": "1"}', "the key is empty"),
         ('{"key": "a", "value": "1", "ttl": 3}', "unknown field 'ttl'"),
-        ('{"key": "a", "value": "1", "lease": 3}', "lease is not a hexadecimal string"),
+        ('{"key": "a", "value": "1", "lease": "x"}', "lease is not a hexadecimal string"),
         ('{"key": "a", "key": "b", "value": "1"}', "duplicate"),
         ('{"key_base64": "Y", "value": "1"}', "not valid base64"),
         ('{"key_base64": "Y Q==", "value": "1"}', "not valid base64"),
@@ -63,3 +63,8 @@ def test_the_range_of_a_prefix_holds_exactly_the_keys_that_start_with_it(
     is_within = start <= key and (end == b"\0" or key < end)
     # An empty key is not valid, so the range of all keys begins at the smallest key of one byte.
     assert is_within == (key.startswith(prefix) and key >= start)
+
+
+def test_a_lease_can_also_be_a_number() -> None:
+    line = b'{"key": "a", "value": "1", "lease": %s}'
+    assert decode_line(line % b"255") == decode_line(line % b'"ff"') != decode_line(line % b"0")
