@@ -60,8 +60,11 @@ def test_a_dead_process_loses_the_locks_of_all_its_leases(programs: Programs) ->
     assert store.lock("other").acquire(timeout_s=30)
 
 
-def test_the_last_process_loses_its_lock_if_it_dies_just_after_a_chmod(programs: Programs) -> None:
-    holder = start_holder(programs)
+@pytest.mark.parametrize("inside", ["pass", "store.close()"], ids=["attached", "disconnected"])
+def test_the_last_process_loses_its_lock_if_it_dies_just_after_a_chmod(
+    programs: Programs, inside: str
+) -> None:
+    holder = start_holder(programs, inside=inside)
     (programs.folder / files.DATA / "identity").chmod(0o600)
     os.kill(holder, signal.SIGKILL)
     log = programs.folder / files.LOG  # a client would be another user, and keep the node running

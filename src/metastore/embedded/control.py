@@ -73,8 +73,7 @@ class FolderUser:
 
 
 class WatchedFile:
-    """Detects that a file was overwritten, even with the same content and modification time. That
-    looks the same as a `chmod` or `chown`, so these count as changes, too."""
+    """Compares a file with its state at the time when this object was created."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -82,13 +81,12 @@ class WatchedFile:
         self._content = self._content_or_none()
 
     def has_changed(self) -> bool:
+        """Returns whether the file was overwritten, even with the same content and modification
+        time. That looks the same as a `chmod` or `chown`, so these count as changes, too."""
         return self._version_or_none() != self._version
 
-    def forget_metadata_changes(self) -> None:
-        """Forgets the changes so far, unless the content has changed."""
-        version = self._version_or_none()
-        if version != self._version and self._content_or_none() == self._content:
-            self._version = version
+    def has_same_content(self) -> bool:
+        return self._content_or_none() == self._content
 
     def _version_or_none(self) -> tuple[int, ...] | None:
         with suppress(OSError):
@@ -134,6 +132,7 @@ class Control:
         self._users: set[FolderUser] = set()
         # Disconnected processes that are still alive and have leases, oldest first.
         self._closed: dict[FolderUser, None] = {}
+        self._dead: set[FolderUser] = set()  # processes whose leases are being revoked
         self._status: StatusServer | None = None
 
     def serve(self, started: files.LastStart, missing_host: str, board: StatusBoard) -> None:
@@ -165,10 +164,15 @@ class Control:
         """Ends an unused node whose identity file has changed. Any thread may call this method.
 
         Whoever has stopped the application expects no node, and may copy a backup over the folder.
-        A false alarm, as after `chown`, only ends a node that was about to stop."""
+        A false alarm, as after `chown`, only ends a node that has nothing left to do: while it may
+        have to revoke a lease, only a change of the content counts."""
         if self._is_needed() or self._machine.state is not State.SERVING:
             return
         if self._identity_file.has_changed():
+            # A user is added to the next of `_users`, `_closed` and `_dead` before it is removed
+            # from the previous one, so that the node's loop needs no lock to read them in order.
+            if (self._closed or self._dead) and self._identity_file.has_same_content():
+                return
             LOG.info("the unused node is exiting, because its files were changed")
             time.sleep(EXIT_DELAY_S)  # the node's loop and the control thread both wait here
             for name in (files.SOCKET, files.STATUS):
@@ -317,16 +321,14 @@ class Control:
             links.send(user.link, messages.Failed(str(error)))
         except (OSError, ValueError):
             pass
-        # A `chmod` of the folder in use must not end the node before it revokes this user's leases.
-        self._identity_file.forget_metadata_changes()
-        self._users.remove(user)
-        self._selector.unregister(user.link)
-        if self._machine.on_disconnect(user.link, time.monotonic()):
-            user.link.close()
         if user.leases and user.end is not None:
             self._closed[user] = None
         else:
             self._stop_watching(user)
+        self._users.remove(user)
+        self._selector.unregister(user.link)
+        if self._machine.on_disconnect(user.link, time.monotonic()):
+            user.link.close()
         if len(self._closed) > CLOSED_USERS_MAX:
             self._stop_watching(next(iter(self._closed)))
         return False
@@ -342,10 +344,17 @@ class Control:
         # A lease can be named just before the end. A child can keep the link open.
         while user in self._users and self._receive(user):
             pass
-        self._stop_watching(user)
         if user.leases:
+            self._dead.add(user)
             # In a thread, because there may be no quorum.
-            threading.Thread(target=_revoke, args=(self._client, user), daemon=True).start()
+            threading.Thread(target=self._revoke_and_forget, args=(user,), daemon=True).start()
+        self._stop_watching(user)
+
+    def _revoke_and_forget(self, user: FolderUser) -> None:
+        try:
+            _revoke(self._client, user)
+        finally:
+            self._dead.remove(user)
 
     # Messages
 
