@@ -81,8 +81,7 @@ class HostMachine:
     def reply_or_none(
         self, request: Attach | Replace, ready: Ready, *, differs: bool
     ) -> Ready | Outdated | Handover | None:
-        """`ready` describes the node, and `differs` says whether the request changes its settings.
-        Raises ValueError for a malformed version."""
+        """`ready` describes the node. `differs` says whether the request changes its settings."""
         if self.state is not State.SERVING:
             return None
         wanted, own = version_key(request.start.version), version_key(self.start.version)
