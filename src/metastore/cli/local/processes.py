@@ -19,7 +19,7 @@ from metastore.base.private_files import opener
 from metastore.cli.local.layout import ClusterLayout, NodeLayout
 from metastore.node.command_line import MODULE, node_command
 
-STOP_SECONDS = 5.0  # delay between SIGTERM and SIGKILL; a node should exit within 2 s
+STOP_SECONDS = 10.0  # delay between SIGTERM and SIGKILL; a gateway and its node can take 4 s each
 _POLL_SECONDS = 0.05
 _LOG_LINES_SHOWN = 15
 _LOG_TAIL_BYTES = 64 * 1024
