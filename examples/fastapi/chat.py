@@ -16,7 +16,7 @@ async def forward(watch, websocket):
 
 @app.websocket("/chat")
 async def chat(websocket: WebSocket):
-    async with store.watch("channels/chat", filters="delete") as watch:  # subscribe
+    async with store.watch("channels/chat", exclude="delete") as watch:  # subscribe
         await websocket.accept()
         async with asyncio.TaskGroup() as tasks:
             forwarding = tasks.create_task(forward(watch, websocket))

@@ -223,8 +223,8 @@ async def member_change(store: Any, call: Row) -> None:
     assert after.priority == before.priority + 1
 
 
-async def watch_filters(store: Any, call: Row) -> None:
-    async with entered(await call(lambda kinds: store.watch("a", filters=kinds), ["put"])) as watch:
+async def watch_exclude(store: Any, call: Row) -> None:
+    async with entered(await call(lambda kinds: store.watch("a", exclude=kinds), ["put"])) as watch:
         await result(store.batch([*PUTS, ops.delete("a")]))
         assert (await result(watch.get(WAIT_S))).kind == "delete"
 
@@ -275,7 +275,7 @@ TAKE_LISTS = by_name(
     member_change,
 )
 TAKE_ITERABLES = by_name(
-    watch_filters, token_read, token_write, token_fingerprints, client_endpoints
+    watch_exclude, token_read, token_write, token_fingerprints, client_endpoints
 )
 
 
@@ -361,7 +361,7 @@ WRITES: dict[str, Row] = {
 
 @table(WRITES)
 def test_a_string_enum_is_stored_as_its_value(run: Row, row: Row, observer: Client) -> None:
-    with observer.watch("", prefix=True, filters="delete") as watch:
+    with observer.watch("", prefix=True, exclude="delete") as watch:
 
         async def write(store: Any) -> Any:
             _held = await result(row(store, Name.MAIL))

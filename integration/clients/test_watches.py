@@ -178,8 +178,8 @@ def test_a_watch_can_start_at_any_uncompacted_revision_on_every_node(
 def check_history(cluster: NodeProcesses, node_id: int, written: Written, oldest: int) -> None:
     with at_node(cluster, node_id) as client:
         for start in range(oldest, written.revision + 1, 7):
-            for filters in ((), ("put",), ("delete",)):
-                reader = Reader.open(client, start_revision=start, filters=filters)
+            for exclude in ((), ("put",), ("delete",)):
+                reader = Reader.open(client, start_revision=start, exclude=exclude)
                 reader.read(written)
                 reader.check(written)
                 reader.watch.close()

@@ -43,7 +43,7 @@ def keys(client: Client) -> None:
     shop.put("a", jsno=1)  # wrong
     shop.get("a", level="lokal")  # wrong
     shop.range("a", sort_target="modified")  # wrong
-    shop.watch("a", filters=["puts"])  # wrong
+    shop.watch("a", exclude=["puts"])  # wrong
     shop.pipeline().get("a", level="lokal")  # wrong
     shop.txn([], ops.put("a", "1"))  # wrong
     metastore.Cleint()  # wrong

@@ -94,7 +94,7 @@ class Reader:
     range_end: bytes
     start_revision: int
     with_previous: bool
-    filters: tuple[str, ...]
+    exclude: tuple[str, ...]
     is_slow: bool = False
     seen: Seen = field(default_factory=list)
     compacted: int = 0  # the compacted revision, if the watch came too late
@@ -111,7 +111,7 @@ class Reader:
         *,
         start_revision: int = 2,
         with_previous: bool = False,
-        filters: tuple[str, ...] = (),
+        exclude: tuple[str, ...] = (),
         is_slow: bool = False,
     ) -> "Reader":
         watch = client.watch(
@@ -119,10 +119,10 @@ class Reader:
             range_end,
             start_revision=start_revision,
             prev_kv=with_previous,
-            filters=filters,
+            exclude=exclude,
         )
         end = range_end.encode() or key.encode() + b"\0"
-        return cls(watch, key.encode(), end, start_revision, with_previous, filters, is_slow)
+        return cls(watch, key.encode(), end, start_revision, with_previous, exclude, is_slow)
 
     @classmethod
     def drawn(cls, client: Client, rng: random.Random, *, is_slow: bool) -> "Reader":
@@ -134,7 +134,7 @@ class Reader:
             range_end,
             start_revision=rng.choice([0, 1, 2]),
             with_previous=rng.random() < 0.5,
-            filters=rng.choice([(), (), ("put",), ("delete",)]),
+            exclude=rng.choice([(), (), ("put",), ("delete",)]),
             is_slow=is_slow,
         )
 
@@ -144,7 +144,7 @@ class Reader:
             changes = [
                 change if self.with_previous else change._replace(previous=None)
                 for change in written.changes[revision]
-                if self.key <= change.key < self.range_end and change.kind not in self.filters
+                if self.key <= change.key < self.range_end and change.kind not in self.exclude
             ]
             if changes and revision >= self.start_revision:
                 wanted.append((revision, changes))
@@ -174,7 +174,7 @@ class Reader:
             assert len(self.seen) < len(expected), f"seed {written.seed}"
             expected = expected[: len(self.seen)]
             assert not expected or expected[-1][0] < self.compacted
-        assert self.seen == expected, f"seed {written.seed}: {self.key!r} {self.filters}"
+        assert self.seen == expected, f"seed {written.seed}: {self.key!r} {self.exclude}"
         if not self.compacted:
             assert self.watch.get(0) is None, f"seed {written.seed}: an event was repeated"
 

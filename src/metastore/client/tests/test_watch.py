@@ -49,8 +49,8 @@ def test_puts_and_deletions_are_delivered_as_events_with_the_previous_value(clus
 
 def test_the_options_of_a_watch_are_sent_to_the_node(cluster: Any) -> None:
     with client_of(cluster.leader) as client:
-        client.watch("a/", prefix=True, start_revision=7, filters="put", prev_kv=True).close()
-        client.watch("a", "b", filters=["delete"], progress=True).close()
+        client.watch("a/", prefix=True, start_revision=7, exclude="put", prev_kv=True).close()
+        client.watch("a", "b", exclude=["delete"], progress=True).close()
     first, second = watches(cluster.leader)
     always = WatchFlag.CURRENT
     assert (first.key, first.range_end, first.start_revision) == (b"a/", b"a0", 7)
@@ -267,7 +267,7 @@ def test_a_waiting_reader_gets_unavailable_once_when_the_client_is_closed(cluste
         (("b", "a"), {}, "empty"),
         (("",), {}, "key must not be empty"),
         (("a",), {"start_revision": -1}, "at least 0, not -1"),
-        (("a",), {"filters": ["lease"]}, "put, delete, not 'lease'"),
+        (("a",), {"exclude": ["lease"]}, "put, delete, not 'lease'"),
         (("a", "b"), {"prefix": True}, "mutually exclusive"),
     ],
 )

@@ -200,7 +200,7 @@ class Listener:
         # The store's revision is lower only if it has returned with an earlier state.
         self._revision = min(self._revision, store.range(prefix).revision)
         first = self._revision + 1
-        with store.watch(prefix, prefix=True, start_revision=first, filters="delete") as watch:
+        with store.watch(prefix, prefix=True, start_revision=first, exclude="delete") as watch:
             Feed(watch).end_on_reconnect()
             with self._lock:
                 if self._thread is None:
