@@ -59,7 +59,7 @@ def test_a_returning_peer_receives_no_messages_of_earlier_terms(
             "each heartbeat is counted with its reason",
             lambda: dropped(cluster, old, away, "not connected") >= PEER_SEND_QUEUE_MAX,
         )
-        assert progress(cluster, old, away) == "StateProbe"  # no message counted as delivered
+        assert progress(cluster, old, away) == "probe"  # no message counted as delivered
         new = next(node_id for node_id in rest if node_id != old)
         cluster.move_leader(client, new)
         assert cluster.leader(rest) == new

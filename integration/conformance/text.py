@@ -153,7 +153,8 @@ def _hex(ids: Iterable[int]) -> str:
 
 
 def describe_progress(progress: Progress) -> str:
-    parts = [f"{progress.state.value} match={progress.match_index} next={progress.next_index}"]
+    state = f"State{progress.state.value.capitalize()}"  # as etcd prints it
+    parts = [f"{state} match={progress.match_index} next={progress.next_index}"]
     if progress.is_learner:
         parts.append("learner")
     if progress.is_paused:

@@ -17,9 +17,9 @@ class ProgressState(Enum):
     and REPLICATE sends messages in a pipeline. SNAPSHOT sends no entries until the peer has
     received a snapshot. The values are public, because the leader's status contains them."""
 
-    PROBE = "StateProbe"
-    REPLICATE = "StateReplicate"
-    SNAPSHOT = "StateSnapshot"
+    PROBE = "probe"
+    REPLICATE = "replicate"
+    SNAPSHOT = "snapshot"
 
 
 class Inflights:
