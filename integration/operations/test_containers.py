@@ -388,7 +388,7 @@ def test_a_cluster_in_kubernetes_is_restored_from_the_backup_of_its_cron_job(
     (backup,) = cluster.claims["metastore-backups"].iterdir()
     viewer = cluster.new_pod("backups", manifests("manual/backups-pod.yaml")["Pod"]["spec"])
     (verify,) = re.findall("metastore-backups -- (metastore .*)", PAGE.read_text("utf-8"))
-    assert viewer.run(verify.replace("$DAY", backup.name).split()).stdout.startswith("sound")
+    assert viewer.run(verify.replace("$DAY", backup.name).split()).stdout.startswith("ok")
     for name in cluster.pods:
         cluster.lose(name)
     restore = (KUBERNETES / "manual/restore.yaml").read_text().replace("/DAY", f"/{backup.name}")

@@ -142,4 +142,4 @@ def findings(path: Path, **wanted: int) -> list[CheckedPart]:
 
 def damages(path: Path) -> list[tuple[str, str]]:
     found = findings(path)
-    return [(f.part, f.sentence) for f in found if f.verdict is Integrity.DAMAGED]
+    return [(f.part, f.message) for f in found if f.verdict is Integrity.DAMAGED]

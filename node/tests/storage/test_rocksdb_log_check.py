@@ -99,9 +99,9 @@ def test_an_initial_member_with_an_empty_log_is_refused(
     for _ in range(2):  # a refusal writes nothing that a second start would take for a log
         with pytest.raises(StorageDamaged, match="its votes"):
             start(settings, path, engine)
-    ((part, sentence),) = damages(path)
-    assert part == "together"
-    assert "its votes" in sentence
+    ((part, message),) = damages(path)
+    assert part == "consistency"
+    assert "its votes" in message
 
 
 @engines
@@ -118,7 +118,7 @@ def test_a_joining_node_can_start_with_an_empty_log(
     directory.close()
     with pytest.raises(Started):
         start(settings, path, engine)
-    assert {finding.verdict for finding in findings(path)} == {Integrity.SOUND}
+    assert {finding.verdict for finding in findings(path)} == {Integrity.OK}
 
 
 def test_a_node_with_snapshots_but_without_its_database_is_refused(
@@ -128,9 +128,9 @@ def test_a_node_with_snapshots_but_without_its_database_is_refused(
     shutil.rmtree(path / "rocksdb" / "database")
     with pytest.raises(DataDirectoryWiped, match="has lost its log"):
         start(settings, path, "rocksdb")
-    ((part, sentence),) = damages(path)
+    ((part, message),) = damages(path)
     assert part == "identity"
-    assert "is missing or empty" in sentence
+    assert "is missing or empty" in message
 
 
 @pytest.mark.parametrize("names_families", [False, True])

@@ -48,9 +48,9 @@ from metastore.offline.restore import check_backup, check_header
 class Integrity(Enum):
     """The result of a check, from best to worst."""
 
-    SOUND = "sound"
+    OK = "ok"
     WARNING = "warning"  # the node can start, but the operator should investigate
-    UNREAD = "unread"  # the part could not be read, so its state is unknown
+    UNREADABLE = "unreadable"  # the part could not be read, so its state is unknown
     NEWER = "newer"  # a later release wrote the part, and only such a release can verify it
     DAMAGED = "damaged"
 
@@ -58,7 +58,7 @@ class Integrity(Enum):
 class CheckedPart(NamedTuple):
     verdict: Integrity
     part: str  # "identity", "log", ...
-    sentence: str  # describes the result, with the location of a problem if it is known
+    message: str  # describes the result, with the location of a problem if it is known
 
 
 def verify_directory(
@@ -83,7 +83,7 @@ def verify_directory(
             return
         yield from _check_identity(identity, cluster_id, node_id)
         if not identity.has_log and not log_of(path, identity).exists():
-            yield CheckedPart(Integrity.SOUND, "log", "nothing has been written yet")
+            yield CheckedPart(Integrity.OK, "log", "nothing has been written yet")
             return
         try:
             with open_contents(path, identity.engine, progress) as contents:
@@ -112,7 +112,7 @@ def verify_file(path: Path, progress: Progress) -> Iterator[CheckedPart]:
         yield _failure("snapshot", error)
         return
     yield CheckedPart(
-        Integrity.SOUND,
+        Integrity.OK,
         "snapshot",
         f"{path.name}: {origin}index {header.meta.index}, term {header.meta.term}, "
         f"revision {header.revision}, compacted {header.compacted_revision}",
@@ -131,7 +131,7 @@ def _check_identity(
                 Integrity.DAMAGED, "identity", f"belongs to {name} {value}, not {expected}"
             )
     yield CheckedPart(
-        Integrity.SOUND,
+        Integrity.OK,
         "identity",
         f"node {identity.node_id} of cluster {identity.cluster_id}, engine {identity.engine}, "
         f"incarnation {identity.incarnation}",
@@ -156,16 +156,16 @@ def _check_contents(
     state = None
     try:
         state = contents.stored()
-        yield CheckedPart(Integrity.SOUND, "state", check_state(state, progress))
+        yield CheckedPart(Integrity.OK, "state", check_state(state, progress))
     except BAD as error:
         yield _failure("state", error)
     if log is not None and state is not None:
-        yield from _check_together(log, state, saved, identity)
+        yield from _check_consistency(log, state, saved, identity)
 
 
 def _check_log(log: RecoveredLog) -> Iterator[CheckedPart]:
     for warning in log.warnings:
-        # _check_together reports a wrong commit index in more detail.
+        # _check_consistency reports a wrong commit index in more detail.
         if not warning.startswith("commit index"):
             yield CheckedPart(
                 Integrity.WARNING,
@@ -181,7 +181,7 @@ def _check_log(log: RecoveredLog) -> Iterator[CheckedPart]:
         f" ({log.entries[0].index} to {log.entries[-1].index})" if log.entries else ""
     )
     yield CheckedPart(
-        Integrity.SOUND,
+        Integrity.OK,
         "log",
         f"{entries} after snapshot {log.snapshot.index}; term {term}, voted for {voted_for}, "
         f"committed {commit}",
@@ -194,11 +194,11 @@ def _check_snapshot(snapshot: KeptSnapshot) -> tuple[CheckedPart, SnapshotMeta]:
         membership_of(header.meta, snapshot.path)
     except BAD as error:
         return _failure("snapshot", error), SnapshotMeta()
-    sentence = f"{snapshot.path.name}: index {header.meta.index}, revision {header.revision}"
-    return CheckedPart(Integrity.SOUND, "snapshot", sentence), header.meta
+    message = f"{snapshot.path.name}: index {header.meta.index}, revision {header.revision}"
+    return CheckedPart(Integrity.OK, "snapshot", message), header.meta
 
 
-def _check_together(
+def _check_consistency(
     log: RecoveredLog, state: StoredState, saved: SnapshotMeta, identity: Identity
 ) -> Iterator[CheckedPart]:
     """Checks log and state together, with the same code as the start of a node."""
@@ -206,7 +206,7 @@ def _check_together(
     # The log of an initial member is never empty after its first start. A joining node gets its log
     # from the leader.
     if is_empty and (identity.joined or not identity.has_log):
-        yield CheckedPart(Integrity.SOUND, "together", "nothing has been written yet")
+        yield CheckedPart(Integrity.OK, "consistency", "nothing has been written yet")
         return
     initial_members: tuple[MemberRecord, ...] | None = None if identity.joined else ()
     store = _StoreStandIn(state.applied, saved if saved.index else None)
@@ -218,36 +218,36 @@ def _check_together(
             has_log=identity.has_log,
         )
     except StorageDamaged as error:
-        yield _failure("together", error)
+        yield _failure("consistency", error)
         return
     committed, last_index = result.durable_commit_index, result.mirror.last_index()
     if committed > last_index:
-        sentence = f"entries {last_index + 1} to {committed} were committed and are missing"
-        yield CheckedPart(Integrity.DAMAGED, "log", sentence)
+        message = f"entries {last_index + 1} to {committed} were committed and are missing"
+        yield CheckedPart(Integrity.DAMAGED, "log", message)
     yield from _check_members(result.membership, identity.node_id)
-    sentence = f"log and state are consistent: state at {result.last_applied}, log to {last_index}"
-    yield CheckedPart(Integrity.SOUND, "together", sentence)
+    message = f"log and state are consistent: state at {result.last_applied}, log to {last_index}"
+    yield CheckedPart(Integrity.OK, "consistency", message)
 
 
 def _check_members(membership: Membership, node_id: int) -> Iterator[CheckedPart]:
     if node_id in membership.removed:
-        sentence = f"node {node_id} was removed from the cluster"
-        yield CheckedPart(Integrity.WARNING, "members", sentence)
+        message = f"node {node_id} was removed from the cluster"
+        yield CheckedPart(Integrity.WARNING, "members", message)
     elif node_id not in membership.active_ids:
-        sentence = f"node {node_id} is not a member of the configuration in its log"
-        yield CheckedPart(Integrity.WARNING, "members", sentence)
+        message = f"node {node_id} is not a member of the configuration in its log"
+        yield CheckedPart(Integrity.WARNING, "members", message)
     members = (
         f"{member.node_id} ({member.role}, {membership.state_of(member)})"
         for member in membership.members
     )
-    sentence = f"as of index {membership.index}: {', '.join(members) or 'none known'}"
-    yield CheckedPart(Integrity.SOUND, "members", sentence)
+    message = f"as of index {membership.index}: {', '.join(members) or 'none known'}"
+    yield CheckedPart(Integrity.OK, "members", message)
 
 
 def _failure(part: str, error: BaseException) -> CheckedPart:
     if isinstance(error, FromLaterRelease):
         return CheckedPart(Integrity.NEWER, part, str(error))
-    verdict = Integrity.DAMAGED if is_damage(error) else Integrity.UNREAD
+    verdict = Integrity.DAMAGED if is_damage(error) else Integrity.UNREADABLE
     return CheckedPart(verdict, part, text_of(error))
 
 
@@ -291,7 +291,7 @@ _PROGRESS_KEYS = 1000  # number of keys between two progress reports
 
 
 def check_state(stored: StoredState, progress: Progress) -> str:
-    """Returns a sentence that describes the state. The sentence contains a hash, which is equal on
+    """Returns a message that describes the state. The message contains a hash, which is equal on
     all nodes with the same state. Raises StorageDamaged with the key and the revision if the state
     is not consistent."""
     state = stored.state

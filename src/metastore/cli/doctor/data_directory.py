@@ -18,7 +18,7 @@ from metastore.offline.verify import Integrity, verify_directory, verify_file
 
 _ADVICE = {
     Integrity.WARNING: "no action is needed: the node repairs this when it starts",
-    Integrity.UNREAD: (
+    Integrity.UNREADABLE: (
         "check the permissions and the disk, then run `metastore inspect --verify {path}`"
     ),
     Integrity.NEWER: "install the release that last ran in {path}",
@@ -44,11 +44,11 @@ def check_directory(path: Path, settings: Settings | None = None) -> Iterator[Fi
     if settings is not None:
         yield from _check_owner(path, settings)
     try:
-        for verdict, part, sentence in verify_directory(path, _no_progress, is_quick=True):
-            if verdict is not Integrity.SOUND:
+        for verdict, part, message in verify_directory(path, _no_progress, is_quick=True):
+            if verdict is not Integrity.OK:
                 advice = _ADVICE[verdict].format(path=path) if is_used(path) else _NO_NODE
                 severity = NOTE if verdict is Integrity.WARNING else ERROR
-                yield Finding(severity, f"{part} in {path}: {sentence}", advice)
+                yield Finding(severity, f"{part} in {path}: {message}", advice)
     except DataDirectoryLocked:
         advice = "check the running node with `metastore doctor`, without arguments"
         yield Finding(NOTE, f"a node is running in {path}, so its files were not checked", advice)
@@ -109,14 +109,14 @@ def check_backups(folder: Path, age_s_max: float) -> Iterator[Finding]:
         advice = "run `metastore backup FILE`, and check the job that creates the backups"
         yield Finding(WARNING, text, advice)
     try:
-        ((verdict, _, sentence),) = verify_file(path, _no_progress)
+        ((verdict, _, message),) = verify_file(path, _no_progress)
     except NOT_READ as error:
-        verdict, sentence = Integrity.UNREAD, text_of(error)
+        verdict, message = Integrity.UNREADABLE, text_of(error)
     if verdict is Integrity.DAMAGED:
         advice = "run `metastore backup FILE`, and check the disk and whatever copies the backups"
-        yield Finding(WARNING, f"the newest backup, {path}, is damaged: {sentence}", advice)
-    elif verdict is not Integrity.SOUND:
-        text = f"the newest backup, {path}, could not be verified: {sentence}"
+        yield Finding(WARNING, f"the newest backup, {path}, is damaged: {message}", advice)
+    elif verdict is not Integrity.OK:
+        text = f"the newest backup, {path}, could not be verified: {message}"
         yield Finding(WARNING, text, f"fix the cause, and run `metastore inspect {path}`")
 
 

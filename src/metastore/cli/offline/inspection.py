@@ -24,7 +24,7 @@ from metastore.offline.verify import Integrity, verify_directory, verify_file
 
 
 @click.command(
-    epilog="Exit codes: 0 shown or sound (possibly with warnings); 1 damaged; 3 a file could not "
+    epilog="Exit codes: 0 shown or ok (possibly with warnings); 1 damaged; 3 a file could not "
     "be read, there was no space for temporary files, a node is using the directory, its engine "
     "is not installed, or a later release wrote the data."
 )
@@ -115,19 +115,19 @@ def _value(value: Any) -> str:
 
 def _verify(path: Path, cluster_id: str | None, node_id: int | None, output: str) -> None:
     expected_id = None if cluster_id is None else parse_cluster_id(cluster_id)
-    found = {Integrity.SOUND}
+    found = {Integrity.OK}
     try:
         with progress_bar() as show:
             if path.is_dir():
                 findings = verify_directory(path, show, cluster_id=expected_id, node_id=node_id)
             else:
                 findings = verify_file(path, show)
-            for verdict, part, sentence in findings:
+            for verdict, part, message in findings:
                 found.add(verdict)
                 if output == TABLE:
-                    click.echo(f"{verdict.value:8} {part}: {sentence}")
+                    click.echo(f"{verdict.value:10} {part}: {message}")
                 else:
-                    fields = {"verdict": verdict.value, "part": part, "sentence": sentence}
+                    fields = {"verdict": verdict.value, "part": part, "message": message}
                     write_item(fields, output)
     except BrokenPipeError:
         raise
@@ -137,5 +137,5 @@ def _verify(path: Path, cluster_id: str | None, node_id: int | None, output: str
         fail(f"{path} is damaged")
     if Integrity.NEWER in found:
         fail(f"{path} is not verified: it needs a later release", ExitCode.UNAVAILABLE)
-    if Integrity.UNREAD in found:
+    if Integrity.UNREADABLE in found:
         fail(f"{path} is not verified: parts of it could not be read", ExitCode.UNAVAILABLE)

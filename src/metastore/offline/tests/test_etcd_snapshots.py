@@ -205,8 +205,8 @@ def test_restored_keys_keep_their_revisions_versions_history_and_leases(
         assert changes[3:6] == [(b"t", 5, 1), (b"s", 5, 1), (b"b", 6, 0)]
         ((_, _, left_s, granted_s, keys),) = ask(store, LeaseTimeToLive(LEASE, True))
         assert (left_s, granted_s, keys) == (100, 100, (b"b",))
-    sound = {finding.verdict for finding in verify_directory(tmp_path / "new", quiet)}
-    assert sound == {Integrity.SOUND}
+    verdicts = {finding.verdict for finding in verify_directory(tmp_path / "new", quiet)}
+    assert verdicts == {Integrity.OK}
     assert not list((tmp_path / "new").glob("*.state"))
 
 
@@ -267,7 +267,7 @@ def test_a_key_whose_lease_is_missing_is_restored_without_a_lease(tmp_path: Path
         ((_, _, items, _, _),) = ask(store, schema.range_(b"b"))
         assert items == ((b"b", b"2", 7, 7, 1, 0),)
     assert {finding.verdict for finding in verify_directory(tmp_path / "new", quiet)} == {
-        Integrity.SOUND
+        Integrity.OK
     }
 
 
@@ -398,5 +398,5 @@ def test_only_files_with_a_bbolt_header_are_recognized_as_etcd_snapshots(tmp_pat
     snapshot.write_bytes(bytes(4096) + snapshot.read_bytes()[4096:])  # one meta page is enough
     assert is_etcd_snapshot(snapshot)
     (finding,) = verify_file(etcd.write(tmp_path / "other", KEYS), quiet)
-    assert finding.verdict is Integrity.SOUND
-    assert "revision 7" in finding.sentence
+    assert finding.verdict is Integrity.OK
+    assert "revision 7" in finding.message

@@ -61,7 +61,7 @@ def restore_into(path: Path, backup: Path, engine: str = "memory") -> None:
 
 
 def verdicts(path: Path) -> set[Integrity]:
-    return {finding.verdict for finding in findings(path)} - {Integrity.SOUND}
+    return {finding.verdict for finding in findings(path)} - {Integrity.OK}
 
 
 # Backups
@@ -101,7 +101,7 @@ LATER_BACKUPS: dict[str, Callable[[Blocks], None]] = {
 
 
 @pytest.mark.parametrize("change", [*LATER_BACKUPS, "format"])
-def test_a_later_backup_is_neither_sound_nor_damaged(tmp_path: Path, change: str) -> None:
+def test_a_later_backup_is_neither_ok_nor_damaged(tmp_path: Path, change: str) -> None:
     backup = make_backup(tmp_path / "backup", tmp_path / "data")
     if change == "format":
         backup.write_bytes(backup.read_bytes()[:8] + b"\x63\0 another layout")
@@ -123,10 +123,10 @@ def places(content: list[Any]) -> Iterator[tuple[list[Any], int]]:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("engine", ["memory", pytest.param("rocksdb", marks=pytest.mark.long)])
-def test_a_backup_is_sound_only_if_it_can_be_restored(tmp_path: Path, engine: str) -> None:
+def test_a_backup_is_ok_only_if_it_can_be_restored(tmp_path: Path, engine: str) -> None:
     """Changes each value of a backup in turn, and keeps the checksums correct."""
     original = make_backup(tmp_path / "original", tmp_path / "data", engine)
-    backup, choose, sound = tmp_path / "backup", random.Random(1).choice, 0
+    backup, choose, intact = tmp_path / "backup", random.Random(1).choice, 0
     for number, _ in enumerate(places([content for _, content in blocks_of(original)])):
         blocks = blocks_of(original)
         parent, position = list(places([content for _, content in blocks]))[number]
@@ -138,10 +138,10 @@ def test_a_backup_is_sound_only_if_it_can_be_restored(tmp_path: Path, engine: st
         for parent[position] in candidates:
             write_blocks(backup, blocks)
             (found,) = verify_file(backup, quiet)
-            if found.verdict is Integrity.SOUND:
-                sound += 1
-                restore_into(tmp_path / str(sound), backup, engine)
-    assert sound
+            if found.verdict is Integrity.OK:
+                intact += 1
+                restore_into(tmp_path / str(intact), backup, engine)
+    assert intact
 
 
 # Data directories

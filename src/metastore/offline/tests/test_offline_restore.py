@@ -182,8 +182,8 @@ def test_every_member_gets_the_same_state_whatever_its_engine(backup: Path, tmp_
             path = tmp_path / f"{engine}-{node_id}"
             make(backup, path, engine, node_id)
             found = list(verify_directory(path, quiet, cluster_id=NEW_CLUSTER, node_id=node_id))
-            assert {finding.verdict for finding in found} == {Integrity.SOUND}
-            message.append([finding.sentence for finding in found if finding.part == "state"])
+            assert {finding.verdict for finding in found} == {Integrity.OK}
+            message.append([finding.message for finding in found if finding.part == "state"])
     assert len(message) == 6
     assert all(one == message[0] for one in message)
 

@@ -49,15 +49,15 @@ def segment_of(path: Path) -> Path:
 
 @engines
 @pytest.mark.parametrize("snapshot_after", [0, 4])
-def test_verify_reports_an_intact_directory_as_sound_and_changes_no_file(
+def test_verify_reports_an_intact_directory_as_ok_and_changes_no_file(
     tmp_path: Path, engine: str, snapshot_after: int
 ) -> None:
     path = make_directory(tmp_path / "data", engine, snapshot_after=snapshot_after)
     before = fingerprint(path)
     found = findings(path)
-    assert {finding.verdict for finding in found} == {Integrity.SOUND}
+    assert {finding.verdict for finding in found} == {Integrity.OK}
     parts = {finding.part for finding in found}
-    assert parts == {"identity", "log", "state", "members", "together"} | (
+    assert parts == {"identity", "log", "state", "members", "consistency"} | (
         {"snapshot"} if snapshot_after else set()
     )
     assert fingerprint(path) == before
@@ -69,12 +69,12 @@ def test_verify_reports_the_revision_and_the_number_of_keys_of_the_stored_state(
 ) -> None:
     path = make_directory(tmp_path / "data", engine, snapshot_after=len(entries()))
     (state,) = [finding for finding in findings(path) if finding.part == "state"]
-    assert f"as of index {LAST_INDEX}: revision {REVISION}, compacted 0, 5 keys" in state.sentence
-    assert "1 leases, 1 sessions" in state.sentence
+    assert f"as of index {LAST_INDEX}: revision {REVISION}, compacted 0, 5 keys" in state.message
+    assert "1 leases, 1 sessions" in state.message
 
 
 @engines
-def test_a_directory_without_any_written_data_is_sound(tmp_path: Path, engine: str) -> None:
+def test_a_directory_without_any_written_data_is_ok(tmp_path: Path, engine: str) -> None:
     if engine == "rocksdb":
         pytest.importorskip("rocksdict")
     directory = open_data_directory(tmp_path / "data", CLUSTER_ID, NODE_ID, engine)
@@ -82,15 +82,15 @@ def test_a_directory_without_any_written_data_is_sound(tmp_path: Path, engine: s
         pass
     directory.close()
     found = findings(tmp_path / "data")
-    assert {finding.verdict for finding in found} == {Integrity.SOUND}
-    assert found[-1].sentence == "nothing has been written yet"
+    assert {finding.verdict for finding in found} == {Integrity.OK}
+    assert found[-1].message == "nothing has been written yet"
 
 
 @engines
-def test_a_directory_with_only_an_identity_file_is_sound(tmp_path: Path, engine: str) -> None:
+def test_a_directory_with_only_an_identity_file_is_ok(tmp_path: Path, engine: str) -> None:
     """The process was killed during the first start of the node."""
     open_data_directory(tmp_path / "data", CLUSTER_ID, NODE_ID, engine).close()
-    assert {finding.verdict for finding in findings(tmp_path / "data")} == {Integrity.SOUND}
+    assert {finding.verdict for finding in findings(tmp_path / "data")} == {Integrity.OK}
 
 
 # --- directories and files that cannot be verified
@@ -150,10 +150,10 @@ def test_a_file_that_cannot_be_read_is_not_reported_as_damaged(tmp_path: Path, e
     file = segment_of(path) if engine == "memory" else next(path.rglob("MANIFEST-*"))
     make_unreadable(file)
     found = findings(path)
-    unread = [finding for finding in found if finding.verdict is Integrity.UNREAD]
-    assert [finding.part for finding in unread] == ["log" if engine == "memory" else "database"]
-    assert "Input/output error" in unread[0].sentence
-    assert str(file) in unread[0].sentence
+    unreadable = [finding for finding in found if finding.verdict is Integrity.UNREADABLE]
+    assert [finding.part for finding in unreadable] == ["log" if engine == "memory" else "database"]
+    assert "Input/output error" in unreadable[0].message
+    assert str(file) in unreadable[0].message
     assert not [finding for finding in found if finding.verdict is Integrity.DAMAGED]
 
 
@@ -166,9 +166,9 @@ def test_a_state_that_is_too_large_for_the_memory_is_not_reported_as_damaged(
         raise MemoryError
 
     monkeypatch.setattr("metastore.engines.memory.store.MemoryRecords", run_out_of_memory)
-    found = [f for f in findings(path) if f.verdict is not Integrity.SOUND]
-    assert [(f.verdict, f.part) for f in found] == [(Integrity.UNREAD, "state")]
-    assert "MemoryError" in found[0].sentence
+    found = [f for f in findings(path) if f.verdict is not Integrity.OK]
+    assert [(f.verdict, f.part) for f in found] == [(Integrity.UNREADABLE, "state")]
+    assert "MemoryError" in found[0].message
 
 
 # --- identity
@@ -179,16 +179,16 @@ def test_a_directory_with_an_unexpected_cluster_or_node_id_is_reported(
     tmp_path: Path, engine: str
 ) -> None:
     path = make_directory(tmp_path / "data", engine)
-    assert not [f for f in findings(path, cluster_id=5, node_id=1) if f.verdict.value != "sound"]
+    assert not [f for f in findings(path, cluster_id=5, node_id=1) if f.verdict.value != "ok"]
     ours = {"cluster_id": CLUSTER_ID, "node_id": NODE_ID}
     for wanted in ({"cluster_id": 6}, {"node_id": 2}):
         ((name, value),) = wanted.items()
-        bad = [f.sentence for f in findings(path, **wanted) if f.verdict is Integrity.DAMAGED]
+        bad = [f.message for f in findings(path, **wanted) if f.verdict is Integrity.DAMAGED]
         assert bad == [f"belongs to {name} {ours[name]}, not {value}"]
 
 
 @pytest.mark.parametrize(
-    ("text", "message"),
+    ("text", "expected"),
     [
         ("{}", "is not an identity file"),
         (None, "has no file 'identity'"),
@@ -196,7 +196,7 @@ def test_a_directory_with_an_unexpected_cluster_or_node_id_is_reported(
         ("sqlite", "unknown engine 'sqlite'"),
     ],
 )
-def test_a_wrong_identity_file_is_found(tmp_path: Path, text: str | None, message: str) -> None:
+def test_a_wrong_identity_file_is_found(tmp_path: Path, text: str | None, expected: str) -> None:
     path = make_directory(tmp_path / "data", "memory")
     identity = path / "identity"
     if text is None:
@@ -205,9 +205,9 @@ def test_a_wrong_identity_file_is_found(tmp_path: Path, text: str | None, messag
         identity.write_text(text)
     else:
         identity.write_text(identity.read_text().replace('"memory"', f'"{text}"'))
-    ((part, sentence),) = damages(path)
+    ((part, message),) = damages(path)
     assert part == "identity"
-    assert message in sentence
+    assert expected in message
 
 
 def test_a_missing_log_is_reported(tmp_path: Path) -> None:
@@ -215,16 +215,16 @@ def test_a_missing_log_is_reported(tmp_path: Path) -> None:
     segment_of(path).unlink()
     assert "first segment 1 is missing" in str(damages(path))
     (path / "wal" / "first-segment").unlink()
-    ((part, sentence),) = damages(path)
+    ((part, message),) = damages(path)
     assert part == "identity"
-    assert "is missing or empty" in sentence
+    assert "is missing or empty" in message
 
 
 def test_a_node_that_is_no_member_is_a_warning(tmp_path: Path) -> None:
     path = make_directory(tmp_path / "data", "memory")
     identity = path / "identity"
     identity.write_text(identity.read_text().replace('"node_id": 1', '"node_id": 9'))
-    warnings = [f.sentence for f in findings(path) if f.verdict is Integrity.WARNING]
+    warnings = [f.message for f in findings(path) if f.verdict is Integrity.WARNING]
     assert warnings == ["node 9 is not a member of the configuration in its log"]
 
 
@@ -236,10 +236,10 @@ def test_a_flipped_byte_in_the_middle_of_the_log_is_found_with_its_place(tmp_pat
     segment = segment_of(path)
     damage(segment, 400)
     before = fingerprint(path)
-    ((part, sentence),) = damages(path)
+    ((part, message),) = damages(path)
     assert part == "log"
-    assert sentence.startswith(f"{segment}: byte ")
-    assert "damaged record after entry" in sentence
+    assert message.startswith(f"{segment}: byte ")
+    assert "damaged record after entry" in message
     assert fingerprint(path) == before
 
 
@@ -253,7 +253,7 @@ def test_an_incomplete_record_at_the_end_of_the_log_causes_a_warning_and_is_kept
         file.write(b"\xa9MSL torn")
     before = fingerprint(path)
     found = findings(path)
-    warnings = [f.sentence for f in found if f.verdict is Integrity.WARNING]
+    warnings = [f.message for f in found if f.verdict is Integrity.WARNING]
     assert warnings == [
         f"the next start will truncate a torn record of 9 bytes at {segment}: byte {whole}"
     ]
@@ -281,9 +281,9 @@ def test_missing_committed_entries_at_the_end_of_the_log_are_reported(tmp_path: 
     log.close()
     segment = segment_of(path)
     os.truncate(segment, segment.stat().st_size - 5)
-    ((part, sentence),) = damages(path)
+    ((part, message),) = damages(path)
     assert part == "log"
-    assert f"entries {lost} to {lost} were committed and are missing" in sentence
+    assert f"entries {lost} to {lost} were committed and are missing" in message
 
 
 @pytest.mark.parametrize("place", [3, 60, -3])
@@ -293,7 +293,7 @@ def test_a_flipped_byte_in_a_snapshot_is_found_with_its_place(tmp_path: Path, pl
     damage(snapshot, place)
     found = damages(path)
     assert {part for part, _ in found} == {"snapshot", "state"}
-    assert all(sentence.startswith(f"{snapshot}: before byte ") for _, sentence in found)
+    assert all(message.startswith(f"{snapshot}: before byte ") for _, message in found)
 
 
 def test_a_snapshot_file_with_a_wrong_name_is_reported(tmp_path: Path) -> None:
@@ -301,7 +301,7 @@ def test_a_snapshot_file_with_a_wrong_name_is_reported(tmp_path: Path) -> None:
     (snapshot,) = (path / "snapshots").iterdir()
     snapshot.rename(snapshot.with_name(f"snapshot-{9:016x}-{2:016x}.state"))
     assert ("snapshot", "is misnamed; it contains snapshot 5 of term 2") in [
-        (part, sentence.partition(": ")[2]) for part, sentence in damages(path)
+        (part, message.partition(": ")[2]) for part, message in damages(path)
     ]
 
 
@@ -314,9 +314,9 @@ def test_a_missing_snapshot_is_reported_if_the_log_begins_after_it(tmp_path: Pat
     assert not damages(path)
     for snapshot in (path / "snapshots").iterdir():
         snapshot.unlink()
-    ((part, sentence),) = damages(path)
-    assert part == "together"
-    assert "the log starts after index 5" in sentence
+    ((part, message),) = damages(path)
+    assert part == "consistency"
+    assert "the log starts after index 5" in message
 
 
 # --- a backup alone
@@ -324,10 +324,10 @@ def test_a_missing_snapshot_is_reported_if_the_log_begins_after_it(tmp_path: Pat
 
 def test_a_backup_is_verified_as_a_file(tmp_path: Path) -> None:
     backup = make_backup(tmp_path / "backup", tmp_path / "data")
-    (sound,) = verify_file(backup, quiet)
-    assert sound.verdict is Integrity.SOUND
-    assert f"revision {REVISION}" in sound.sentence
+    (intact,) = verify_file(backup, quiet)
+    assert intact.verdict is Integrity.OK
+    assert f"revision {REVISION}" in intact.message
     damage(backup, backup.stat().st_size // 2)
     (bad,) = verify_file(backup, quiet)
     assert bad.verdict is Integrity.DAMAGED
-    assert bad.sentence.startswith(f"{backup}: before byte ")
+    assert bad.message.startswith(f"{backup}: before byte ")

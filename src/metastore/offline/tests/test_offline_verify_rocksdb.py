@@ -60,7 +60,7 @@ def test_a_damaged_file_of_rocksdb_is_found_by_its_name(tmp_path: Path) -> None:
     before = fingerprint(tmp_path / "data")
     found = damages(tmp_path / "data")
     assert found
-    assert any(str(database) in sentence and ".sst" in sentence for _, sentence in found)
+    assert any(str(database) in message and ".sst" in message for _, message in found)
     assert fingerprint(tmp_path / "data") == before
 
 
@@ -68,18 +68,18 @@ def test_a_missing_file_of_rocksdb_is_found_by_its_name(tmp_path: Path) -> None:
     database = flushed(tmp_path / "data")
     file = min(database.glob("*.sst"))
     file.unlink()
-    ((part, sentence),) = damages(tmp_path / "data")
+    ((part, message),) = damages(tmp_path / "data")
     assert part == "database"
-    assert file.name.lstrip("0") in sentence
+    assert file.name.lstrip("0") in message
 
 
 def test_a_missing_manifest_is_damage(tmp_path: Path) -> None:
     database = flushed(tmp_path / "data")
     (manifest,) = database.glob("MANIFEST-*")
     manifest.unlink()
-    ((part, sentence),) = damages(tmp_path / "data")
+    ((part, message),) = damages(tmp_path / "data")
     assert part == "database"
-    assert str(manifest) in sentence
+    assert str(manifest) in message
 
 
 def test_no_room_for_temporary_files_is_no_damage(tmp_path: Path) -> None:
@@ -90,18 +90,18 @@ def test_no_room_for_temporary_files_is_no_damage(tmp_path: Path) -> None:
         found = findings(path)
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
-    assert [finding.verdict for finding in found] == [Integrity.SOUND, Integrity.UNREAD]
-    assert "File too large" in found[1].sentence
+    assert [finding.verdict for finding in found] == [Integrity.OK, Integrity.UNREADABLE]
+    assert "File too large" in found[1].message
 
 
 def test_a_damaged_manifest_is_found(tmp_path: Path) -> None:
     database = flushed(tmp_path / "data")
     (manifest,) = database.glob("MANIFEST-*")
     damage(manifest, 20)
-    ((part, sentence),) = damages(tmp_path / "data")
+    ((part, message),) = damages(tmp_path / "data")
     assert part == "database"
-    assert str(database) in sentence
-    assert "Corruption" in sentence
+    assert str(database) in message
+    assert "Corruption" in message
 
 
 def test_a_flipped_byte_in_the_middle_of_rocksdbs_log_is_found(tmp_path: Path) -> None:
@@ -121,9 +121,9 @@ def test_a_damaged_checkpoint_is_found(tmp_path: Path) -> None:
     path = make_directory(tmp_path / "data", "rocksdb", snapshot_after=4)
     (frozen,) = (path / "rocksdb" / "snapshots").glob("*/frozen")
     damage(frozen, 40)
-    ((part, sentence),) = damages(path)
+    ((part, message),) = damages(path)
     assert part == "snapshot"
-    assert sentence.startswith(f"{frozen}: before byte ")
+    assert message.startswith(f"{frozen}: before byte ")
 
 
 def test_a_checkpoint_without_its_database_is_found(tmp_path: Path) -> None:

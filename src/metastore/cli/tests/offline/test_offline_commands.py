@@ -39,9 +39,12 @@ def test_a_restored_backup_can_be_verified_and_inspected(backup: Path, tmp_path:
     assert made.exit_code == 0, made.output
     assert "node 1 of cluster 'new', engine memory, 2 keys, revision 3" in made.stdout
     assert "start it with --cluster-id new --engine memory" in made.stdout
-    sound = run("inspect", "--verify", tmp_path / "data", "--cluster-id", "new", "--node-id", 1)
-    assert sound.exit_code == 0, sound.output
-    assert all(line.startswith("sound ") for line in sound.stdout.splitlines())
+    intact = run("inspect", "--verify", tmp_path / "data", "--cluster-id", "new", "--node-id", 1)
+    assert intact.exit_code == 0, intact.output
+    assert all(line.startswith("ok ") for line in intact.stdout.splitlines())
+    as_json = run("inspect", "--verify", tmp_path / "data", "--output", "json")
+    parts = [json.loads(line) for line in as_json.stdout.splitlines()]
+    assert {tuple(part) for part in parts} == {("verdict", "part", "message")}
     shown = run("inspect", tmp_path / "data", "--keys")
     assert shown.exit_code == 0
     assert "key 'a' = '1' (created 2, changed 2, version 1)" in shown.stdout
