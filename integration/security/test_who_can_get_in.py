@@ -81,7 +81,7 @@ ETCD_HTTP = ETCD + "http://{host}:{gateway}"
 ETCD_HTTPS = ETCD + "https://{host}:{gateway} --cert-file tls.pem --key-file tls-key.pem"
 GATEWAY = "gateway --node 127.0.0.1:{ports} --listen "
 GATEWAY_HTTP = GATEWAY + "http://{host}:{gateway}"
-GATEWAY_HTTPS = GATEWAY + "https://{host}:{gateway} --cert-file tls.pem --cert-key-file tls-key.pem"
+GATEWAY_HTTPS = GATEWAY + "https://{host}:{gateway} --cert-file tls.pem --key-file tls-key.pem"
 LOCAL = "local --nodes 1 --etcd --data-dir local"
 
 EVERYBODY = Serves(gateway=OPEN, client_port=OPEN)

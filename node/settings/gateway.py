@@ -31,7 +31,6 @@ URLS_MAX = 16
 _GATEWAY_FLAGS = {
     "etcd": "--listen",
     "etcd_metrics": "--listen-metrics",
-    "etcd_key_file": "--cert-key-file",
     "etcd_version": "--etcd-version",
 }
 

@@ -92,7 +92,7 @@ def test_the_settings_of_the_gateway_are_passed_as_command_line_options() -> Non
     ("given", "message"),
     [
         ("--listen=http://10.0.0.1:1", "pass --insecure"),
-        ("--listen=https://a:1 --cert-file=c --cert-key-file=k", "or --insecure-anonymous"),
+        ("--listen=https://a:1 --cert-file=c --key-file=k", "or --insecure-anonymous"),
         ("--listen-metrics=https://127.0.0.1:1", "requires --cert-file"),
         ("--client-cert-auth", "requires --trusted-ca-file"),
         ("--bcrypt-cost=99", "--bcrypt-cost: expected"),

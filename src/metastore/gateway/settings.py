@@ -84,7 +84,7 @@ class GatewaySettings(EtcdSettings):
             raise GatewaySettingsInvalid(f"--node: {error}") from None
         has_tls = any(url.lower().startswith(TLS_SCHEMES) for url in self.etcd + self.etcd_metrics)
         if has_tls and not (self.etcd_cert_file and self.etcd_key_file):
-            raise GatewaySettingsInvalid("https requires --cert-file and --cert-key-file")
+            raise GatewaySettingsInvalid("https requires --cert-file and --key-file")
         if not self.insecure:
             self._check_public_urls()
         if self.etcd_client_cert_auth and self.etcd_trusted_ca_file is None:
