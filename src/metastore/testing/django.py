@@ -27,8 +27,8 @@ def redirect() -> Redirection:
         if names := clients_of_other_stores(None):
             raise ImproperlyConfigured(
                 f"{', '.join(names)} is a real store, which the tests would modify; put "
-                '"metastore.integrations.django.Metastore" first in INSTALLED_APPS, and do not '
-                "open a store in the settings"
+                '"metastore.integrations.django.MetastoreConfig" first in INSTALLED_APPS, and '
+                "do not open a store in the settings"
             )
     made = Redirection()
     made.begin()

@@ -14,7 +14,7 @@ except ModuleNotFoundError as error:
     raise ImportError("this module requires Django: pip install django") from error
 
 
-class Metastore(AppConfig):  # type: ignore[misc]
+class MetastoreConfig(AppConfig):  # type: ignore[misc]
     """Redirects `manage.py test` to a temporary store, and adds `manage.py run_tasks`.
 
     This app must come first in INSTALLED_APPS, because Django imports the models before it starts
