@@ -97,6 +97,8 @@ class Request(Frame, frozen=True):
 
 
 class MemberAddresses(NamedTuple):
+    """A member's node ID, and the addresses of its client socket and its status socket."""
+
     node_id: int
     client: str
     status: str

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Iterator
 from dataclasses import fields, is_dataclass
 from datetime import timedelta
-from types import FunctionType, ModuleType
+from types import FunctionType, ModuleType, UnionType
 from typing import Any, get_args
 
 import pytest
@@ -75,7 +75,9 @@ def test_every_public_name_can_be_pickled_or_refuses_pickling_explicitly(
         for way in WAYS:
             assert way(made) == made
     else:
-        assert isinstance(value, str | tuple | FunctionType | type), f"{name} is of a new kind"
+        assert isinstance(value, str | tuple | FunctionType | UnionType | type), (
+            f"{name} is of a new kind"
+        )
         assert pickle.loads(pickle.dumps(value)) == value
 
 
