@@ -93,6 +93,8 @@ async def asynchronous(client: metastore.aio.Client) -> None:
     async with shop.lease(10) as lease, shop.state_machine("stock", Stock()) as stock:
         assert_type(lease, aio.Lease)
         assert_type(await stock.apply(("screws", 2)), int)
+    assert_type(await shop.queue("a").take(), aio.QueueMessage)
+    assert_type(await shop.queue("a").take(1), aio.QueueMessage | None)
     await shop.get("a", level="lokal")  # wrong
     shop.semaphore("a", 2, tiemout_s=1)  # wrong
 
