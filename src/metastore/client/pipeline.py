@@ -293,6 +293,9 @@ class Pipeline(ProcessBound):
         call = future._call
         if self._has_block_ended:
             raise ClientMisused("this pipeline's `with` block has exited; create a new pipeline")
+        if call.is_done:  # an empty batch
+            self._added_count += 1
+            return future
         size = len(call.plain_request)
         if len(self._under_way) >= self._window or self._size_bytes + size > PIPELINE_BYTES_MAX:
             self._wait_for_capacity(call)

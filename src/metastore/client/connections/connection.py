@@ -121,7 +121,7 @@ class PendingRequest:
         self.is_idempotent = self.is_read or all(op.is_idempotent for op in operations)
         self.is_repeatable = self.is_idempotent or _repeats_itself(operations)
         # The store contains the sessions, and requests about members never reach the store.
-        self.is_of_members = isinstance(operations[0], NodeOperation)
+        self.is_of_members = bool(operations) and isinstance(operations[0], NodeOperation)
         self.wants_session = use_sessions and not self.is_of_members and not self.is_repeatable
         self.session: object | None = None
         self.sequence = 0

@@ -95,6 +95,24 @@ def test_an_asyncio_client_checks_arguments_in_the_call_and_not_in_the_await(
         call(aio.Client())
 
 
+def test_an_empty_batch_returns_an_empty_list_without_a_cluster(unused_address: str) -> None:
+    with Client(unused_address) as client:
+        assert client.batch([]) == []
+        assert client.namespace("shop/").batch([]) == []
+        with client.pipeline() as pipeline:
+            assert pipeline.batch([]).result(0) == []
+        with pytest.raises(InvalidRequest, match="timeout_s"):
+            client.batch([], timeout_s="soon")
+
+
+def test_an_empty_batch_returns_an_empty_list_with_asyncio(unused_address: str) -> None:
+    async def main() -> None:
+        async with aio.Client(unused_address) as client:
+            assert await client.batch([]) == []
+
+    asyncio.run(main())
+
+
 def test_a_priority_can_be_an_integer_enum() -> None:
     class Priority(IntEnum):
         HIGH = 9
