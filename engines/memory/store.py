@@ -203,10 +203,6 @@ class MemoryStore(Store):
             self._records.dissolve()
         return load_state(self._snapshots.file_of(meta), self._files)
 
-    def scan(self) -> Iterator[tuple[bytes, bytes]]:
-        self._refuse_if_busy()
-        return iter([record[:2] for record in self._records.select(b"", None, 0)])
-
     def close(self) -> None:
         self._work.close()
 

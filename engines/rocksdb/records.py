@@ -18,7 +18,6 @@ from metastore.engines.records import (
     CREATE,
     KEY,
     MOD,
-    VALUE,
     ChangePosition,
     KeyValue,
     OldPage,
@@ -305,11 +304,6 @@ class RocksRecords:
         # Both iterators are created during this call, so that both show the same moment.
         merged = _merged(self._current.rows(b"", None), self._past.rows(b"", None))
         return (decode_record(data) for _, _, data in merged)
-
-    def scan(self) -> Iterator[tuple[bytes, bytes]]:
-        """Returns the live keys and their values, under the same conditions as `versions`."""
-        rows = self._current.rows(b"", None)
-        return ((key, decode_record(data)[VALUE]) for key, data in rows)
 
     def compact(self, revision: int, changes_max: int) -> tuple[bool, int]:
         """Processes the oldest changes first. When a change is processed, its key has at most one

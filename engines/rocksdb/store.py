@@ -175,10 +175,6 @@ class RocksStore(Store):
     def history(self, first: int, last: int, skipped: int = 0) -> Iterator[Event]:
         return self._iterators.start(super().history(first, last, skipped))
 
-    def scan(self) -> Iterator[tuple[bytes, bytes]]:
-        self._refuse_if_busy()
-        return self._iterators.start(self._opened.records.scan())
-
     def compact_step(self, changes_max: int) -> bool:
         self._refuse_if_failed()
         if self.is_busy:

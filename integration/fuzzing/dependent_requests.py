@@ -13,6 +13,7 @@ from pathlib import Path
 from zlib import crc32
 
 from integration.fuzzing.decoding import Finding
+from integration.support.store_contents import items_of
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.records import at_once
@@ -135,6 +136,6 @@ def play_round(seed: str, folder: Path) -> None:
                 replies += _apply_group(store, rest[:group_size])
                 if group_size == 1:
                     store.compact_step(1_000)
-            outcomes.append((replies, store.revision, list(store.scan())))
+            outcomes.append((replies, store.revision, items_of(store)))
     if outcomes[0] != outcomes[1]:
         raise EntryFinding("the engines have different replies or states")

@@ -14,6 +14,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from integration.fuzzing.dependent_requests import EntryFinding
+from integration.support.store_contents import items_of
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.records import at_once
@@ -63,7 +64,7 @@ class Forger:
         rng = self.rng
         step_ms = rng.choice((0, 1, 400, 1_200, 1_200, 5_000, -1_000))
         self.now_ms += rng.choice((-1, 1)) * 86_400_000 if rng.random() < 0.02 else step_ms
-        items = list(store.scan())
+        items = items_of(store)
         operations: list[Operation] = []
         for _ in range(rng.choice((1, 1, 3, 12))):
             is_forged = items and rng.random() < 0.35

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from integration.fuzzing.dependent_requests import EntryFinding
+from integration.support.store_contents import items_of
 from metastore.base.decoding import unpack
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.store import MemoryStore
@@ -142,7 +143,7 @@ class Model:
                 message.phase = Phase.WAITING
 
     def _check_keys(self) -> None:
-        kinds = Counter(key.split(b"/")[1] + b"/" for key, _ in self._stores[0].scan())
+        kinds = Counter(key.split(b"/")[1] + b"/" for key, _ in items_of(self._stores[0]))
         queued, dead = self._in(Phase.WAITING, Phase.TAKEN), len(self._in(Phase.DEAD))
         _expect("the index keys", sum(kinds[kind] for kind in INDEX_KINDS), len(queued))
         _expect("the bodies", kinds[BODIES], len(queued) + dead)

@@ -23,6 +23,7 @@ from integration.simulator.network import (
 )
 from integration.simulator.simulation import Simulation, Violation
 from integration.simulator.snapshot_network import SnapshotNetwork
+from integration.support.store_contents import items_of
 from metastore.client import ops
 from metastore.node.raft.messages import StorageAppend
 from metastore.node.settings.checks import complete
@@ -269,4 +270,4 @@ class Deployment:
 
 
 def _keys(machine: SimulatedNode) -> set[bytes]:
-    return {key for key, _ in machine.real.store.scan()}
+    return {key for key, _ in items_of(machine.real.store)}

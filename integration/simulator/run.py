@@ -20,6 +20,7 @@ from integration.simulator.options import BOOTSTRAPS, CHANGES, Options, draw
 from integration.simulator.recipes.user import Programs
 from integration.simulator.recovery import Recovery
 from integration.simulator.simulation import Simulation
+from integration.support.store_contents import items_of
 from metastore.engines.contract import StorageDamaged
 from metastore.node.raft.model import RaftRole
 
@@ -29,7 +30,7 @@ def check_replicas(cluster: SimulatedNodes) -> None:
     first: tuple[int, list[tuple[bytes, bytes]]] | None = None
     for node in cluster.running():
         try:
-            held = list(node.real.store.scan())
+            held = items_of(node.real.store)
         except StorageDamaged:
             if node.node_id not in cluster.checkers.rotten:
                 raise

@@ -6,6 +6,7 @@ from typing import Any
 import msgpack
 import pytest
 
+from integration.support.store_contents import items_of
 from metastore.engines.auth import tables
 from metastore.engines.contract import (
     EntryUnreadable,
@@ -302,7 +303,7 @@ def test_compaction_frees_what_cannot_be_read_any_more(reported: Any) -> None:
     run(reported, compact(9))
     finish_compaction(reported)
     assert reported.size_bytes < empty_again
-    assert list(reported.scan()) == [(b"a", b"1")]
+    assert items_of(reported) == [(b"a", b"1")]
 
 
 def test_the_live_bytes_count_only_the_current_versions(reported: Any) -> None:
@@ -397,7 +398,7 @@ def check_lively(store: Any, revision: int = 3) -> None:
     assert run(store, once(5, 1), put(b"once", b"")) == ((Code.OK, revision, None),)
     assert store.revision == revision
     run(store, LeaseRevoke(7))
-    assert [key for key, _ in store.scan()] == [b"once"]
+    assert [key for key, _ in items_of(store)] == [b"once"]
 
 
 @every_binding

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from integration.support.store_contents import items_of
 from metastore.engines import leased_keys, mvcc
 from metastore.engines.contract import LogRecord
 from metastore.engines.files import Files
@@ -60,7 +61,7 @@ def test_a_second_change_of_a_key_supersedes_the_first_in_a_new_revision(
     count = len(changes.split())
     assert (store.revision, store.repeated_changes) == (before + count, count - 1)
     expected = [(b"key", b"%d" % (count - 1))] if changes.endswith("put") else []
-    assert list(store.scan()) == expected
+    assert items_of(store) == expected
     loaded = load_state(export(store, save(store), tmp_path / "snapshot"), Files())
     assert [record[:2] for record in loaded.records.select(b"", None, 0)] == expected
 
@@ -185,7 +186,7 @@ def test_no_operation_creates_a_key_above_the_limit(store: Any, name: str) -> No
     assert Reason.KEY_TOO_LONG.name in run(store, CREATORS[name](longest + b"k"))[0]
     assert store.revision == revision
     assert run(store, CREATORS[name](longest))[0][0] == Code.OK
-    assert max(len(key) for key, _ in store.scan()) == rules.KEY_BYTES_MAX
+    assert max(len(key) for key, _ in items_of(store)) == rules.KEY_BYTES_MAX
 
 
 def test_the_name_of_a_queue_leaves_room_for_its_claims(store: Any) -> None:
@@ -202,13 +203,13 @@ def test_the_name_of_a_queue_leaves_room_for_its_claims(store: Any) -> None:
         assert Reason.KEY_TOO_LONG.name in run(store, operation)[0]
     assert store.revision == revision
     run(store, Enqueue(longest, b"", 0, 0, 0, 0), Claim(longest, 1, 0, None))
-    assert max(len(key) for key, _ in store.scan()) == rules.KEY_BYTES_MAX
+    assert max(len(key) for key, _ in items_of(store)) == rules.KEY_BYTES_MAX
 
 
 def test_the_longest_keys_of_a_rate_limit_are_within_the_limit(store: Any) -> None:
     prefix, name = b"p" * rules.HIT_PREFIX_BYTES_MAX, b"n" * rules.HIT_NAME_BYTES_MAX
     run(store, Hit(prefix, name, 1, 1000, None, 9))
-    assert max(len(key) for key, _ in store.scan()) <= rules.KEY_BYTES_MAX
+    assert max(len(key) for key, _ in items_of(store)) <= rules.KEY_BYTES_MAX
 
 
 def test_reads_and_deletes_accept_keys_above_the_limit(store: Any) -> None:

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from integration.support.store_contents import items_of
 from metastore.engines.contract import LogRecord, StorageFailed
 from metastore.engines.records import at_once
 from metastore.engines.tests.engines_under_test import (
@@ -80,7 +81,7 @@ def numbers(store: Any) -> Any:
 def everything(store: Any) -> Any:
     history = list(store.history(max(1, store.compacted_revision), store.revision + 99))
     leased = list(store._state.leases.keys_of(7))
-    return store.applied, numbers(store), list(store.scan()), history, leased, hash_of(store)
+    return store.applied, numbers(store), items_of(store), history, leased, hash_of(store)
 
 
 @pytest.mark.parametrize("name", GROUPS)
@@ -98,12 +99,11 @@ def test_nothing_shows_a_part_of_a_delete(store: Any, name: str) -> None:
             lambda: hash_of(store),
             lambda: save(store),
             lambda: digest_of(store),
-            store.scan,
         ):
             with pytest.raises(StorageFailed, match="in the middle of a delete"):
                 use()
     assert pauses >= len(KEYS)
-    assert not set(KEYS) & dict(store.scan()).keys()
+    assert not set(KEYS) & dict(items_of(store)).keys()
 
 
 @pytest.mark.parametrize("name", GROUPS)

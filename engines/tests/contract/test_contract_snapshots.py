@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from integration.support.store_contents import items_of
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.rocksdb.store import RocksStore
@@ -46,7 +47,7 @@ from metastore.transport.protocol.schema import (
 def state_of(store: Any) -> Any:
     first = max(store.compacted_revision, 1)
     history = list(store.history(first, store.revision))
-    return store.applied, list(store.scan()), history, hash_of(store)
+    return store.applied, items_of(store), history, hash_of(store)
 
 
 # Saving
@@ -175,7 +176,7 @@ def test_preparing_a_snapshot_does_not_change_the_state(open_store: OPEN, tmp_pa
     received = export(source, meta, tmp_path / "received")
     run(target, put(b"old", b""))
     target.prepare_snapshot(meta, received)
-    assert list(target.scan()) == [(b"old", b"")]
+    assert items_of(target) == [(b"old", b"")]
     assert target.latest_snapshot() is None
     run(target, put(b"older", b""))
     target.install_snapshot(meta, received)
@@ -193,7 +194,7 @@ def test_a_snapshot_can_be_installed_after_another_snapshot_was_prepared(
         received.append((meta, export(source, meta, tmp_path / name)))
         target.prepare_snapshot(*received[-1])
     target.install_snapshot(*received[0])
-    assert [key for key, _ in target.scan()] == [b"first"]
+    assert [key for key, _ in items_of(target)] == [b"first"]
     target.prepare_snapshot(*received[1])
     target.install_snapshot(*received[1])
     assert state_of(target) == state_of(source)

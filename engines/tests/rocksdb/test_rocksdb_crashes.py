@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from integration.support.hardware.open_directories import copy_open_directory
+from integration.support.store_contents import items_of
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageFailed
 from metastore.engines.files import Files
 from metastore.engines.rocksdb import loading
@@ -298,7 +299,7 @@ def test_a_delete_is_undone_after_a_crash_at_any_step_of_the_delete_and_of_the_u
     for left in every_cut(tmp_path, fill, delete_and_undo):
         cuts += 1
         with closing(RocksStore(left, node_id=7)) as store:
-            assert list(store.scan()) == [(key, b"v") for key in keys]
+            assert items_of(store) == [(key, b"v") for key in keys]
             assert list(store._state.leases.keys_of(7)) == keys
             assert len(list(store._opened.records.versions())) == len(keys)
     assert cuts > 2 * len(keys)

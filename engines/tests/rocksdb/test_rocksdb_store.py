@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from integration.support.store_contents import items_of
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.engines.files import UNFINISHED, Files
 from metastore.engines.records import record_bytes
@@ -102,7 +103,7 @@ def test_a_snapshot_fails_and_leaves_no_files_if_another_one_is_installed_meanwh
 def test_closing_a_store_ends_running_scans_and_releases_the_database(tmp_path: Path) -> None:
     store = RocksStore(tmp_path / "data", node_id=7)
     fill(store)
-    scan, history = store.scan(), store.history(2, store.revision)
+    scan, history = store._frozen_versions(), store.history(2, store.revision)
     next(scan)
     next(history)
     store.close()
@@ -110,15 +111,15 @@ def test_closing_a_store_ends_running_scans_and_releases_the_database(tmp_path: 
         with pytest.raises(StorageFailed, match="closed"):
             next(walk)
     again = RocksStore(tmp_path / "data", node_id=7)
-    assert len(list(again.scan())) == again.key_count == 7
+    assert len(items_of(again)) == again.key_count == 7
     again.close()
 
 
 def test_a_finished_scan_returns_no_more_rows(tmp_path: Path) -> None:
     store = RocksStore(tmp_path / "data", node_id=7)
     fill(store)
-    scan = store.scan()
-    assert len(list(scan)) == 7
+    scan = store.history(2, store.revision)
+    assert list(scan)
     assert list(scan) == []
     store.close()
 

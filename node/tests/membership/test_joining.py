@@ -10,6 +10,7 @@ from typing import TypeAlias
 
 import pytest
 
+from integration.support.store_contents import items_of
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.durable_log import DurableLog
 from metastore.engines.memory.store import MemoryStore
@@ -224,4 +225,4 @@ def test_a_node_that_joins_gets_the_leaders_snapshot_and_then_its_entries(
     alone.core.tick()  # the next heartbeat carries the commit index
     alone.settle()
     talk(alone, joiner)
-    assert [key for key, _ in joiner.store.scan()] == [b"k1", b"k2"]
+    assert [key for key, _ in items_of(joiner.store)] == [b"k1", b"k2"]

@@ -6,6 +6,7 @@ from queue import Queue
 
 import pytest
 
+from integration.support.store_contents import items_of
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.memory.store import MemoryStore
 from metastore.node.raft.messages import (
@@ -50,12 +51,12 @@ def test_committed_entries_reach_the_store_and_the_mirror_in_order(
     node.step(append(sent, commit=3))
     node.settle()
     assert node.store.last_applied == 3
-    assert [key for key, _ in node.store.scan()] == [b"a", b"b"]
+    assert [key for key, _ in items_of(node.store)] == [b"a", b"b"]
     assert node.mirror.entries(2, 5, 1 << 20) == sent
     assert node.mirror.initial_state()[0].term == 2
     node.step(append([], commit=4, prev=4))
     node.settle()
-    assert [key for key, _ in node.store.scan()] == [b"a", b"b", b"c"]
+    assert [key for key, _ in items_of(node.store)] == [b"a", b"b", b"c"]
 
 
 def test_a_long_backlog_is_applied_in_parts_so_that_ticks_come_between(
@@ -105,7 +106,7 @@ def test_a_configuration_entry_updates_the_members_and_counts_as_applied(
     node.step(append(entries, commit=4))
     node.settle()
     assert node.store.last_applied == 4
-    assert [key for key, _ in node.store.scan()] == [b"a", b"b"]
+    assert [key for key, _ in items_of(node.store)] == [b"a", b"b"]
     assert node.membership.configuration == ConfigurationState(voters=THREE, learners=(4,))
     assert node.membership.index == 3
     assert node.store.applied == SnapshotMeta(4, 2, node.membership.encode())
@@ -241,7 +242,7 @@ def test_entries_that_follow_an_installed_snapshot_are_applied_on_top(
     node.step(append([normal(21, put(b"next"))], commit=21, prev=20))
     node.settle()
     assert node.store.last_applied == 21
-    assert [key for key, _ in node.store.scan()] == [b"from-2", b"next"]
+    assert [key for key, _ in items_of(node.store)] == [b"from-2", b"next"]
 
 
 def test_a_candidate_requests_votes_only_after_its_own_vote_is_durable(

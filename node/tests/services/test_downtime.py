@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from integration.support.store_contents import items_of
 from metastore.base import system
 from metastore.base.decoding import unpack
 from metastore.client import ops
@@ -87,7 +88,7 @@ def test_the_first_write_finds_no_overdue_key(machine: Machine) -> None:
     machine.bench.loop.begin()
     machine.bench.run_until(lambda: machine.bench.node.core.role is RaftRole.LEADER)
     machine.bench.do(ops.put("key", "new", if_absent=True))
-    assert list(machine.bench.node.store.scan()) == [(b"key", b"new")]
+    assert items_of(machine.bench.node.store) == [(b"key", b"new")]
 
 
 def test_a_key_keeps_the_rest_of_its_time(machine: Machine) -> None:

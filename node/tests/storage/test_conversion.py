@@ -17,6 +17,7 @@ from msgspec import structs
 
 from integration.simulator.machine.disk import PowerLost, SimulatedDisk
 from integration.simulator.machine.rocks import SimulatedBinding
+from integration.support.store_contents import items_of
 from metastore.engines.contract import LogRecord, StorageDamaged, StorageFailed
 from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import UNFINISHED
@@ -268,7 +269,7 @@ def test_each_binding_keeps_the_identity_and_the_data(
         store, log = opening.open_engine(settings, directory)
         with closing(store):
             store.apply([one for one in log.recover().entries if one.index > store.last_applied])
-            assert dict(store.scan()) == CONTENTS
+            assert dict(items_of(store)) == CONTENTS
 
 
 @pytest.mark.rocksdb

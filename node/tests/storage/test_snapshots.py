@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from integration.support.store_contents import items_of
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.node.codec import MalformedMessage
 from metastore.node.member_record import Membership
@@ -338,7 +339,7 @@ def test_a_received_snapshot_is_passed_to_the_core_and_then_installed(
     meta = follower.manager.install(message.snapshot)
     assert meta == to_meta(message.snapshot)
     assert follower.store.last_applied == 11
-    assert list(follower.store.scan()) == list(node.store.scan())
+    assert items_of(follower.store) == items_of(node.store)
     follower.manager.discard_unused()
     assert follower.store.export_snapshot(meta).exists()
 

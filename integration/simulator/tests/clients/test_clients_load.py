@@ -8,6 +8,7 @@ import pytest
 from integration.simulator.clients.load import Load, LoadOptions
 from integration.simulator.simulation import Violation
 from integration.simulator.tests.single_nodes import SingleNodes
+from integration.support.store_contents import items_of
 from metastore.client.connections.routing import Router
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import LeaseRevoke, Put
@@ -159,7 +160,7 @@ def test_a_key_that_disappears_before_its_lease_ends_is_detected(tmp_path: Path)
 
     def lose(data: bytes) -> Any:
         reply = apply(data)
-        for key, _ in list(nodes.store.scan()):
+        for key, _ in items_of(nodes.store):
             if key.startswith(b"lease/"):
                 request = schema.encode_request([schema.delete_range(key)])
                 apply(schema.encode_batch([request]))

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from integration.support.store_contents import items_of
 from metastore.engines.contract import LogRecord
 from metastore.engines.store import Store
 from metastore.node.member_record import MemberRecord, encode_edits
@@ -70,4 +71,4 @@ def started(path: Path, engine: str) -> Iterator[tuple[Store, Recovered]]:
 
 
 def keys(store: Store) -> dict[bytes, bytes]:
-    return dict(store.scan())
+    return dict(items_of(store))
