@@ -11,7 +11,8 @@ from msgspec import structs
 from metastore.base.decoding import unpack
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.records import KEY, MOD, KeyValue, visible
+from metastore.engines.meter import Meter
+from metastore.engines.records import KEY, MOD, KeyValue, at_once, visible
 from metastore.engines.state import State
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import (
@@ -62,6 +63,12 @@ ALL = (b"\x00", b"\x00")
 SEEN = -1  # in an internal operation: the value at which the leader saw the lease
 
 
+def read_at_once(state: State, request: bytes) -> bytes:
+    """Returns the reply to a read-only request, without pauses and without a budget."""
+    reply = state.begin_read(request, Meter())
+    return reply if isinstance(reply, bytes) else at_once(reply)
+
+
 class Machine:
     """A state and the log that is applied to it."""
 
@@ -104,7 +111,7 @@ class Machine:
         return structs.replace(operation, renewed_at=0 if lease is None else lease.renewed_at)
 
     def read(self, operation: Operation) -> Any:
-        (result,) = unpack(self.state.read(schema.encode_request([operation])))
+        (result,) = unpack(read_at_once(self.state, schema.encode_request([operation])))
         return result
 
     def keys(self) -> list[bytes]:

@@ -13,7 +13,13 @@ from metastore.engines.leased_keys import LEASED_ROW
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.meta_rows import SCALARS_ROW, MetaRow
 from metastore.engines.state import State
-from metastore.engines.tests.state_machine import TERM, Machine, random_entries, visible_versions
+from metastore.engines.tests.state_machine import (
+    TERM,
+    Machine,
+    random_entries,
+    read_at_once,
+    visible_versions,
+)
 from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.operations import (
     Compact,
@@ -244,7 +250,7 @@ def test_the_read_method_refuses_write_operations(operation: Operation) -> None:
 
 
 def test_a_read_of_bad_bytes_gets_an_error_reply() -> None:
-    (result,) = unpack(Machine().state.read(b"\xc1"))
+    (result,) = unpack(read_at_once(Machine().state, b"\xc1"))
     assert result[0] == Code.INVALID_ARGUMENT
 
 

@@ -14,6 +14,7 @@ from metastore.client.cluster import status_client
 from metastore.client.machines import machine
 from metastore.engines.contract import EntryUnreadable, LogRecord
 from metastore.engines.memory.store import empty_state
+from metastore.engines.tests.state_machine import read_at_once
 from metastore.node.access.admission import operations_to_allow
 from metastore.transport import handshakes, status_socket
 from metastore.transport.errors import Malformed
@@ -232,7 +233,7 @@ def _applied(parts: Parts) -> Any:
             requests = list(filter(_is_readable, _requests(data)))
             if requests:
                 state.apply(LogRecord(3, place, 0, schema.encode_batch(requests)))
-        state.read(data)
+        read_at_once(state, data)
     keys = list(state.meta_rows())
     state.let_go()
     return keys

@@ -29,7 +29,7 @@ from metastore.engines.tests.auth_machine import (
     peopled,
     revision_of,
 )
-from metastore.engines.tests.state_machine import SEEN, Machine
+from metastore.engines.tests.state_machine import SEEN, Machine, read_at_once
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import (
     AuthStatus,
@@ -417,7 +417,7 @@ def test_a_repeated_session_command_of_a_user_is_carried_out_once(machine: Machi
 
 
 def read(machine: Machine, *operations: Operation) -> Any:
-    return unpack(machine.state.read(schema.encode_request(operations)))
+    return unpack(read_at_once(machine.state, schema.encode_request(operations)))
 
 
 def test_reads_that_bypass_the_log_need_the_same_permissions(machine: Machine) -> None:

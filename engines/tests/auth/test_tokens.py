@@ -16,7 +16,7 @@ from metastore.engines.tests.auth_machine import (
     token_add,
     with_token,
 )
-from metastore.engines.tests.state_machine import Machine
+from metastore.engines.tests.state_machine import Machine, read_at_once
 from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.auth_ops import (
     CredentialsGet,
@@ -153,7 +153,7 @@ def test_a_token_is_checked_while_auth_is_off_and_the_error_names_what_is_missin
     assert with_token(machine, "a", put(b"k", b"w"), put(b"z", b"w")) == (refusal, refusal)
     assert machine.read(range_(b"k", b"\0"))[2][0][:2] == (b"k", b"v")
     request = schema.encode_request([TokenHeader(key_of("a")), range_(b"z/", b"z0")])
-    ((_, _, text, _),) = unpack(machine.state.read(request))
+    ((_, _, text, _),) = unpack(read_at_once(machine.state, request))
     assert text == "the user 'a' may not read the keys with the prefix 'z/'"
 
 
