@@ -140,7 +140,10 @@ class StandingCheckers:
     def _check_deadlines(self, node: SimulatedNode) -> None:
         """Checks that the node would end no lease of a client early if it became the leader."""
         store = node.real.store
-        for lease, left_s in node.real.services.leases.times_left():
+        lease_clock = node.real.services.leases
+        now = lease_clock._clock()
+        for lease, times in lease_clock._leases.items():
+            left_s = times.deadline_s - now
             renewed_s = self._committed_s.get(store.lease_renewed_at(lease))
             if renewed_s is None:
                 continue

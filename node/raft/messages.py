@@ -162,18 +162,3 @@ class StorageApply(Message, frozen=True, kw_only=True):
 
 class StorageApplyReply(Message, frozen=True, kw_only=True):
     entries: tuple[Entry, ...] = ()
-
-
-# A constructor is compiled at its first use. For these classes, that would be during a failover.
-for _kind in (
-    Campaign,
-    RequestPreVote,
-    RequestPreVoteReply,
-    RequestVote,
-    RequestVoteReply,
-    ReportUnreachable,
-    Propose,
-    AppendEntries,
-    AppendEntriesReply,
-):
-    _kind()

@@ -170,18 +170,6 @@ class MemoryStorage:
         self._before, self._before_term = snapshot.index, snapshot.term
         self._entries = []
 
-    def create_snapshot(
-        self, index: int, configuration: ConfigurationState, data: bytes = b""
-    ) -> Snapshot:
-        """Creates and returns a snapshot at `index`, without changing the log. Raises
-        SnapshotOutOfDate if the existing snapshot is at least as new. Raises LogCompacted if the
-        term at `index` is no longer available."""
-        if index <= self._snapshot.index:
-            raise SnapshotOutOfDate(f"snapshot {index} is not newer than {self._snapshot.index}")
-        invariant(index <= self.last_index(), "a snapshot beyond the last stable entry")
-        self._snapshot = Snapshot(index, self.term(index), configuration, data)
-        return self._snapshot
-
     def compact(self, index: int) -> None:
         """Removes the entries up to and including `index`. Raises LogCompacted if they were already
         removed."""

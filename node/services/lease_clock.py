@@ -128,11 +128,6 @@ class LeaseClock:
         running = self._leases.get(lease)
         return 0 if running is None else max(0, int(running.deadline_s - self._clock()))
 
-    def times_left(self) -> list[tuple[int, float]]:
-        """Returns each lease with its remaining seconds, which are negative after its deadline."""
-        now = self._clock()
-        return [(lease, times.deadline_s - now) for lease, times in self._leases.items()]
-
     def next_expiry_s(self) -> float:
         """Returns a number of seconds in which no further lease expires. It can be infinity."""
         if self._expired:

@@ -4,14 +4,23 @@ from typing import Any
 
 from metastore.node.raft.events import EventKind
 from metastore.node.raft.log import RaftLog
-from metastore.node.raft.model import NO_LIMIT, Entry, Snapshot
-from metastore.node.raft.storage import MemoryStorage
+from metastore.node.raft.model import NO_LIMIT, ConfigurationState, Entry, Snapshot
+from metastore.node.raft.storage import MemoryStorage, SnapshotOutOfDate
 
 Terms = tuple[int, ...]
 
 
 def entries(first: int, *terms: int) -> tuple[Entry, ...]:
     return tuple(Entry(term, first + position) for position, term in enumerate(terms))
+
+
+def create_snapshot(
+    storage: MemoryStorage, index: int, configuration: ConfigurationState, data: bytes = b""
+) -> None:
+    """Gives the storage a snapshot at `index`, without changing its log."""
+    if index <= storage.snapshot().index:
+        raise SnapshotOutOfDate(f"snapshot {index} is not newer than the stored snapshot")
+    storage._snapshot = Snapshot(index, storage.term(index), configuration, data)
 
 
 class Log(RaftLog):

@@ -47,6 +47,7 @@ from metastore.node.raft.model import (
 from metastore.node.raft.node import RaftCore
 from metastore.node.raft.ready import Ready
 from metastore.node.raft.storage import MemoryStorage
+from metastore.node.tests.raft.log_builder import create_snapshot
 
 ELECTION_TIMEOUT_TICKS = 10
 TRAILING_ENTRIES = 3  # kept before the snapshot's index
@@ -368,7 +369,7 @@ class Server:
             return
         state = self.core.raft.configuration.to_state()
         data, cut = STATE_PREFIX + json.dumps(self.values).encode(), index - trailing
-        self.disk.write(lambda storage: storage.create_snapshot(index, state, data))
+        self.disk.write(lambda storage: create_snapshot(storage, index, state, data))
         self.disk.write(lambda storage: storage.set_configuration(state))
         if cut >= self.storage.first_index():
             self.disk.write(lambda storage: storage.compact(cut))

@@ -23,6 +23,7 @@ from metastore.node.raft.model import (
     Transition,
 )
 from metastore.node.raft.progress import ProgressState
+from metastore.node.tests.raft.log_builder import create_snapshot
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 
@@ -108,7 +109,7 @@ def test_a_transfer_target_that_needs_a_snapshot_leads_only_after_confirming_it(
     network.isolate(3)
     network.propose(1)
     leader = network[1]
-    leader.storage.create_snapshot(2, ConfigurationState(voters=(1, 2, 3)))
+    create_snapshot(leader.storage, 2, ConfigurationState(voters=(1, 2, 3)))
     leader.storage.compact(2)
     network.heal()
     held: list[AppendEntriesReply] = []

@@ -11,6 +11,7 @@ from metastore.node.raft.model import (
     Snapshot,
 )
 from metastore.node.raft.progress import ProgressState
+from metastore.node.tests.raft.log_builder import create_snapshot
 from metastore.node.tests.raft.raft_server import Server, entries_of
 
 pytestmark = pytest.mark.usefixtures("storage_mode")
@@ -56,7 +57,7 @@ def test_a_follower_gets_a_newer_snapshot_if_the_log_was_compacted_during_the_fi
         server.step(ack)
         server.read()
     index = server.core.last_applied
-    server.storage.create_snapshot(index, VOTERS)
+    create_snapshot(server.storage, index, VOTERS)
     server.storage.compact(index)
     server.step(AppendEntriesReply(sender=3, to=1, term=2, index=5))
     (message,) = server.read()

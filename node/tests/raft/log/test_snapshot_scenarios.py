@@ -9,6 +9,7 @@ import pytest
 from metastore.node.raft.messages import AppendEntries, InstallSnapshot, Message
 from metastore.node.raft.model import ConfigurationState
 from metastore.node.raft.storage import LogCompacted, MemoryStorage
+from metastore.node.tests.raft.log_builder import create_snapshot
 from metastore.node.tests.raft.raft_checks import check
 from metastore.node.tests.raft.raft_network import Network
 
@@ -97,7 +98,7 @@ def the_log_is_compacted_while_it_is_read(
         network.propose(1)
     storage = network[1].storage
     if has_snapshot:
-        storage.create_snapshot(6, ConfigurationState(voters=(1, 2, 3)))
+        create_snapshot(storage, 6, ConfigurationState(voters=(1, 2, 3)))
     entries = MemoryStorage.entries
 
     def compacted(self: MemoryStorage, low: int, high: int, bytes_max: int) -> object:

@@ -207,27 +207,6 @@ def test_a_storage_with_entries_refuses_a_snapshot_with_only_a_configuration() -
         storage.apply_snapshot(Snapshot(configuration=STATE))
 
 
-@pytest.mark.parametrize("index", [4, 5])
-def test_a_snapshot_is_created_at_an_index_without_touching_the_log(index: int) -> None:
-    storage = storage_345()
-    expected = Snapshot(index, index, STATE, b"data")
-    assert storage.create_snapshot(index, STATE, b"data") == expected
-    assert storage.snapshot() == expected
-    assert content(storage) == [(4, 4), (5, 5)]
-
-
-def test_a_created_snapshot_must_be_newer_than_the_held_one() -> None:
-    storage = storage_345()
-    storage.create_snapshot(5, STATE)
-    with pytest.raises(SnapshotOutOfDate):
-        storage.create_snapshot(4, STATE)
-
-
-def test_a_snapshot_created_beyond_the_log_is_a_broken_invariant() -> None:
-    with pytest.raises(RaftFailed):
-        storage_345().create_snapshot(6, STATE)
-
-
 def test_setting_the_configuration_does_not_change_the_one_in_the_snapshot() -> None:
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(4, 4, STATE))
