@@ -50,11 +50,6 @@ class Guardian:
     def drop_folder(self, path: str) -> None:
         self._remove(f"folder {path}")
 
-    @property
-    def pid(self) -> int:
-        """The process id of the guardian, or 0 if nothing was registered yet."""
-        return self._process.pid if self._process is not None else 0
-
     def close(self) -> None:
         """Kills the registered groups and deletes the registered folders now. Returns when this is
         done, or after 30 seconds."""

@@ -52,10 +52,6 @@ class Link:
         self._thread = threading.Thread(target=self._run, name=f"link-{self.port}", daemon=True)
         self._thread.start()
 
-    @property
-    def is_cut(self) -> bool:
-        return self._is_cut
-
     def cut(self) -> None:
         with self._lock:
             self._is_cut = True

@@ -25,7 +25,7 @@ one = subprocess.Popen({sleeper!r}, start_new_session=True)
 GUARDIAN.take_group(one.pid)
 GUARDIAN.take_folder({folder!r})
 {more}
-print(one.pid, GUARDIAN.pid, flush=True)
+print(one.pid, GUARDIAN._process.pid if GUARDIAN._process else 0, flush=True)
 while True:  # signal.pause() would miss a SIGINT that arrives just before it
     time.sleep(0.05)
 """
@@ -145,7 +145,7 @@ def test_a_killed_guardian_is_replaced_by_a_guardian_of_the_same_processes_and_f
     started: list[subprocess.Popen[str]], folder: Path
 ) -> None:
     more = """
-os.kill(GUARDIAN.pid, signal.SIGKILL)
+os.kill(GUARDIAN._process.pid, signal.SIGKILL)
 GUARDIAN._process.wait()
 GUARDIAN.take_folder("/nowhere/at/all")
 """
@@ -166,4 +166,4 @@ def test_closing_a_guardian_removes_everything_and_the_guardian_can_be_used_agai
             guardian.close()
             assert sleeper.wait(30) == -signal.SIGKILL
         assert not folder.exists()
-        assert guardian.pid == 0
+        assert guardian._process is None
