@@ -92,12 +92,11 @@ def pair(node: Opener) -> tuple[PeerTransport, PeerTransport]:
 
 
 class Receiving:
-    """A receiver and the snapshots that it has delivered. Tests can replace `wanted`."""
+    """A receiver and the snapshots that it has delivered. Tests can replace `prepare`."""
 
     def __init__(
         self, context: zmq.Context[Any], directory: Path, bind: str, **options: Any
     ) -> None:
-        self.wanted: Callable[[int, dict[str, Any]], bool] = lambda sender, meta: True
         self.prepare: Callable[[int, dict[str, Any], Path], None] = lambda sender, meta, path: None
         self.deaths: list[BaseException] = []
         self.arrived: queue.Queue[tuple[int, dict[str, Any], Path]] = queue.Queue()
@@ -110,7 +109,6 @@ class Receiving:
             bind,
             directory,
             context,
-            accept=lambda sender, meta: self.wanted(sender, meta),
             prepare=lambda sender, meta, path: self.prepare(sender, meta, path),
             on_received=lambda sender, meta, path: self.arrived.put((sender, meta, path)),
             died=self.deaths.append,

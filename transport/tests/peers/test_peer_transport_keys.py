@@ -134,14 +134,17 @@ def test_a_snapshot_stops_when_the_secret_changes_and_is_sent_with_the_new_one(
     file = tmp_path / "file"
     file.write_bytes(os.urandom(600_000))
 
-    def want(sender: int, meta: Any) -> bool:
+    admit = receiving.server._admit
+
+    def admit_after_pause(*arguments: Any) -> Any:
         accepted.set()
-        return going_on.wait(WAIT_S)
+        assert going_on.wait(WAIT_S)
+        return admit(*arguments)
 
     def start() -> None:
         sender.start(1, receiving.server.address, {}, lambda: file, lambda *end: outcome.put(end))
 
-    receiving.wanted = want
+    receiving.server._admit = admit_after_pause
     try:
         start()
         assert accepted.wait(WAIT_S)

@@ -310,14 +310,14 @@ def test_the_space_of_an_old_partial_file_counts_as_free_for_the_next_snapshot(
     assert hand.hear() == Acknowledged(1, 0, True)
 
 
-def test_a_callback_that_raises_ends_the_transfer_and_not_the_thread(
-    receiving: Any, raw: Any
+def test_an_unexpected_error_ends_the_transfer_and_not_the_thread(
+    receiving: Any, raw: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:  # H7
-    receiving.wanted = lambda sender, meta: bool(meta["no such key"])
     hand = HandSender(raw, receiving.server.address)
-    hand.offer()
-    assert isinstance(hand.hear(), Declined)
-    receiving.wanted = lambda sender, meta: True
+    with monkeypatch.context() as patch:
+        patch.setattr(shutil, "disk_usage", lambda path: 1 / 0)
+        hand.offer()
+        assert isinstance(hand.hear(), Declined)
     hand.offer()
     assert hand.hear() == Acknowledged(1, 0, True)
 

@@ -114,14 +114,6 @@ def test_a_transfer_that_cannot_start_ends_with_a_reason(
     assert reason
 
 
-def test_an_unwanted_snapshot_is_declined(
-    receiving: Any, sender: SnapshotSender, source: Path
-) -> None:
-    receiving.wanted = lambda sender, meta: meta["index"] > 7
-    outcome = send(sender, receiving.server.address, source)
-    assert outcome.get(timeout=WAIT_S) == (False, "declined: not wanted")
-
-
 def test_a_snapshot_for_another_node_than_the_one_that_listens_is_declined(
     receiving: Any, sender: SnapshotSender, source: Path
 ) -> None:
