@@ -47,7 +47,9 @@ class Observed:
         if not has_leader:
             lose_leader(self)
         self.membership = SimpleNamespace(configuration=ConfigurationState(voters=(1, 2, 3)))
-        self.store = SimpleNamespace(alarms=(), size_bytes=10, revision=9, compacted_revision=-1)
+        self.store = SimpleNamespace(
+            alarms=(), size_bytes=10, revision=9, compacted_revision=-1, repeated_changes=0
+        )
         self.latencies = SyncLatencies(lambda: self.now)
         self.lines = Lines()
         self.health = HealthMonitor(
@@ -224,6 +226,14 @@ def test_a_sync_during_a_pause_of_the_process_is_not_logged_as_a_slow_sync(node:
     node.sync(12.0)
     node.health.on_late(12.0, 12.0)  # the loop itself waited
     assert node.tick() == ["warning: slow sync took_s=12.0 threshold_s=1.0"]
+
+
+def test_an_operation_that_changes_a_key_twice_is_logged_once(node: Observed) -> None:
+    node.store.repeated_changes = 1
+    (line,) = node.tick()
+    assert line.startswith("error: operation changed a key twice total=1")
+    node.now += PERIOD_S
+    assert node.tick() == []
 
 
 def test_a_peer_without_its_acknowledged_entries_is_logged_once_and_reported(
