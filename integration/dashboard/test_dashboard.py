@@ -227,13 +227,13 @@ def test_a_slow_search_for_namespaces_is_kept_for_a_minute_and_only_for_its_user
     async def search() -> list[bool]:
         (node, _) = client.admin.known_nodes()
         async with AsyncExitStack() as stack:
-            link = NodeClient(node.client, node.status)
-            stack.push_async_callback(link.close)
-            await link.start(STATUS_TIMEOUT_S)
+            node_client = NodeClient(node.client, node.status)
+            stack.push_async_callback(node_client.close)
+            await node_client.start(STATUS_TIMEOUT_S)
             searches = activity.NamespaceSearches()
 
             async def finds(token: str) -> bool:
-                calls = contents.UserCalls(link, Caller(token))
+                calls = contents.UserCalls(node_client, Caller(token))
                 return b"new/a/" in (await searches.find(calls, b"new/")).prefixes
 
             assert not await finds("ann")

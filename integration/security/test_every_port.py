@@ -352,9 +352,9 @@ def test_every_grpc_method_serves_only_the_callers_of_its_rule(node: Started, ca
 
 
 def test_every_http_route_serves_only_the_callers_of_its_rule(node: Started, calls: Calls) -> None:
-    link: Any = None
-    assert set(HealthPages(link, Metrics()).pages()) == PROBES
-    assert set(PageServer(link, BrowserRules())._replies) == set(DASHBOARD)
+    node_client: Any = None
+    assert set(HealthPages(node_client, Metrics()).pages()) == PROBES
+    assert set(PageServer(node_client, BrowserRules())._replies) == set(DASHBOARD)
     routes = {f"/dashboard/{name}": rule for name, rule in DASHBOARD.items()}
     for method, paths in PATHS.items():
         rule = METHODS[short(".".join(method))]

@@ -58,9 +58,9 @@ class UserCalls:
     The methods raise ApiError, or the errors that client/activity/ handles."""
 
     def __init__(
-        self, link: NodeClient, caller: Caller, level: ReadLevel = ReadLevel.LINEARIZABLE
+        self, node_client: NodeClient, caller: Caller, level: ReadLevel = ReadLevel.LINEARIZABLE
     ) -> None:
-        self._link = link
+        self._node_client = node_client
         self.caller = caller
         self._level = level
         self.is_current = True  # False if reads may be stale because the leader was not reached
@@ -71,20 +71,26 @@ class UserCalls:
         newest = None
         try:
             async with asyncio.timeout(LEADER_S):
-                newest = (await self._link.ask(self.caller, ANY_USER, timeout_s=LEADER_S)).revision
+                newest = (
+                    await self._node_client.execute(self.caller, ANY_USER, timeout_s=LEADER_S)
+                ).revision
         except TimeoutError:
             pass
         except ApiError as error:
             if error.code != Status.UNAVAILABLE:
                 raise
-        own = (await self._link.ask(self.caller, ANY_USER, level=ReadLevel.LOCAL)).revision
+        own = (
+            await self._node_client.execute(self.caller, ANY_USER, level=ReadLevel.LOCAL)
+        ).revision
         self.is_current = newest is not None
         if newest is None or own >= newest:
             self._level = ReadLevel.LOCAL
 
     async def perform(self, operations: Sequence[Operation]) -> list[BatchResult]:
         try:
-            results = await self._link.ask_all(self.caller, operations, level=self._level)
+            results = await self._node_client.execute_all(
+                self.caller, operations, level=self._level
+            )
         except ResultTooLarge as error:
             raise errors.ResponseTooLarge(error.message) from None
         except ApiError as error:
@@ -101,7 +107,7 @@ class UserCalls:
 
     async def may_write(self, key: bytes, range_end: bytes = b"") -> bool:
         try:
-            await self._ask(PermissionCheck(Need.WRITE, key, range_end))
+            await self._execute(PermissionCheck(Need.WRITE, key, range_end))
         except ApiError as error:
             if error.code != Status.PERMISSION_DENIED:
                 raise
@@ -111,17 +117,17 @@ class UserCalls:
     async def readable_prefixes(self) -> list[bytes]:
         """Returns the prefixes that the roles of the user may read, if the user has a name."""
         prefixes = set()
-        if (access := self._link.access) is not None:
+        if (access := self._node_client.access) is not None:
             with suppress(ApiError):
                 user = (await access.identity_of(self.caller, self._level)).user
-                for role in (await self._ask(UserGet(user))).names:
-                    for right, key, end in (await self._ask(RoleGet(role))).grants:
+                for role in (await self._execute(UserGet(user))).names:
+                    for right, key, end in (await self._execute(RoleGet(role))).grants:
                         if right != Permission.WRITE and end == prefix_end(key):
                             prefixes.add(key)
         return sorted(prefixes)
 
-    async def _ask(self, operation: Returning[Success]) -> Success:
-        return await self._link.ask(self.caller, operation, level=self._level)
+    async def _execute(self, operation: Returning[Success]) -> Success:
+        return await self._node_client.execute(self.caller, operation, level=self._level)
 
 
 async def read_folder(reads: UserCalls, prefix: bytes, start: bytes) -> dict[str, Any]:

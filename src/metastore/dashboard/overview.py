@@ -32,11 +32,11 @@ FRESH_S = 0.2  # how long the overview is cached
 class Overview:
     """The latest overview, for one event loop."""
 
-    def __init__(self, link: NodeClient, *, is_open: bool = False) -> None:
+    def __init__(self, node_client: NodeClient, *, is_open: bool = False) -> None:
         """`is_open` means that this gateway runs with `etcd_insecure_anonymous`. A node
         reports that only for a gateway that it started itself."""
         self._is_open = is_open
-        self._link = link
+        self._node_client = node_client
         self._addresses: dict[int, str] = {}  # the address of each node's status socket, by node id
         self._task: asyncio.Task[dict[str, Any]] | None = None
         self._read_at = 0.0
@@ -64,7 +64,7 @@ class Overview:
             if not self._addresses:
                 self._addresses = self._with_local(await self._first_addresses())
             found, read_ms = await asyncio.gather(
-                self._link.statuses(self._addresses.values(), STATUS_TIMEOUT_S),
+                self._node_client.statuses(self._addresses.values(), STATUS_TIMEOUT_S),
                 self._measure_read(),
             )
         finally:
@@ -77,28 +77,30 @@ class Overview:
         )
         self._addresses = self._with_local(_addresses_of(members) or self._addresses)
         nodes = {str(n): _node_as_json(status, replies[n]) for n, status in statuses.items()}
-        own = statuses.get(self._link.node_id)
+        own = statuses.get(self._node_client.node_id)
         if self._is_open and isinstance(own, DetailedStatus):
             own.open_gateway = True
-            nodes[str(self._link.node_id)]["open_gateway"] = True
+            nodes[str(self._node_client.node_id)]["open_gateway"] = True
         return _verdict_as_json(judge(statuses)) | {
             "members": list(map(_member_as_json, members)),
             "nodes": nodes,
-            "served_by": str(self._link.node_id),
+            "served_by": str(self._node_client.node_id),
             "read_ms": read_ms,
         }
 
     def _with_local(self, addresses: dict[int, str]) -> dict[int, str]:
         """Adds the local socket of a folder's node, which may have no network address."""
-        local = self._link.status_address
-        return addresses | {self._link.node_id: local} if local.startswith(IPC) else addresses
+        local = self._node_client.status_address
+        return (
+            addresses | {self._node_client.node_id: local} if local.startswith(IPC) else addresses
+        )
 
     async def _first_addresses(self) -> dict[int, str]:
         """Returns the status addresses. The own node may have failed before the first page asks."""
         try:
-            return _addresses_of((await self._link.status(STATUS_TIMEOUT_S)).members)
+            return _addresses_of((await self._node_client.status(STATUS_TIMEOUT_S)).members)
         except ApiError:
-            if members := self._link.known_members():
+            if members := self._node_client.known_members():
                 return {member.node_id: member.status for member in members}
             raise
 
@@ -107,7 +109,7 @@ class Overview:
         if the cluster does not reply in time, for example because it has no leader."""
         started = clock.now()
         try:
-            await self._link.ask_as_gateway(ListAlarms(), timeout_s=READ_S)
+            await self._node_client.execute_unchecked(ListAlarms(), timeout_s=READ_S)
         except ApiError:
             return None
         return round((clock.now() - started) * 1000, 2)

@@ -121,12 +121,14 @@ class PageFiles:
 class PageServer:
     """The handler for PATH and all paths below it."""
 
-    def __init__(self, link: NodeClient, rules: BrowserRules, *, is_open: bool = False) -> None:
+    def __init__(
+        self, node_client: NodeClient, rules: BrowserRules, *, is_open: bool = False
+    ) -> None:
         """`is_open` is described in Overview."""
-        self._link = link
+        self._node_client = node_client
         self._rules = rules
         self._files = PageFiles()
-        self._overview = Overview(link, is_open=is_open)
+        self._overview = Overview(node_client, is_open=is_open)
         # The time of the last fetch, and its result.
         self._series: tuple[float, dict[str, Any]] = (-SERIES_FRESH_S, {})
         self._series_lock = asyncio.Lock()
@@ -167,7 +169,7 @@ class PageServer:
                 )
             # Only users may send large bodies, and one at a time. This limits the memory.
             await self._check_user(caller)
-            bytes_max = limits.BODY_FACTOR * limits.message_bytes_max(self._link.limits)
+            bytes_max = limits.BODY_FACTOR * limits.message_bytes_max(self._node_client.limits)
             async with self._large_body_lock:
                 return json_response(await reply(caller, await _read_json(request, bytes_max)))
         except ApiError as error:
@@ -178,11 +180,11 @@ class PageServer:
 
     async def _read_overview(self, caller: Caller, _: Any) -> dict[str, Any]:
         await self._check_user(caller)
-        folder = folder_or_none(self._link.client_address)
+        folder = folder_or_none(self._node_client.client_address)
         return await self._overview.read() | {
             "folder": folder and folder.name,
             "gateways": sorted(self._rules.gateways),
-            "cluster_id": f"{self._link.cluster_id:x}",
+            "cluster_id": f"{self._node_client.cluster_id:x}",
         }
 
     async def _read_time_series(self, caller: Caller, _: Any) -> dict[str, Any]:
@@ -190,7 +192,9 @@ class PageServer:
         async with self._series_lock:
             if clock.now() - self._series[0] >= SERIES_FRESH_S:
                 addresses = await self._overview.replying()
-                found = await self._link.statuses(addresses.values(), SERIES_S, "time_series")
+                found = await self._node_client.statuses(
+                    addresses.values(), SERIES_S, "time_series"
+                )
                 replies = {
                     node: found[at] for node, at in addresses.items() if "samples" in found[at]
                 }
@@ -208,7 +212,7 @@ class PageServer:
     async def _change_key(self, caller: Caller, body: Any) -> dict[str, Any]:
         key, revision = _bytes_in(body, "key"), _number_in(body, "revision")
         value = _bytes_in(body, "value") if "value" in body else None
-        return await contents.change_key(UserCalls(self._link, caller), key, revision, value)
+        return await contents.change_key(UserCalls(self._node_client, caller), key, revision, value)
 
     async def _read_jobs(self, caller: Caller, body: Any) -> dict[str, Any]:
         prefix, opened = _bytes_in(body, "prefix"), _bytes_in(body, "opened")
@@ -219,7 +223,7 @@ class PageServer:
         job = _bytes_in(body, "namespace"), _bytes_in(body, "name")
         kind = _choice_in(body, "kind", FOLDER_OF)
         act = _JOB_ACTIONS[_choice_in(body, "action", _JOB_ACTIONS)]
-        await act(JobControl(UserCalls(self._link, caller), *job, kind))
+        await act(JobControl(UserCalls(self._node_client, caller), *job, kind))
         return {}
 
     async def _read_message(self, caller: Caller, body: Any) -> dict[str, Any]:
@@ -231,7 +235,7 @@ class PageServer:
         return await self._read(caller, activity.read_messages, prefix, start)
 
     async def _act_on_queue(self, caller: Caller, body: Any) -> dict[str, Any]:
-        control = QueueControl(UserCalls(self._link, caller), _queue_in(body))
+        control = QueueControl(UserCalls(self._node_client, caller), _queue_in(body))
         match _choice_in(body, "action", _QUEUE_ACTIONS):
             case "pause":
                 await control.pause()
@@ -257,7 +261,7 @@ class PageServer:
         """Requeues or discards the dead letter `id`, or all dead letters if there is no `id`."""
         queue = _bytes_in(body, "namespace"), _bytes_in(body, "name")
         ids = [to_message_id(body["id"])] if "id" in body else None
-        calls = UserCalls(self._link, caller)
+        calls = UserCalls(self._node_client, caller)
         count = await end_dead_letters(calls, *queue, ids, is_requeued=is_requeued)
         if ids and not count:
             raise ApiError(Status.NOT_FOUND, "metastore: this dead letter no longer exists")
@@ -269,13 +273,13 @@ class PageServer:
     async def _read(
         self, caller: Caller, read: Callable[..., Awaitable[dict[str, Any]]], *arguments: Any
     ) -> dict[str, Any]:
-        reads = UserCalls(self._link, caller)
+        reads = UserCalls(self._node_client, caller)
         await reads.allow_local_reads()
         return await read(reads, *arguments) | {"is_current": reads.is_current}
 
     async def _describe_session(self, caller: Caller, _: Any) -> dict[str, Any]:
         await self._check_user(caller)
-        prefixes = await UserCalls(self._link, caller, ReadLevel.LOCAL).readable_prefixes()
+        prefixes = await UserCalls(self._node_client, caller, ReadLevel.LOCAL).readable_prefixes()
         return {
             "is_admin": await self._is_admin(caller),
             "prefixes": list(map(contents.text_of, prefixes)),
@@ -286,7 +290,7 @@ class PageServer:
         node_id = _number_in(body, "node_id")
         await self._check_admin(caller)
         move = MoveLeader(node_id)
-        result = await administer(self._link, caller, move, TRANSFER_S)
+        result = await administer(self._node_client, caller, move, TRANSFER_S)
         return {"leader_id": str(result.leader_id)}
 
     async def _check_user(self, caller: Caller) -> None:
@@ -295,8 +299,8 @@ class PageServer:
         The local node decides, so the page also works without a leader. A lagging node may use
         slightly outdated users.
         """
-        if self._link.access is not None:
-            await self._link.ask(caller, ANY_USER, level=ReadLevel.LOCAL)
+        if self._node_client.access is not None:
+            await self._node_client.execute(caller, ANY_USER, level=ReadLevel.LOCAL)
 
     async def _is_admin(self, caller: Caller) -> bool:
         try:
@@ -310,7 +314,7 @@ class PageServer:
     async def _check_admin(self, caller: Caller) -> None:
         """Raises ApiError if the caller is not an administrator. Only administrators may list
         users."""
-        await self._link.ask(caller, ListUsers())
+        await self._node_client.execute(caller, ListUsers())
 
 
 def _bytes_in(body: Any, name: str) -> bytes:

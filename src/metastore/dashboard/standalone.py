@@ -38,10 +38,10 @@ async def serving_page(
     """
     secret = secrets.token_urlsafe(24)
     async with AsyncExitStack() as stack:
-        link = NodeClient(*node, security=security)
-        stack.push_async_callback(link.close)
-        await link.start(REACH_S)
-        server = http_server(_PrivatePage(link, secret).serve)
+        node_client = NodeClient(*node, security=security)
+        stack.push_async_callback(node_client.close)
+        await node_client.start(REACH_S)
+        server = http_server(_PrivatePage(node_client, secret).serve)
         listener = Listener([f"http://{HOST}:{port}"], server, connections_max=CONNECTIONS_MAX)
         stack.push_async_callback(listener.close)
         stack.push_async_callback(server.shutdown, limits.STOP_S)
@@ -53,9 +53,9 @@ async def serving_page(
 class _PrivatePage:
     """Serves the files of the page to everybody, and data only to callers with the secret."""
 
-    def __init__(self, link: NodeClient, secret: str) -> None:
+    def __init__(self, node_client: NodeClient, secret: str) -> None:
         self._rules = BrowserRules()
-        self._page = PageServer(link, self._rules)
+        self._page = PageServer(node_client, self._rules)
         self._secret = secret.encode()
 
     async def serve(self, request: web.BaseRequest) -> web.StreamResponse:

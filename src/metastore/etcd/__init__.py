@@ -8,7 +8,7 @@ method_table     the service methods, shared by both servers
 services/        one module per etcd service; each translates messages to operations
 access/          authenticates callers by token, password or certificate
 node_client      the node connection that all services share, with own_node and followed_watch
-shared_requests  batches small operations from many calls into one request
+batcher          batches small operations from many calls into one request
 failures         etcd's errors, and the translation from client library errors
 audit            logs refused calls and administrative actions
 metrics          the gateway's Prometheus metrics

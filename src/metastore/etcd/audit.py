@@ -57,25 +57,28 @@ log_refusal = Refusals().log  # one rate limit for the whole process, which shar
 
 
 async def administer(
-    link: NodeClient, caller: Caller, operation: Returning[Success], timeout_s: float | None = None
+    node_client: NodeClient,
+    caller: Caller,
+    operation: Returning[Success],
+    timeout_s: float | None = None,
 ) -> Success:
     """Performs a membership operation for an authorized caller. Raises ApiError."""
-    who = _user_of(link, caller)
-    result = await link.ask_as_gateway(operation, timeout_s=timeout_s)
+    who = _user_of(node_client, caller)
+    result = await node_client.execute_unchecked(operation, timeout_s=timeout_s)
     for fields in actions_of(cast(Operation, operation)):
         _log_action(who, caller, {**fields, "outcome": "done"})
     return result
 
 
-def log_snapshot(link: NodeClient, caller: Caller) -> str:
+def log_snapshot(node_client: NodeClient, caller: Caller) -> str:
     """Returns the name of the caller in the log."""
-    who = _user_of(link, caller)
+    who = _user_of(node_client, caller)
     _log_action(who, caller, {"action": "backup", "outcome": "requested"})
     return who
 
 
-def _user_of(link: NodeClient, caller: Caller) -> str:
-    identity = None if link.access is None else link.access.known_or_none(caller)
+def _user_of(node_client: NodeClient, caller: Caller) -> str:
+    identity = None if node_client.access is None else node_client.access.known_or_none(caller)
     return shortened((identity and identity.user) or NO_USER)
 
 

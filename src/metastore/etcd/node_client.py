@@ -23,11 +23,11 @@ from metastore.client.connections.driver import Driver
 from metastore.client.connections.sessions import HEADER_BYTES_MAX
 from metastore.client.connections.watch_state import WatchState
 from metastore.client.system_environment import SocketEnvironment
+from metastore.etcd.batcher import BATCH_SIZE_MAX, Batcher
 from metastore.etcd.calls import NOBODY, Access, ApiError, Caller, Refused, Status, UserIdentity
 from metastore.etcd.failures import TIMED_OUT, TOO_LARGE, translated
 from metastore.etcd.followed_watch import FollowedWatch
 from metastore.etcd.own_node import LocalReads, OwnNode
-from metastore.etcd.shared_requests import TOGETHER_MAX, SharedRequests
 from metastore.transport.limits import DEFAULT_LIMITS, RequestLimits
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import PermissionCheck
@@ -60,8 +60,8 @@ LISTED_S = 5.0  # how long to wait for this node's client URLs to appear in the 
 LISTED_POLL_S = 0.05
 CATCH_UP_S = 1.0  # how long `current_status` waits for the node to apply acknowledged writes
 CATCH_UP_POLL_S = 0.02
-RENEWALS_TOGETHER_MAX = 1000  # maximum number of keep-alives batched into one request
-SHARED_MAX = 100  # limit on cached SharedRequests objects; idle ones are evicted when it is reached
+RENEWAL_BATCH_SIZE_MAX = 1000  # maximum number of keep-alives batched into one request
+BATCHERS_MAX = 100  # limit on cached Batcher objects; idle ones are evicted when it is reached
 POLL_INTERVAL_S = 1.0  # how often to check whether the local node is reachable again
 _log = logging.getLogger("metastore.etcd")
 _PROBE = range_(b"\0")  # a cheap read, sent only to get a reply from the node
@@ -107,7 +107,7 @@ class NodeClient:
         # The earliest time to probe the local node again, as a `clock.now()` timestamp.
         self._next_look_at = 0.0
         # By user, read level, and operation, so that a keep-alive never queues behind puts.
-        self._shared: dict[tuple[UserIdentity, ReadLevel, type], SharedRequests] = {}
+        self._batchers: dict[tuple[UserIdentity, ReadLevel, type], Batcher] = {}
 
     @property
     def limits(self) -> RequestLimits:
@@ -200,7 +200,7 @@ class NodeClient:
         header.CopyFrom(self._header)
         header.revision = revision
 
-    async def ask(
+    async def execute(
         self,
         caller: Caller,
         operation: Returning[Success],
@@ -210,10 +210,12 @@ class NodeClient:
     ) -> Success:
         """Performs one operation as the user of the caller, and returns its result. Raises
         ApiError."""
-        results = await self.ask_all(caller, _alone(operation), level=level, timeout_s=timeout_s)
+        results = await self.execute_all(
+            caller, _alone(operation), level=level, timeout_s=timeout_s
+        )
         return _checked(results[-1], operation.result_type)
 
-    async def ask_all(
+    async def execute_all(
         self,
         caller: Caller,
         operations: Sequence[Operation],
@@ -251,7 +253,7 @@ class NodeClient:
             raise Refused(Status(failure.code), failure.message)
         raise ApiError(Status(failure.code), failure.message, failure.reason)
 
-    def ask_shared(
+    def submit(
         self,
         caller: Caller,
         operation: Returning[Success],
@@ -262,34 +264,34 @@ class NodeClient:
     ) -> bool:
         """Performs a small operation as the caller's user, batched with other calls' operations.
 
-        `take` receives the result that `ask` would return, or the exception. The operation is not
+        `take` receives the result that `execute` would return, or the exception. The operation is not
         sent if `is_dropped` returns True by then. Returns False if the caller can only be
-        identified by `ask`.
+        identified by `execute`.
         """
         identity = NOBODY if self.access is None else self.access.known_or_none(caller)
         if identity is None:
             return False
         key = (identity, level, type(operation))
-        shared = self._shared.get(key) or self._share(*key)
-        shared.add(operation, caller, take, is_dropped)
+        batcher = self._batchers.get(key) or self._add_batcher(*key)
+        batcher.add(operation, caller, take, is_dropped)
         return True
 
-    def _share(self, identity: UserIdentity, level: ReadLevel, kind: type) -> SharedRequests:
+    def _add_batcher(self, identity: UserIdentity, level: ReadLevel, kind: type) -> Batcher:
         header = () if self.access is None else (identity.header,)
 
-        async def ask(operations: Sequence[Operation]) -> Sequence[Result]:
+        async def execute(operations: Sequence[Operation]) -> Sequence[Result]:
             return await self._perform((*header, *operations), level, None)
 
-        async def ask_alone(caller: Caller, operation: Operation) -> Ok:
-            return await self.ask(caller, operation, level=level)
+        async def execute_alone(caller: Caller, operation: Operation) -> Ok:
+            return await self.execute(caller, operation, level=level)
 
-        if len(self._shared) >= SHARED_MAX:
-            self._shared = {key: one for key, one in self._shared.items() if not one.is_idle}
-        size = RENEWALS_TOGETHER_MAX if kind is LeaseKeepAlive else TOGETHER_MAX
-        shared = self._shared[identity, level, kind] = SharedRequests(ask, ask_alone, size)
-        return shared
+        if len(self._batchers) >= BATCHERS_MAX:
+            self._batchers = {key: one for key, one in self._batchers.items() if not one.is_idle}
+        size = RENEWAL_BATCH_SIZE_MAX if kind is LeaseKeepAlive else BATCH_SIZE_MAX
+        batcher = self._batchers[identity, level, kind] = Batcher(execute, execute_alone, size)
+        return batcher
 
-    async def ask_as_gateway(
+    async def execute_unchecked(
         self,
         operation: Returning[Success],
         *,
@@ -301,17 +303,17 @@ class NodeClient:
         results = await self._perform(_alone(operation), level, timeout_s)
         return _checked(results[-1], operation.result_type)
 
-    async def ask_own_node(
+    async def execute_on_own_node(
         self, operation: Returning[Success], *, timeout_s: float | None = None
     ) -> Success:
-        """Like `ask_as_gateway`, but reads from the local node, even if it is lagging."""
+        """Like `execute_unchecked`, but reads from the local node, even if it is lagging."""
         call = await self._send(_alone(operation), ReadLevel.LOCAL, timeout_s)
         return _checked(call.results[-1], operation.result_type)
 
     async def read_own_revision(self) -> None:
         """Updates `revision` and `term` from the local node, if it replies."""
         with suppress(ApiError):
-            await self.ask_as_gateway(_PROBE, level=ReadLevel.LOCAL)
+            await self.execute_unchecked(_PROBE, level=ReadLevel.LOCAL)
 
     async def check(
         self,
@@ -328,14 +330,14 @@ class NodeClient:
             return
         operation = PermissionCheck(need, key, range_end)
         try:
-            await self.ask(caller, operation, level=level)
+            await self.execute(caller, operation, level=level)
         except ApiError as denial:
             if level == ReadLevel.LINEARIZABLE or denial.code == Status.UNAVAILABLE:
                 raise
             # The permission may have been granted since. The refusal of the own node counts if no
             # other node replies.
             try:
-                await self.ask(caller, operation)
+                await self.execute(caller, operation)
             except ApiError as error:
                 raise denial if error.code == Status.UNAVAILABLE else error from None
 

@@ -51,10 +51,10 @@ async def start_gateway(settings: GatewaySettings, stack: AsyncExitStack) -> Seq
     for an address, and ApiError if the node was not reached."""
     security = read_security(settings.secret_file)
     node, private_id = parse_node_address(settings.node), settings.private_id.encode()
-    link = NodeClient(node.client, node.status, security=security, private_id=private_id)
-    stack.push_async_callback(link.close)
-    link.access = authenticator = Authenticator(
-        link,
+    node_client = NodeClient(node.client, node.status, security=security, private_id=private_id)
+    stack.push_async_callback(node_client.close)
+    node_client.access = authenticator = Authenticator(
+        node_client,
         settings.etcd_auth_token,
         simple_ttl_s=settings.etcd_auth_token_ttl_s,
         needs_credential=settings.needs_credential,
@@ -63,38 +63,42 @@ async def start_gateway(settings: GatewaySettings, stack: AsyncExitStack) -> Seq
     stack.callback(authenticator.passwords.close)
     metrics = Metrics(settings.etcd_version)
     guard = Guard(authenticator)
-    waiters = Waiters(link)
-    # This runs after the servers have cancelled their calls, and before the link is closed.
+    waiters = Waiters(node_client)
+    # This runs after the servers have cancelled their calls, and before the node client is closed.
     stack.push_async_callback(waiters.drain, GRACE_S)
-    table = tuple(map(guard.guarded, methods(_services(link, authenticator, waiters, settings))))
+    table = tuple(
+        map(guard.guarded, methods(_services(node_client, authenticator, waiters, settings)))
+    )
     rules = BrowserRules()
     is_open = settings.etcd_insecure_anonymous
     if is_open:
         _log.warning("anonymous callers are allowed while etcd auth is disabled")
-    dashboard = DASHBOARD_PATH, PageServer(link, rules, is_open=is_open).serve
-    web = WebApp(table, link, metrics, rules=rules, dashboard=dashboard, admit=guard.admit)
+    dashboard = DASHBOARD_PATH, PageServer(node_client, rules, is_open=is_open).serve
+    web = WebApp(table, node_client, metrics, rules=rules, dashboard=dashboard, admit=guard.admit)
     grpc = GrpcServer(
         table,
         metrics=metrics,
-        message_bytes_max=lambda: message_bytes_max(link.limits),
+        message_bytes_max=lambda: message_bytes_max(node_client.limits),
         streams_max=settings.etcd_streams_max,
     )
-    await link.start(REACH_S)
+    await node_client.start(REACH_S)
     if settings.etcd_advertise:
-        await link.wait_until_listed(",".join(settings.etcd_advertise))
+        await node_client.wait_until_listed(",".join(settings.etcd_advertise))
     with suppress(ApiError):  # fetch the term and the auth state before the first call
         await authenticator.refresh(ReadLevel.LOCAL)
     # Allow the other gateways' origins now, so that their dashboards can fail over to this one.
     with suppress(ApiError):
-        rules.learn((await link.status(LEADER_REPLY_S)).members)
+        rules.learn((await node_client.status(LEADER_REPLY_S)).members)
     options = {"tls": _tls_of(settings), "connections_max": settings.connections_max}
     listener = await web.listen(stack, settings.etcd, grpc, **options)
     if settings.etcd_metrics:  # this listener serves only metrics and health checks
         no_calls = GrpcServer((), metrics=metrics)
-        await WebApp((), link, metrics).listen(stack, settings.etcd_metrics, no_calls, **options)
+        await WebApp((), node_client, metrics).listen(
+            stack, settings.etcd_metrics, no_calls, **options
+        )
     stack.push_async_callback(_stop_servers, grpc, web)
     stack.callback(listener.stop_listening)
-    stack.callback(asyncio.ensure_future(_report_leader(link, grpc, web, rules)).cancel)
+    stack.callback(asyncio.ensure_future(_report_leader(node_client, grpc, web, rules)).cancel)
     stack.callback(asyncio.ensure_future(guard.follow_streams()).cancel)
     return listener.urls
 
@@ -106,22 +110,25 @@ async def _stop_servers(grpc: GrpcServer, web: WebApp) -> None:
 
 
 def _services(
-    link: NodeClient, authenticator: Authenticator, waiters: Waiters, settings: GatewaySettings
+    node_client: NodeClient,
+    authenticator: Authenticator,
+    waiters: Waiters,
+    settings: GatewaySettings,
 ) -> Sequence[tuple[str, object]]:
-    maintenance = MaintenanceService(link, version=settings.etcd_version)
+    maintenance = MaintenanceService(node_client, version=settings.etcd_version)
     cluster = ClusterService(
-        link, settings.etcd_learners_max, is_forced=settings.etcd_force_member_changes
+        node_client, settings.etcd_learners_max, is_forced=settings.etcd_force_member_changes
     )
     watches = WatchResources(notice_s=settings.etcd_watch_progress_ms / 1000)
     return (
-        ("etcdserverpb.KV", KvService(link)),
-        ("etcdserverpb.Watch", WatchStreamService(link, watches)),
-        ("etcdserverpb.Lease", LeaseService(link)),
+        ("etcdserverpb.KV", KvService(node_client)),
+        ("etcdserverpb.Watch", WatchStreamService(node_client, watches)),
+        ("etcdserverpb.Lease", LeaseService(node_client)),
         ("etcdserverpb.Cluster", cluster),
         ("etcdserverpb.Maintenance", maintenance),
-        ("etcdserverpb.Auth", AuthService(link, authenticator)),
-        ("v3lockpb.Lock", LockService(link, waiters)),
-        ("v3electionpb.Election", ElectionService(link, waiters)),
+        ("etcdserverpb.Auth", AuthService(node_client, authenticator)),
+        ("v3lockpb.Lock", LockService(node_client, waiters)),
+        ("v3electionpb.Election", ElectionService(node_client, waiters)),
     )
 
 
@@ -139,7 +146,7 @@ def _tls_of(settings: GatewaySettings) -> TlsFiles | None:
 
 
 async def _report_leader(
-    link: NodeClient, server: GrpcServer, web: WebApp, rules: BrowserRules
+    node_client: NodeClient, server: GrpcServer, web: WebApp, rules: BrowserRules
 ) -> None:
     """Checks regularly whether the node has a leader. Reports the result to both servers, for the
     health service and for streams that require a leader. Also reports the URLs of all gateways to
@@ -147,7 +154,7 @@ async def _report_leader(
     led_at = time.monotonic()
     while True:
         try:
-            status = await link.status(LEADER_REPLY_S)
+            status = await node_client.status(LEADER_REPLY_S)
             rules.learn(status.members)
             has_leader = bool(status.leader_id)
         except ApiError:

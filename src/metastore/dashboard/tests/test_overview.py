@@ -11,10 +11,10 @@ from metastore.transport.tests.protocol.statuses import RAFT_FIELDS
 def test_a_member_is_unreachable_if_another_node_has_its_address() -> None:
     members = [{"node_id": 1, "status": "one"}, {"node_id": 2, "status": "two"}]
     own = RAFT_FIELDS | {"node_id": 1, "members": members}
-    link = AsyncMock(node_id=1, status_address="one")
-    link.status.return_value = parse_status(own)
-    link.statuses.return_value = {"one": own, "two": RAFT_FIELDS | {"node_id": 9}}
+    node_client = AsyncMock(node_id=1, status_address="one")
+    node_client.status.return_value = parse_status(own)
+    node_client.statuses.return_value = {"one": own, "two": RAFT_FIELDS | {"node_id": 9}}
 
-    overview = asyncio.run(Overview(link).read())
+    overview = asyncio.run(Overview(node_client).read())
 
     assert overview["nodes"]["2"] == {"error": "node 9 replied instead at two"}

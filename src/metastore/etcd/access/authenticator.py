@@ -101,7 +101,7 @@ class Authenticator:
 
     def __init__(
         self,
-        link: NodeClient,
+        node_client: NodeClient,
         spec: str = "simple",
         *,
         simple_ttl_s: float = TOKEN_TTL_S,
@@ -115,11 +115,11 @@ class Authenticator:
         self.needs_credential = needs_credential
         self.passwords = passwords or Passwords()
         self._tokens = read_spec(spec, simple_ttl_s)
-        self._link = link
+        self._node_client = node_client
         self._clock = clock
         self._timer = timer
-        self.known_users = KnownUsers(link, is_strict=needs_credential)
-        self._cluster_tokens = ClusterTokens(link, self.known_users)
+        self.known_users = KnownUsers(node_client, is_strict=needs_credential)
+        self._cluster_tokens = ClusterTokens(node_client, self.known_users)
         # The most recently used token is last.
         self._bearers: OrderedDict[str, _Bearer] = OrderedDict()
         self._read_with = b""  # the secret that was used to decode the tokens cached in `_bearers`
@@ -219,7 +219,7 @@ class Authenticator:
     async def _make_secret(self) -> bytes:
         """Creates the token secret of a cluster that started with users and roles from an etcd."""
         secret = secrets.token_bytes(SECRET_BYTES)
-        await self._link.ask_as_gateway(AuthEnable(secret))
+        await self._node_client.execute_unchecked(AuthEnable(secret))
         state = (await self.known_users.ask()).state
         if not state.token_secret:
             raise ApiError(Status.UNKNOWN, NO_SECRET)

@@ -27,7 +27,7 @@ PAGE_BYTES = 1 << 20  # target page size, used to choose how many keys to reques
 KV_OVERHEAD_BYTES = 32
 ATTEMPTS_MAX = 3  # maximum attempts at a read whose revision keeps being compacted
 
-Ask = Callable[[Range], Awaitable[RangeOk]]
+Execute = Callable[[Range], Awaitable[RangeOk]]
 
 # The positions in a row
 KEY: Final = 0
@@ -46,7 +46,7 @@ _UNLIMITED = 1 << 62
 
 
 async def pages(
-    ask: Ask, operation: Range, first_keys: int = PAGE_KEYS_FIRST
+    execute: Execute, operation: Range, first_keys: int = PAGE_KEYS_FIRST
 ) -> AsyncGenerator[RangeOk, None]:
     """Yields the result of a Range in parts, at least one. Every part has the revision and the
     count of the whole range. `more` is only valid in the last part. Raises ApiError with
@@ -57,7 +57,7 @@ async def pages(
     first_revision = count = 0
     while True:
         try:
-            part = await ask(Range(key, operation.range_end, page_limit, revision, flags))
+            part = await execute(Range(key, operation.range_end, page_limit, revision, flags))
         except ResultTooLarge:
             if page_limit == 1:
                 raise
@@ -84,7 +84,7 @@ def _next_keys(found: Sequence[Row], page_limit: int) -> int:
 
 
 async def collect(
-    ask: Ask, operation: Range, take: Callable[[RangeOk], None], restart: Callable[[], None]
+    execute: Execute, operation: Range, take: Callable[[RangeOk], None], restart: Callable[[], None]
 ) -> RangeOk:
     """Passes a Range to `take` in parts, and returns the last part.
 
@@ -93,7 +93,7 @@ async def collect(
     attempts_left = 1 if operation.revision > 0 else ATTEMPTS_MAX
     while True:
         try:
-            async for part in pages(ask, operation):
+            async for part in pages(execute, operation):
                 take(part)
             return part
         except ApiError as error:
@@ -103,7 +103,7 @@ async def collect(
             restart()
 
 
-async def collect_sorted(ask: Ask, operation: FilteredRange) -> RangeOk:
+async def collect_sorted(execute: Execute, operation: FilteredRange) -> RangeOk:
     """Reads a range whose result does not fit into one message of the node. Returns the
     same result as the node would.
 
@@ -120,7 +120,7 @@ async def collect_sorted(ask: Ask, operation: FilteredRange) -> RangeOk:
         flags=flags & ~Flag.KEYS_ONLY if strips else flags,
     )
     found: list[Row] = []
-    last = await collect(ask, plain, lambda part: found.extend(part.rows), found.clear)
+    last = await collect(execute, plain, lambda part: found.extend(part.rows), found.clear)
     kvs = _arrange(found, operation)
     more = 0 < limit < len(kvs)
     if more:

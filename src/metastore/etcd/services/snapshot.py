@@ -66,8 +66,8 @@ class _ClientLeft(Exception):
 class SnapshotFiles:
     """Creates snapshots, for one gateway. The temporary files need twice the size of the data."""
 
-    def __init__(self, link: NodeClient) -> None:
-        self._link = link
+    def __init__(self, node_client: NodeClient) -> None:
+        self._node_client = node_client
         self._slots = asyncio.Semaphore(AT_ONCE_MAX)
 
     async def messages(self, user: str = "") -> AsyncIterator[rpc.SnapshotResponse]:
@@ -104,7 +104,7 @@ class SnapshotFiles:
     async def _has_leader(self) -> bool:
         question = range_(b"\0", limit=1, keys_only=True)
         try:
-            await self._link.ask_as_gateway(question, timeout_s=LEADER_S)
+            await self._node_client.execute_unchecked(question, timeout_s=LEADER_S)
         except ApiError:
             return False
         return True
@@ -117,15 +117,15 @@ class SnapshotFiles:
                 raise _ClientLeft
 
         fetch_backup(
-            self._link.context,
-            self._link.client_address,
+            self._node_client.context,
+            self._node_client.client_address,
             backup,
             check=lambda path: None,  # no check here, because the conversion verifies the backup
             is_current=is_current,
             wait_s=BACKUP_TIMEOUT_S,
             progress=look,
-            security=self._link.security,
-            private_id=self._link.private_id,
+            security=self._node_client.security,
+            private_id=self._node_client.private_id,
             user=user,
         )
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from metastore.client.tests.fake_cluster import FakeCluster
-from metastore.etcd.tests.scripted_link import link_to
+from metastore.etcd.tests.scripted_client import node_client_for
 
 TEST_S = 60.0
 
@@ -40,5 +40,5 @@ def cluster() -> Iterator[FakeCluster]:
 
 
 @pytest.fixture
-def link(cluster: FakeCluster) -> Any:
-    return link_to(cluster)
+def node_client(cluster: FakeCluster) -> Any:
+    return node_client_for(cluster)

@@ -8,12 +8,12 @@ import pytest
 from metastore.client.connections import routing
 from metastore.client.tests.fake_cluster import FakeCluster
 from metastore.etcd import failures
-from metastore.etcd import node_client as link_module
+from metastore.etcd import node_client as node_client_module
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import ResultTooLarge
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.tests.scripted_link import CALLER, PLAY_S, PUT, READ, linked
+from metastore.etcd.tests.scripted_client import CALLER, PLAY_S, PUT, READ, connected
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.failures import Reason
@@ -30,11 +30,11 @@ from metastore.transport.protocol.results import PutOk, StoreOk
     ],
 )
 async def test_an_error_shows_neither_the_address_of_a_node_nor_a_cluster_id(
-    cluster: FakeCluster, link: NodeClient, code: str, text: str
+    cluster: FakeCluster, node_client: NodeClient, code: str, text: str
 ) -> None:
     cluster.leader.script.append(code)
     with pytest.raises(ApiError) as caught:
-        await link.ask(CALLER, READ)
+        await node_client.execute(CALLER, READ)
     assert caught.value.message == text
 
 
@@ -42,48 +42,48 @@ async def test_an_error_shows_neither_the_address_of_a_node_nor_a_cluster_id(
 
 
 async def test_a_started_node_client_has_the_node_id_cluster_id_and_members() -> None:
-    async with linked(3, leader_id=2, node_id=3, starts=False) as (_, link):
-        assert (link.node_id, link.cluster_id) == (0, 0)
-        await link.start(PLAY_S)
-        assert (link.node_id, link.cluster_id, link.leader_id) == (3, 77, 2)
-        assert sorted(member.node_id for member in link.known_members()) == [1, 2, 3]
+    async with connected(3, leader_id=2, node_id=3, starts=False) as (_, node_client):
+        assert (node_client.node_id, node_client.cluster_id) == (0, 0)
+        await node_client.start(PLAY_S)
+        assert (node_client.node_id, node_client.cluster_id, node_client.leader_id) == (3, 77, 2)
+        assert sorted(member.node_id for member in node_client.known_members()) == [1, 2, 3]
 
 
 async def test_a_start_that_times_out_names_the_unreachable_node() -> None:
-    async with linked(1, starts=False) as (cluster, link):
+    async with connected(1, starts=False) as (cluster, node_client):
         cluster[1].answers_greetings = False
         with pytest.raises(ApiError) as caught:
-            await link.start(0.05)
+            await node_client.start(0.05)
         assert caught.value.code is Status.UNAVAILABLE
-        assert link.client_address in caught.value.message
+        assert node_client.client_address in caught.value.message
         assert "within 0.05 s: no node has been reached yet" in caught.value.message
 
 
 async def test_a_start_that_waits_for_the_node_logs_why(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(link_module, "FIRST_REPORT_S", 0.01)
-    async with linked(1, starts=False) as (cluster, link):
+    monkeypatch.setattr(node_client_module, "FIRST_REPORT_S", 0.01)
+    async with connected(1, starts=False) as (cluster, node_client):
         cluster[1].answers_greetings = False
         with pytest.raises(ApiError):
-            await link.start(0.05)
+            await node_client.start(0.05)
         reports = [record for record in caplog.records if "cannot serve" in record.message]
         assert len(reports) == 2, "expected log records after 0.01 s and 0.03 s"
-        assert vars(reports[0])["node"] == link.client_address
+        assert vars(reports[0])["node"] == node_client.client_address
 
 
 async def test_a_gateway_waits_until_the_member_list_has_its_urls(
-    cluster: FakeCluster, link: NodeClient
+    cluster: FakeCluster, node_client: NodeClient
 ) -> None:
     listed = cluster.members()
-    status, replies = link.status, []
+    status, replies = node_client.status, []
 
     async def counted(timeout_s: float) -> Any:
         replies.append(await status(timeout_s))
         return replies[-1]
 
-    link.status = counted  # type: ignore[method-assign, assignment]
-    waiting = asyncio.ensure_future(link.wait_until_listed("http://a:1,http://b:1"))
+    node_client.status = counted  # type: ignore[method-assign, assignment]
+    waiting = asyncio.ensure_future(node_client.wait_until_listed("http://a:1,http://b:1"))
     while len(replies) < 2 and not waiting.done():
         await asyncio.sleep(0.01)
     assert not waiting.done()
@@ -93,76 +93,78 @@ async def test_a_gateway_waits_until_the_member_list_has_its_urls(
 
 
 async def test_a_gateway_waits_only_a_limited_time_until_its_urls_are_listed(
-    link: NodeClient, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    node_client: NodeClient, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(link_module, "LISTED_S", 0.05)
-    await link.wait_until_listed("http://a:1")
+    monkeypatch.setattr(node_client_module, "LISTED_S", 0.05)
+    await node_client.wait_until_listed("http://a:1")
     assert "gateway's URLs" in caplog.text
 
 
 async def test_response_headers_contain_the_own_node_id_and_the_newest_term() -> None:
-    async with linked(2, node_id=2) as (_, link):
-        link.term = 4
-        header = rpc.PutResponse(header=link.header(9)).header
+    async with connected(2, node_id=2) as (_, node_client):
+        node_client.term = 4
+        header = rpc.PutResponse(header=node_client.header(9)).header
         assert (header.cluster_id, header.member_id) == (77, 2)
         assert (header.revision, header.raft_term) == (9, 4)
-        assert link.header(9, term=3)["raft_term"] == 3
-        for link.term in (5, 6):
-            link.fill_header(header, 0)
-            assert (header.member_id, header.revision, header.raft_term) == (2, 0, link.term)
+        assert node_client.header(9, term=3)["raft_term"] == 3
+        for node_client.term in (5, 6):
+            node_client.fill_header(header, 0)
+            assert (header.member_id, header.revision, header.raft_term) == (2, 0, node_client.term)
 
 
-async def test_a_reply_with_an_older_term_does_not_decrease_the_term(link: NodeClient) -> None:
-    link.term = 6
-    await link.ask(CALLER, READ)
-    assert link.term == 6
+async def test_a_reply_with_an_older_term_does_not_decrease_the_term(
+    node_client: NodeClient,
+) -> None:
+    node_client.term = 6
+    await node_client.execute(CALLER, READ)
+    assert node_client.term == 6
 
 
 async def test_a_new_id_of_the_own_node_is_detected_after_its_restart(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(link_module, "POLL_INTERVAL_S", 0.01)
-    async with linked(2, node_id=2) as (cluster, link):
-        await link.ask(CALLER, PUT)
+    monkeypatch.setattr(node_client_module, "POLL_INTERVAL_S", 0.01)
+    async with connected(2, node_id=2) as (cluster, node_client):
+        await node_client.execute(CALLER, PUT)
         own = cluster[2]
         own.node_id = 5
         own.break_connections()
         # The leader accepts the writes, so the writes alone would never reach the own node.
         async with asyncio.timeout(PLAY_S):
-            while link.node_id != 5:
-                await link.ask(CALLER, PUT)
-        assert link.header()["member_id"] == 5
+            while node_client.node_id != 5:
+                await node_client.execute(CALLER, PUT)
+        assert node_client.header()["member_id"] == 5
 
 
 async def test_the_id_of_the_own_node_is_kept_while_it_is_unreachable() -> None:
-    async with linked(2, node_id=2) as (cluster, link):
+    async with connected(2, node_id=2) as (cluster, node_client):
         cluster[2].stop()
         async with asyncio.timeout(PLAY_S):
-            while link._discovery.is_reached:
-                await link.ask(CALLER, READ)
-        assert link.node_id == 2
+            while node_client._discovery.is_reached:
+                await node_client.execute(CALLER, READ)
+        assert node_client.node_id == 2
 
 
 # Requests
 
 
 async def test_writes_are_sent_to_the_leader_and_local_reads_to_the_own_node() -> None:
-    async with linked(2, node_id=2) as (cluster, link):
-        assert await link.ask(CALLER, PUT) == PutOk(2, None)
-        await link.ask(CALLER, READ)
-        await link.ask(CALLER, READ, level=ReadLevel.LOCAL)
+    async with connected(2, node_id=2) as (cluster, node_client):
+        assert await node_client.execute(CALLER, PUT) == PutOk(2, None)
+        await node_client.execute(CALLER, READ)
+        await node_client.execute(CALLER, READ, level=ReadLevel.LOCAL)
         assert [operations for _, operations in cluster[1].requests] == [(PUT,), (READ,)]
         assert len(cluster[1].headers) == 1
         assert cluster[2].requests == [(ReadLevel.LOCAL, (READ,))]
 
 
 async def test_an_unanswered_request_raises_the_timeout_error_of_etcd(
-    cluster: FakeCluster, link: NodeClient
+    cluster: FakeCluster, node_client: NodeClient
 ) -> None:
     cluster[1].default_act = "ignore"
     for operation in (READ, PUT):
         with pytest.raises(ApiError) as caught:
-            await link.ask(CALLER, operation, timeout_s=0.05)
+            await node_client.execute(CALLER, operation, timeout_s=0.05)
         assert (caught.value.code, caught.value.message) == (
             Status.UNAVAILABLE,
             failures.TIMED_OUT,
@@ -173,12 +175,12 @@ async def test_an_unanswered_request_raises_the_timeout_error_of_etcd(
 async def test_work_on_many_keys_has_no_short_time_limit_while_there_is_a_leader(
     operation: Operation,
 ) -> None:
-    async with linked(1, timeout_s=0.05) as (cluster, link):
+    async with connected(1, timeout_s=0.05) as (cluster, node_client):
         cluster[1].default_act = "ignore"
-        working = asyncio.ensure_future(link.ask(CALLER, operation))
+        working = asyncio.ensure_future(node_client.execute(CALLER, operation))
         for _ in range(2):
             with pytest.raises(ApiError):
-                await link.ask(CALLER, PUT)
+                await node_client.execute(CALLER, PUT)
         assert not working.done()
         cluster.leader_id = 0
         with pytest.raises(ApiError, match=failures.TIMED_OUT):
@@ -186,18 +188,18 @@ async def test_work_on_many_keys_has_no_short_time_limit_while_there_is_a_leader
 
 
 async def test_a_local_read_is_sent_to_another_node_if_the_own_replica_is_quarantined() -> None:
-    async with linked(2, leader_id=2) as (cluster, link):
+    async with connected(2, leader_id=2) as (cluster, node_client):
         cluster[1].default_act = "corrupt"
-        assert isinstance(await link.ask(CALLER, READ, level=ReadLevel.LOCAL), StoreOk)
+        assert isinstance(await node_client.execute(CALLER, READ, level=ReadLevel.LOCAL), StoreOk)
         assert [len(node.requests) for node in cluster.nodes] == [1, 1]
 
 
 async def test_a_read_fails_with_data_loss_if_all_replicas_are_corrupt(
-    cluster: FakeCluster, link: NodeClient
+    cluster: FakeCluster, node_client: NodeClient
 ) -> None:
     cluster[1].default_act = "corrupt"
     with pytest.raises(ApiError) as caught:
-        await link.ask(CALLER, READ, level=ReadLevel.LOCAL, timeout_s=2.0)
+        await node_client.execute(CALLER, READ, level=ReadLevel.LOCAL, timeout_s=2.0)
     assert (caught.value.code, caught.value.message) == (
         Status.DATA_LOSS,
         Reason.CORRUPT_CLUSTER.message,
@@ -205,61 +207,62 @@ async def test_a_read_fails_with_data_loss_if_all_replicas_are_corrupt(
 
 
 async def test_a_too_large_reply_raises_answer_too_large(
-    link: NodeClient, monkeypatch: pytest.MonkeyPatch
+    node_client: NodeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("metastore.transport.limits.REPLY_FRAME_BYTES_MAX", 1000)
     monkeypatch.setattr(routing, "REPLY_FRAME_BYTES_MAX", 1000)
-    await link.ask(CALLER, schema.put(b"k", bytes(2000)))
+    await node_client.execute(CALLER, schema.put(b"k", bytes(2000)))
     with pytest.raises(ResultTooLarge):
-        await link.ask(CALLER, READ)
+        await node_client.execute(CALLER, READ)
 
 
 async def test_a_too_large_request_is_refused_without_being_sent(
-    cluster: FakeCluster, link: NodeClient
+    cluster: FakeCluster, node_client: NodeClient
 ) -> None:
     with pytest.raises(ApiError) as caught:
-        await link.ask(CALLER, schema.put(b"k", bytes(link.limits.encoded_bytes)))
+        await node_client.execute(CALLER, schema.put(b"k", bytes(node_client.limits.encoded_bytes)))
     assert (caught.value.code, caught.value.message) == (
         Status.INVALID_ARGUMENT,
         failures.TOO_LARGE,
     )
-    largest = link.limits.encoded_bytes - 100
-    assert isinstance(await link.ask(CALLER, schema.put(b"k", bytes(largest))), StoreOk)
+    largest = node_client.limits.encoded_bytes - 100
+    assert isinstance(await node_client.execute(CALLER, schema.put(b"k", bytes(largest))), StoreOk)
     assert len(cluster[1].requests) == 1
 
 
-async def test_calls_after_close_fail_with_server_stopped(link: NodeClient) -> None:
-    await link.ask(CALLER, READ)
-    await link.close()
+async def test_calls_after_close_fail_with_server_stopped(node_client: NodeClient) -> None:
+    await node_client.execute(CALLER, READ)
+    await node_client.close()
     with pytest.raises(ApiError) as caught:
-        await link.ask(CALLER, READ)
+        await node_client.execute(CALLER, READ)
     assert caught.value.message == failures.STOPPED
     with pytest.raises(ApiError) as caught:
-        link.follow_watch(b"k", b"", 0, 0, lambda: None)
+        node_client.follow_watch(b"k", b"", 0, 0, lambda: None)
     assert caught.value.message == failures.STOPPED
 
 
 async def test_the_status_is_read_from_the_node_and_times_out_if_the_node_is_silent() -> None:
-    async with linked(1) as (cluster, link):
-        assert (await link.status()).term == 7
+    async with connected(1) as (cluster, node_client):
+        assert (await node_client.status()).term == 7
         # The port of a stopped node could go to a node of another test, which would answer.
         cluster[1]._answer_status = cluster[1]._status.recv_multipart
         with pytest.raises(ApiError) as caught:
-            await link.status(0.05)
+            await node_client.status(0.05)
         assert caught.value.message == failures.TIMED_OUT
 
 
 async def test_the_status_of_another_node_is_read_from_its_own_address() -> None:
-    async with linked(2) as (cluster, link):
-        reported = await link.status(5.0, cluster[2].status_address)
-        assert (reported.node_id, (await link.status()).node_id) == (2, 1)
+    async with connected(2) as (cluster, node_client):
+        reported = await node_client.status(5.0, cluster[2].status_address)
+        assert (reported.node_id, (await node_client.status()).node_id) == (2, 1)
 
 
 async def test_close_waits_for_a_status_request_whose_caller_was_cancelled(
-    link: NodeClient,
+    node_client: NodeClient,
 ) -> None:
-    nobody = asyncio.ensure_future(link.status(0.3, "tcp://127.0.0.1:1"))
+    nobody = asyncio.ensure_future(node_client.status(0.3, "tcp://127.0.0.1:1"))
     await asyncio.sleep(0)  # the thread has the request
     nobody.cancel()
-    await link.close()
-    assert not link._status_requests  # open sockets would block the end of the ZeroMQ context
+    await node_client.close()
+    # Open sockets would block the end of the ZeroMQ context.
+    assert not node_client._status_requests

@@ -9,10 +9,11 @@ import pytest
 
 from metastore.client.tests.aio_running import eventually
 from metastore.client.tests.fake_cluster import FakeCluster
-from metastore.etcd import node_client, own_node
+from metastore.etcd import node_client as node_client_module
+from metastore.etcd import own_node
 from metastore.etcd.calls import ApiError
 from metastore.etcd.node_client import NodeClient
-from metastore.etcd.tests.scripted_link import CALLER, PUT, READ, link_to
+from metastore.etcd.tests.scripted_client import CALLER, PUT, READ, node_client_for
 from metastore.transport.protocol.detailed_status import DetailedStatus
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 from metastore.transport.protocol.operations import Compact
@@ -22,8 +23,8 @@ LEADER, OWN = 1, 2
 
 
 @pytest.fixture
-def link(cluster: FakeCluster) -> Any:
-    return link_to(cluster, OWN)
+def node_client(cluster: FakeCluster) -> Any:
+    return node_client_for(cluster, OWN)
 
 
 @pytest.fixture
@@ -35,80 +36,80 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeCluster]:
         yield made
 
 
-async def readers(link: NodeClient, cluster: FakeCluster) -> list[int]:
+async def readers(node_client: NodeClient, cluster: FakeCluster) -> list[int]:
     """Sends a serializable read. Returns the nodes that have received it."""
     for node in cluster.nodes:
         node.requests.clear()
-    await link.ask(CALLER, READ, level=ReadLevel.LOCAL)
+    await node_client.execute(CALLER, READ, level=ReadLevel.LOCAL)
     return [node.node_id for node in cluster.nodes if node.requests]
 
 
 @pytest.mark.parametrize("earlier", [PUT, READ], ids=["write", "read"])
 async def test_the_leader_repeats_a_serializable_read_until_the_own_node_has_caught_up(
-    link: NodeClient, cluster: FakeCluster, earlier: Any
+    node_client: NodeClient, cluster: FakeCluster, earlier: Any
 ) -> None:
-    assert await readers(link, cluster) == [OWN]
-    await link.ask(CALLER, earlier)
-    assert await readers(link, cluster) == [LEADER, OWN]
+    assert await readers(node_client, cluster) == [OWN]
+    await node_client.execute(CALLER, earlier)
+    assert await readers(node_client, cluster) == [LEADER, OWN]
     cluster[OWN].index = 10
-    assert await readers(link, cluster) == [OWN]
+    assert await readers(node_client, cluster) == [OWN]
 
 
 async def test_the_leader_decides_about_permissions_while_the_own_node_is_behind(
-    link: NodeClient, cluster: FakeCluster
+    node_client: NodeClient, cluster: FakeCluster
 ) -> None:
-    await link.ask(CALLER, PUT)
+    await node_client.execute(CALLER, PUT)
     cluster[LEADER].script.append(ErrorCode.PERMISSION_DENIED)
     with pytest.raises(ApiError, match="permission denied"):
-        await link.ask(CALLER, READ, level=ReadLevel.LOCAL)
+        await node_client.execute(CALLER, READ, level=ReadLevel.LOCAL)
 
 
 async def test_without_a_leader_the_own_node_serves_even_a_client_that_gives_up_early(
-    link: NodeClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    node_client: NodeClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(own_node, "LEADER_WAIT_S", 0.2)
-    await link.ask(CALLER, PUT)
+    await node_client.execute(CALLER, PUT)
     cluster[LEADER].default_act = "ignore"
-    impatient = asyncio.ensure_future(link.ask(CALLER, READ, level=ReadLevel.LOCAL))
+    impatient = asyncio.ensure_future(node_client.execute(CALLER, READ, level=ReadLevel.LOCAL))
     await eventually(lambda: impatient.done() or len(cluster[LEADER].requests) > 1)
     impatient.cancel()
-    await eventually(lambda: link._local_reads.index < 10)
-    assert await readers(link, cluster) == [OWN]
+    await eventually(lambda: node_client._local_reads.index < 10)
+    assert await readers(node_client, cluster) == [OWN]
 
 
 async def test_a_read_about_the_own_node_stays_there(
-    link: NodeClient, cluster: FakeCluster
+    node_client: NodeClient, cluster: FakeCluster
 ) -> None:
-    await link.ask(CALLER, PUT)
-    await link.ask_own_node(READ)
+    await node_client.execute(CALLER, PUT)
+    await node_client.execute_on_own_node(READ)
     assert [len(node.requests) for node in cluster.nodes] == [1, 1]
 
 
 @pytest.mark.parametrize(("leader_id", "applied"), [(LEADER, 10), (0, 8)])
 async def test_a_status_waits_for_the_own_node_if_there_is_a_leader(
-    link: NodeClient,
+    node_client: NodeClient,
     cluster: FakeCluster,
     leader_id: int,
     applied: int,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(node_client, "CATCH_UP_S", 60.0)
+    monkeypatch.setattr(node_client_module, "CATCH_UP_S", 60.0)
     indexes = iter(range(8, 12))
 
     async def status(timeout_s: float | None) -> DetailedStatus:
         return status_with(applied=next(indexes), leader_id=leader_id, store={"revision": 2})
 
-    await link.ask(CALLER, PUT)
-    monkeypatch.setattr(link, "status", status)
-    assert (await link.current_status()).applied == applied
+    await node_client.execute(CALLER, PUT)
+    monkeypatch.setattr(node_client, "status", status)
+    assert (await node_client.current_status()).applied == applied
 
 
 async def test_the_gateway_remembers_its_compactions(
-    link: NodeClient, cluster: FakeCluster
+    node_client: NodeClient, cluster: FakeCluster
 ) -> None:
     cluster.answers[Compact] = (0, 20)
-    await link.ask(CALLER, Compact(15, False))
+    await node_client.execute(CALLER, Compact(15, False))
     cluster.answers[Compact] = (11, "a future revision")
     with pytest.raises(ApiError):
-        await link.ask(CALLER, Compact(99, False))
-    assert link.compact_revision == 15
+        await node_client.execute(CALLER, Compact(99, False))
+    assert node_client.compact_revision == 15

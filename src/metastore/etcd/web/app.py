@@ -144,7 +144,7 @@ class WebApp:
     def __init__(
         self,
         methods: Iterable[Method],
-        link: NodeClient,
+        node_client: NodeClient,
         metrics: Metrics,
         *,
         rules: BrowserRules | None = None,
@@ -155,14 +155,14 @@ class WebApp:
         raises ApiError if a caller may not read the metrics."""
         self._admit = admit
         self._running = RunningCalls(
-            limits.BODIES_BYTES_MAX, lambda: limits.message_bytes_max(link.limits)
+            limits.BODIES_BYTES_MAX, lambda: limits.message_bytes_max(node_client.limits)
         )
         self._calls: dict[str, Page] = {}
         for method in methods:
             handler = handler_of(method, metrics, self._running)
             for path in PATHS.get((method.service, method.name), ()):
                 self._calls.update((prefix + path, handler) for prefix in PREFIXES)
-        health = HealthPages(link, metrics)
+        health = HealthPages(node_client, metrics)
         self._pages = health.pages()
         self._metrics_page = health.metrics
         self._rules = rules or BrowserRules()

@@ -30,8 +30,8 @@ Page = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 class HealthPages:
     """The handlers of GET requests."""
 
-    def __init__(self, link: NodeClient, metrics: Metrics) -> None:
-        self._link = link
+    def __init__(self, node_client: NodeClient, metrics: Metrics) -> None:
+        self._node_client = node_client
         self._metrics = metrics
         # The name is that of etcd. A real read can fail for reasons that no restart ends.
         self._livez: dict[str, Check] = {
@@ -58,7 +58,7 @@ class HealthPages:
         response = json_response(
             {"etcdserver": version, "etcdcluster": cluster_version_of(version)}
         )
-        response.headers[STATUS_HEADER] = self._link.status_address
+        response.headers[STATUS_HEADER] = self._node_client.status_address
         return response
 
     async def health(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -74,7 +74,7 @@ class HealthPages:
 
     async def metrics(self, request: web.BaseRequest) -> web.StreamResponse:
         try:
-            status = await self._link.current_status(CHECK_S)
+            status = await self._node_client.current_status(CHECK_S)
         except ApiError:
             status = None
         headers = {**HEADERS, "Content-Type": CONTENT_TYPE}
@@ -84,7 +84,7 @@ class HealthPages:
         excluded = request.query.getall("exclude", [])
         is_local = request.query.get("serializable") == "true"
         try:
-            status = await self._link.status(CHECK_S)
+            status = await self._node_client.status(CHECK_S)
         except ApiError as error:
             return f"RANGE ERROR:{error.message}"
         if reason := why_unhealthy(status, excluded, is_local=is_local):
@@ -95,19 +95,19 @@ class HealthPages:
     # Checks
 
     async def _local_read(self) -> str:
-        return await self._read(self._link.ask_own_node)
+        return await self._read(self._node_client.execute_on_own_node)
 
     async def _linearizable_read(self) -> str:
-        return await self._read(self._link.ask_as_gateway)
+        return await self._read(self._node_client.execute_unchecked)
 
     async def _serves_clients(self) -> str:
         """A read also succeeds while no write commits, so the rules must agree."""
         reason = await self._by_status(lambda status: why_unhealthy(status, ALL_ALARMS))
         return reason or await self._linearizable_read()
 
-    async def _read(self, ask: Callable[..., Awaitable[object]]) -> str:
+    async def _read(self, execute: Callable[..., Awaitable[object]]) -> str:
         try:
-            await ask(range_(PROBED_KEY), timeout_s=CHECK_S)
+            await execute(range_(PROBED_KEY), timeout_s=CHECK_S)
         except ApiError as error:
             return error.message
         return ""
@@ -128,7 +128,7 @@ class HealthPages:
 
     async def _by_status(self, judge: Callable[[DetailedStatus], str]) -> str:
         try:
-            return judge(await self._link.status(CHECK_S))
+            return judge(await self._node_client.status(CHECK_S))
         except ApiError as error:
             return error.message
 

@@ -34,10 +34,10 @@ def as_reason(error: ApiError) -> str:
     return f"rpc error: code = {error.code.go_name} desc = {error.message}"
 
 
-def refusal(link: NodeClient, reason: str) -> rpc.WatchResponse:
+def refusal(node_client: NodeClient, reason: str) -> rpc.WatchResponse:
     """Returns the response to a WatchCreateRequest that is refused."""
     return rpc.WatchResponse(
-        header=link.header(link.revision),
+        header=node_client.header(node_client.revision),
         watch_id=INVALID_WATCH_ID,
         created=True,
         canceled=True,

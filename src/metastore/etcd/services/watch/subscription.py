@@ -108,7 +108,7 @@ class Subscription:
 
     def __init__(
         self,
-        link: NodeClient,
+        node_client: NodeClient,
         watch_id: int,
         spec: WatchSpec,
         held: BufferedBytes,
@@ -126,8 +126,8 @@ class Subscription:
         self.asked_at = asyncio.get_running_loop().time()
         self.is_quiet = True  # no events were sent in the current progress notification interval
         self.is_notice_due = False  # whether to forward the next progress report to the client
-        self._link = link
-        self._known_revision = link.revision
+        self._node_client = node_client
+        self._known_revision = node_client.revision
         self._held = held
         self._sizes: deque[int] = deque()  # the size of each buffered batch, in bytes
         # The first batch of a closed watch on the node; taken before all others.
@@ -136,17 +136,17 @@ class Subscription:
         self.node_watch: FollowedWatch | None = None
         self._compacted: WatchCompacted | None = None
         # The own node may not have applied a compaction that this gateway has already confirmed.
-        compacted = link.compact_revision or NEVER_COMPACTED
+        compacted = node_client.compact_revision or NEVER_COMPACTED
         if spec.asked_revision and spec.asked_revision < compacted:
             self._compacted = WatchCompacted(compacted)
-            self.created_revision = link.revision
+            self.created_revision = node_client.revision
         else:
             self.open()
 
     def open(self) -> None:
         """Opens a watch on the node at the current position. Raises ApiError."""
         spec = self.spec
-        self.node_watch = self._link.follow_watch(
+        self.node_watch = self._node_client.follow_watch(
             spec.key, spec.range_end, self.next_revision, spec.flags, self._on_update
         )
 
@@ -221,7 +221,7 @@ class Subscription:
     def _has_begun(self, reported_revision: int) -> bool:
         """Returns whether the store has reached the start of the watch. Until then, a progress
         report has the revision before this start, which may not exist yet."""
-        existing = max(self.created_revision, self._link.revision)
+        existing = max(self.created_revision, self._node_client.revision)
         return reported_revision >= self.first_revision or (
             reported_revision + 1 == self.first_revision and reported_revision <= existing
         )
@@ -270,7 +270,7 @@ class Subscription:
         response = rpc.WatchResponse(watch_id=self.watch_id, fragment=is_fragment)
         if encoded:
             response.MergeFromString(encoded)
-        self._link.fill_header(response.header, revision)
+        self._node_client.fill_header(response.header, revision)
         return response
 
     def _on_update(self) -> None:
@@ -278,9 +278,9 @@ class Subscription:
         if watch is None:
             return  # no watch is open on the node, so there is nothing to read
         if watch.is_accepted and not self.created_revision:
-            # The link has a lower revision than before only if another cluster has replaced the old
+            # The node client has a lower revision than before only if another cluster has replaced the old
             # one. Then the old revision says nothing about the events of the new cluster.
-            known_revision = min(self._known_revision, self._link.revision)
+            known_revision = min(self._known_revision, self._node_client.revision)
             self.created_revision = max(watch.accepted_revision, known_revision)
             self.next_revision = self.next_revision or self.created_revision + 1
         for batch in islice(watch.waiting, len(self._sizes), None):
@@ -294,8 +294,8 @@ class ProgressRequests:
     """Requests progress reports for many watches, a few at a time. Each report is a separate
     message, so reports beyond the socket's capacity would delay the events behind them."""
 
-    def __init__(self, link: NodeClient) -> None:
-        self._link = link
+    def __init__(self, node_client: NodeClient) -> None:
+        self._node_client = node_client
         self._waiting: dict[Subscription, None] = {}
         self._requested: set[Subscription] = set()
 
@@ -322,7 +322,7 @@ class ProgressRequests:
                 self._requested.add(watcher)
                 watches.append(watcher.node_watch)
         if watches:
-            self._link.ask_progress(watches)
+            self._node_client.ask_progress(watches)
 
 
 class StreamProgress:
@@ -339,12 +339,12 @@ class StreamProgress:
 
     def __init__(
         self,
-        link: NodeClient,
+        node_client: NodeClient,
         reports: ProgressRequests,
         announced: Callable[[], Iterable[Subscription]],
         respond: Callable[[int, int], None],
     ) -> None:
-        self._link = link
+        self._node_client = node_client
         self._reports = reports
         self._announced = announced
         self._respond = respond
@@ -389,7 +389,7 @@ class StreamProgress:
     def _begin(self) -> None:
         self._round_count, self._next_round_count = self._next_round_count, 0
         # No client of this gateway can have seen a newer revision.
-        self._wait_for(self._link.revision)
+        self._wait_for(self._node_client.revision)
 
     def _wait_for(self, revision: int) -> None:
         self._revision = revision
@@ -405,7 +405,7 @@ class StreamProgress:
         existing = (max(w.created_revision, w.sent_revision) for w in watchers)
         if lowest <= self._revision:
             self._respond(self._revision, self._round_count)
-        elif lowest <= max(self._link.revision, *existing):
+        elif lowest <= max(self._node_client.revision, *existing):
             # A watch was created or sent events during this round, so raise the target revision.
             self._wait_for(lowest)
             return

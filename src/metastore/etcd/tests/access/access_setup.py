@@ -30,7 +30,7 @@ class FakeCluster:
         self.has_leader = True
         self.lag = 0  # number of auth revisions by which the own node is behind
 
-    async def ask_as_gateway(
+    async def execute_unchecked(
         self, operation: Any, *, level: ReadLevel = ReadLevel.LINEARIZABLE
     ) -> Any:
         user = operation.user

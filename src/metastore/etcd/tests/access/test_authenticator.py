@@ -63,7 +63,7 @@ async def test_tokens_of_a_changed_or_deleted_user_are_refused_after_a_refresh(h
         del setup.cluster.users["ann"]
     else:
         await setup.add_user("ann", "right")
-    await setup.authenticator.refresh()  # as NodeClient.ask does for an old auth revision
+    await setup.authenticator.refresh()  # as NodeClient.execute does for an old auth revision
     assert await refused(setup.identity(token)) == (16, INVALID_TOKEN)
     assert (await setup.identity(others)).user == "ben"
 
@@ -245,7 +245,7 @@ class RestoredCluster:
         self.enabled_count = 0
         self._hash = password_hash
 
-    async def ask_as_gateway(self, operation: Any, **_: Any) -> Any:
+    async def execute_unchecked(self, operation: Any, **_: Any) -> Any:
         if isinstance(operation, AuthEnable):
             self.enabled_count += 1
             self.secret = self.secret or operation.token_secret
@@ -256,8 +256,8 @@ class RestoredCluster:
 
 async def test_a_login_fails_if_the_cluster_has_no_token_secret() -> None:
     class Deaf(RestoredCluster):
-        async def ask_as_gateway(self, operation: Any, **more: Any) -> Any:
-            answer = await super().ask_as_gateway(operation, **more)
+        async def execute_unchecked(self, operation: Any, **more: Any) -> Any:
+            answer = await super().execute_unchecked(operation, **more)
             self.secret = b""
             return answer
 

@@ -17,8 +17,8 @@ async def turns() -> None:
 
 
 def known_of(cluster: FakeCluster) -> KnownUsers:
-    link: Any = cluster
-    return KnownUsers(link)
+    node_client: Any = cluster
+    return KnownUsers(node_client)
 
 
 async def test_callers_that_arrive_during_a_request_share_the_next_request() -> None:

@@ -5,17 +5,17 @@ from collections.abc import Iterator
 import pytest
 
 from metastore.etcd.services.watch.subscription import WatchResources
-from metastore.etcd.tests.services.engine_link import EngineLink
-from metastore.etcd.tests.services.watch_link import Reader, WatchLink
+from metastore.etcd.tests.services.engine_client import EngineNodeClient
+from metastore.etcd.tests.services.watch_client import Reader, WatchNodeClient
 
 
 @pytest.fixture
-def link() -> Iterator[EngineLink]:
-    made = EngineLink()
+def node_client() -> Iterator[EngineNodeClient]:
+    made = EngineNodeClient()
     yield made
     assert made.watches == []
 
 
 @pytest.fixture
 def reader() -> Reader:
-    return Reader(WatchLink(), WatchResources())
+    return Reader(WatchNodeClient(), WatchResources())

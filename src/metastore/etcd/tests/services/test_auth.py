@@ -14,7 +14,7 @@ from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import auth as authpb
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services.auth import PASSWORD_EMPTY, AuthService
-from metastore.etcd.tests.services.engine_link import EngineLink
+from metastore.etcd.tests.services.engine_client import EngineNodeClient
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.tokens import Token, format_url
 from metastore.transport.protocol.auth_ops import Permission, RoleGrant, TokenAdd, TokenRevoke
@@ -27,10 +27,10 @@ from metastore.transport.protocol.schema import put, range_
 CHEAP = 4  # bcrypt's least cost
 
 
-class AuthLink(EngineLink):
-    ask = NodeClient.ask
-    ask_all = NodeClient.ask_all
-    ask_as_gateway = NodeClient.ask_as_gateway
+class AuthNodeClient(EngineNodeClient):
+    execute = NodeClient.execute
+    execute_all = NodeClient.execute_all
+    execute_unchecked = NodeClient.execute_unchecked
     check = NodeClient.check
     security = None
 
@@ -47,17 +47,17 @@ class AuthLink(EngineLink):
 class Gateway:
     """One gateway. `other` returns another gateway of the same store, with its own cache."""
 
-    def __init__(self, link: AuthLink) -> None:
-        self.link = link
-        self.access = Authenticator(link, passwords=Passwords(CHEAP))
-        link.access = self.access
-        self.service = AuthService(link, self.access)
+    def __init__(self, node_client: AuthNodeClient) -> None:
+        self.node_client = node_client
+        self.access = Authenticator(node_client, passwords=Passwords(CHEAP))
+        node_client.access = self.access
+        self.service = AuthService(node_client, self.access)
 
     def other(self) -> "Gateway":
-        link = AuthLink()
-        link.state = self.link.state
-        link._index = 1_000_000
-        return Gateway(link)
+        node_client = AuthNodeClient()
+        node_client.state = self.node_client.state
+        node_client._index = 1_000_000
+        return Gateway(node_client)
 
     async def log_in(self, name: str, password: str) -> Caller:
         request = rpc.AuthenticateRequest(name=name, password=password)
@@ -87,11 +87,11 @@ NOBODY = Caller()
 
 @pytest.fixture
 def gateway() -> Gateway:
-    return Gateway(AuthLink())
+    return Gateway(AuthNodeClient())
 
 
-def actions_of(link: AuthLink) -> list[type]:
-    return list(map(type, link.performed))
+def actions_of(node_client: AuthNodeClient) -> list[type]:
+    return list(map(type, node_client.performed))
 
 
 async def test_a_caller_without_permission_causes_no_password_hash(
@@ -186,7 +186,7 @@ async def test_an_invalid_role_grant_by_an_unprivileged_user_returns_permission_
     for request in (without, unknown):
         assert await outcome(grant(request, ann)) == (7, Reason.PERMISSION_DENIED.message)
         assert (await outcome(grant(request, root)))[0] == 3
-    assert RoleGrant not in actions_of(gateway.link)
+    assert RoleGrant not in actions_of(gateway.node_client)
 
 
 KEYS = new_keys()
@@ -194,29 +194,29 @@ CALLER = Caller(format_url(Token(KEYS, (new_keys().public,)), ["a"]))
 ADD = TokenAdd("web", KEYS.public, ((int(Permission.READWRITE), b"k", b""),), ())
 
 
-class LaggingLink(AuthLink):
+class LaggingNodeClient(AuthNodeClient):
     """Local reads go to `own_node`, which gets only the operations that a test applies there."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.own_node = AuthLink()
+        self.own_node = AuthNodeClient()
 
     async def _perform(self, operations: Sequence[Operation], *how: Any) -> Sequence[Result]:
         return (self.own_node if how[0] == ReadLevel.LOCAL else self).apply(*operations)
 
 
 def test_a_new_token_works_at_once_for_local_reads() -> None:
-    link = Gateway(LaggingLink()).link
-    link.apply(ADD, put(b"k", b"v"))
-    result = asyncio.run(link.ask(CALLER, range_(b"k"), level=ReadLevel.LOCAL))
+    node_client = Gateway(LaggingNodeClient()).node_client
+    node_client.apply(ADD, put(b"k", b"v"))
+    result = asyncio.run(node_client.execute(CALLER, range_(b"k"), level=ReadLevel.LOCAL))
     assert result.rows[0][1] == b"v"
 
 
 async def test_a_revoked_token_cannot_write_although_the_own_node_still_knows_it() -> None:
-    link = LaggingLink()
-    Gateway(link)
-    for node in (link, link.own_node):
+    node_client = LaggingNodeClient()
+    Gateway(node_client)
+    for node in (node_client, node_client.own_node):
         node.apply(ADD)
-    await link.ask(CALLER, range_(b"k"), level=ReadLevel.LOCAL)
-    link.apply(TokenRevoke("web", 0))
-    assert await outcome(link.ask(CALLER, put(b"k", b"v"))) == (16, INVALID_TOKEN)
+    await node_client.execute(CALLER, range_(b"k"), level=ReadLevel.LOCAL)
+    node_client.apply(TokenRevoke("web", 0))
+    assert await outcome(node_client.execute(CALLER, put(b"k", b"v"))) == (16, INVALID_TOKEN)

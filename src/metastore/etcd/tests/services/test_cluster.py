@@ -38,7 +38,7 @@ def info(node_id: int, role: str = "voter", state: str = "member", **more: Any) 
     return MemberInfo(node_id, role, state, *places, 500 + node_id, 0, "", "", "")._replace(**more)
 
 
-class MembersLink:
+class MembersNodeClient:
     """Replaces NodeClient for the Cluster service. Node 2 is the leader."""
 
     access = None
@@ -65,7 +65,7 @@ class MembersLink:
         self.asked_statuses.append(address)
         return status_with(alive=self.alive)
 
-    async def ask_as_gateway(
+    async def execute_unchecked(
         self,
         operation: Operation,
         *,
@@ -99,14 +99,14 @@ class MembersLink:
             )
 
 
-def answer(link: MembersLink, method: str, **fields: Any) -> Any:
+def answer(node_client: MembersNodeClient, method: str, **fields: Any) -> Any:
     request = getattr(rpc, f"Member{method.capitalize()}Request")(**fields)
-    return asyncio.run(getattr(ClusterService(link), f"member_{method}")(request, CALLER))
+    return asyncio.run(getattr(ClusterService(node_client), f"member_{method}")(request, CALLER))
 
 
-def refusal(link: MembersLink, method: str, **fields: Any) -> tuple[int, str]:
+def refusal(node_client: MembersNodeClient, method: str, **fields: Any) -> tuple[int, str]:
     try:
-        answer(link, method, **fields)
+        answer(node_client, method, **fields)
     except ApiError as error:
         return int(error.code), error.message
     raise AssertionError("the call was not refused")
@@ -124,13 +124,13 @@ NOT_STARTED = (
 )
 
 
-def three(*more: MemberInfo) -> MembersLink:
-    return MembersLink([info(1), info(2), info(3), *more])
+def three(*more: MemberInfo) -> MembersNodeClient:
+    return MembersNodeClient([info(1), info(2), info(3), *more])
 
 
 def test_members_are_listed_by_id_with_their_names_and_client_urls() -> None:
     named = info(2, name="beta", client_urls="http://h2:2379,https://h2:2380")
-    reply = answer(MembersLink([named, info(1)]), "list")
+    reply = answer(MembersNodeClient([named, info(1)]), "list")
     assert reply == rpc.MemberListResponse(
         header=HEADER,
         members=[
@@ -148,40 +148,42 @@ def test_members_are_listed_by_id_with_their_names_and_client_urls() -> None:
 def test_a_member_that_has_not_joined_is_listed_without_name_and_client_urls() -> None:
     # For example a replaced member: its record still contains its last name and URLs.
     awaited = info(4, "learner", "awaited", name="delta", client_urls="http://h4:2379")
-    [shown] = answer(MembersLink([awaited]), "list").members
+    [shown] = answer(MembersNodeClient([awaited]), "list").members
     assert shown == rpc.Member(ID=4, peerURLs=["http://h4:1"], isLearner=True)
 
 
 def test_joining_voters_are_not_listed_as_learners() -> None:
-    link = MembersLink([info(1, state="joining"), info(2)])
-    assert [member.isLearner for member in answer(link, "list").members] == [False, False]
+    node_client = MembersNodeClient([info(1, state="joining"), info(2)])
+    assert [member.isLearner for member in answer(node_client, "list").members] == [False, False]
 
 
 def test_the_member_list_is_linearizable_only_on_request() -> None:
-    link = three()
-    answer(link, "list", linearizable=True)
-    answer(link, "list")
-    assert link.levels == [ReadLevel.LINEARIZABLE, ReadLevel.LOCAL]
+    node_client = three()
+    answer(node_client, "list", linearizable=True)
+    answer(node_client, "list")
+    assert node_client.levels == [ReadLevel.LINEARIZABLE, ReadLevel.LOCAL]
 
 
 def test_the_addresses_of_a_new_member_are_derived_from_its_peer_url() -> None:
-    link = three()
-    reply = answer(link, "add", peerURLs=[" http://h9:2380 ", "http://h9:2381"], isLearner=True)
+    node_client = three()
+    reply = answer(
+        node_client, "add", peerURLs=[" http://h9:2380 ", "http://h9:2381"], isLearner=True
+    )
     new = rpc.Member(ID=reply.member.ID, peerURLs=[NEW, "http://h9:2381"], isLearner=True)
     assert (reply.header, reply.member, len(reply.members)) == (HEADER, new, 4)
     assert reply.members[3] == new
     places = ("tcp://h9:2380", "tcp://h9:5380", "tcp://h9:8380", "tcp://h9:11380")
-    assert link.changes == [
+    assert node_client.changes == [
         Announcement(reply.member.ID, "learner", *places, 0, f"{NEW},http://h9:2381")
     ]
     assert answer(three(), "add", peerURLs=[NEW]).member.isLearner is False
 
 
 def test_an_unregistered_member_is_listed_with_the_scheme_of_the_others() -> None:
-    link = MembersLink(
+    node_client = MembersNodeClient(
         [info(1, peer="tcp://h1:1", peer_urls="https://H1:1"), info(2, peer="tcp://h2:1")]
     )
-    listed = [list(member.peerURLs) for member in answer(link, "list").members]
+    listed = [list(member.peerURLs) for member in answer(node_client, "list").members]
     assert listed == [["https://H1:1"], ["https://h2:1"]]
 
 
@@ -199,84 +201,88 @@ def test_an_unregistered_member_is_listed_with_the_scheme_of_the_others() -> Non
     ],
 )
 def test_invalid_peer_urls_are_refused_before_the_permission_is_checked(urls: list[str]) -> None:
-    link = three()
-    link.may_admin = False
-    assert refusal(link, "add", peerURLs=urls) == BAD_URLS
+    node_client = three()
+    node_client.may_admin = False
+    assert refusal(node_client, "add", peerURLs=urls) == BAD_URLS
     assert refusal(three(), "update", ID=1, peerURLs=urls) == BAD_URLS
 
 
 def test_a_learner_that_has_not_joined_cannot_be_added_again() -> None:
     url = ["http://h4:1"]
-    link = three(info(4, "learner", "awaited"))
+    node_client = three(info(4, "learner", "awaited"))
     exists = (9, "etcdserver: member ID already exist")
-    assert refusal(link, "add", peerURLs=url, isLearner=True) == exists
-    assert refusal(link, "add", peerURLs=url) == EXISTS
+    assert refusal(node_client, "add", peerURLs=url, isLearner=True) == exists
+    assert refusal(node_client, "add", peerURLs=url) == EXISTS
     assert refusal(three(info(4, "learner")), "add", peerURLs=url, isLearner=True) == EXISTS
 
 
 def test_a_second_learner_is_refused() -> None:
     too_many = (9, "etcdserver: too many learner members in cluster")
-    link = three(info(4, "learner"))
-    assert refusal(link, "add", peerURLs=[NEW], isLearner=True) == too_many
-    assert answer(link, "add", peerURLs=[NEW]).member.ID > 1 << 53
+    node_client = three(info(4, "learner"))
+    assert refusal(node_client, "add", peerURLs=[NEW], isLearner=True) == too_many
+    assert answer(node_client, "add", peerURLs=[NEW]).member.ID > 1 << 53
 
 
 def test_no_member_is_added_while_a_voter_is_unreachable() -> None:
-    link = three()
-    link.alive = [1, 2]
-    assert refusal(link, "add", peerURLs=[NEW]) == UNHEALTHY
-    assert refusal(link, "add", peerURLs=[NEW], isLearner=True) == UNHEALTHY
+    node_client = three()
+    node_client.alive = [1, 2]
+    assert refusal(node_client, "add", peerURLs=[NEW]) == UNHEALTHY
+    assert refusal(node_client, "add", peerURLs=[NEW], isLearner=True) == UNHEALTHY
     # The leader, which is node 2, reports the reachable nodes.
-    assert link.asked_statuses == ["tcp://h2:3"] * 2
+    assert node_client.asked_statuses == ["tcp://h2:3"] * 2
     away = three(info(4, "learner"))
     away.alive = [1, 2, 3]
     assert answer(away, "add", peerURLs=[NEW])
 
 
 def test_a_new_voter_is_refused_if_too_few_voters_have_started() -> None:
-    two = MembersLink([info(1), info(2, state="awaited")])
+    two = MembersNodeClient([info(1), info(2, state="awaited")])
     assert refusal(two, "add", peerURLs=[NEW]) == NOT_STARTED
     assert refusal(two, "add", peerURLs=[NEW], isLearner=True) == UNHEALTHY
-    assert answer(MembersLink([info(1)]), "add", peerURLs=[NEW])  # one member can add a second
+    # One member can add a second.
+    assert answer(MembersNodeClient([info(1)]), "add", peerURLs=[NEW])
 
 
 def test_a_removal_that_leaves_too_few_started_voters_is_refused() -> None:
-    assert refusal(MembersLink([info(1)]), "remove", ID=1) == NOT_STARTED
-    alone = MembersLink([info(1), info(2, "learner")])
+    assert refusal(MembersNodeClient([info(1)]), "remove", ID=1) == NOT_STARTED
+    alone = MembersNodeClient([info(1), info(2, "learner")])
     assert refusal(alone, "remove", ID=1) == NOT_STARTED
     assert answer(alone, "remove", ID=2)
-    waiting = MembersLink([info(1), info(2, state="awaited"), info(3, state="awaited")])
+    waiting = MembersNodeClient([info(1), info(2, state="awaited"), info(3, state="awaited")])
     waiting.members[4] = info(4, "learner")
     assert answer(waiting, "remove", ID=4)
-    half = MembersLink([info(1), info(2), info(3, state="awaited")])
+    half = MembersNodeClient([info(1), info(2), info(3, state="awaited")])
     assert refusal(half, "remove", ID=1) == NOT_STARTED
     assert answer(half, "remove", ID=3)
 
 
 def test_a_learner_is_promoted() -> None:
-    link = three(info(4, "learner"))
-    reply = answer(link, "promote", ID=4)
+    node_client = three(info(4, "learner"))
+    reply = answer(node_client, "promote", ID=4)
     assert (reply.members[3].isLearner, reply.header) == (False, HEADER)
-    assert link.changes == [Promote(4)]
+    assert node_client.changes == [Promote(4)]
 
 
 def test_only_a_learner_that_has_joined_can_be_promoted() -> None:
-    link = three(info(4, "learner", "awaited"))
-    assert refusal(link, "promote", ID=9) == NOT_FOUND
-    assert refusal(link, "promote", ID=1) == (9, "etcdserver: can only promote a learner member")
-    assert refusal(link, "promote", ID=4) == NOT_READY
-    few = MembersLink([info(1), info(2, state="awaited"), info(3, state="awaited")])
+    node_client = three(info(4, "learner", "awaited"))
+    assert refusal(node_client, "promote", ID=9) == NOT_FOUND
+    assert refusal(node_client, "promote", ID=1) == (
+        9,
+        "etcdserver: can only promote a learner member",
+    )
+    assert refusal(node_client, "promote", ID=4) == NOT_READY
+    few = MembersNodeClient([info(1), info(2, state="awaited"), info(3, state="awaited")])
     few.members[4] = info(4, "learner")
     assert refusal(few, "promote", ID=4) == NOT_STARTED
 
 
 def test_the_peer_url_of_a_member_can_be_changed() -> None:
-    link = three()
-    reply = answer(link, "update", ID=3, peerURLs=[NEW])
+    node_client = three()
+    reply = answer(node_client, "update", ID=3, peerURLs=[NEW])
     assert (list(reply.members[2].peerURLs), reply.header) == ([NEW], HEADER)
-    assert link.changes == [MemberUpdate(3, "tcp://h9:2380", "", "", "", None, NEW)]
-    assert refusal(link, "update", ID=9, peerURLs=[NEW]) == NOT_FOUND
-    assert answer(link, "update", ID=3, peerURLs=[NEW])  # the same URL again
+    assert node_client.changes == [MemberUpdate(3, "tcp://h9:2380", "", "", "", None, NEW)]
+    assert refusal(node_client, "update", ID=9, peerURLs=[NEW]) == NOT_FOUND
+    assert answer(node_client, "update", ID=3, peerURLs=[NEW])  # the same URL again
 
 
 @pytest.mark.parametrize(
@@ -305,26 +311,28 @@ def test_the_peer_url_of_a_member_can_be_changed() -> None:
 def test_an_error_of_the_leader_is_replaced_by_the_matching_etcd_error_if_there_is_one(
     reason: Reason | None, text: str, expected: tuple[int, str] | None
 ) -> None:
-    link, code = three(), Status(reason.failure.code) if reason else Status.UNAVAILABLE
-    link.refusal = ApiError(code, text, reason)
-    assert refusal(link, "update", ID=3, peerURLs=[NEW]) == (expected or (code, text))
-    assert refusal(link, "add", peerURLs=[NEW]) == (expected or (code, text))
+    node_client, code = three(), Status(reason.failure.code) if reason else Status.UNAVAILABLE
+    node_client.refusal = ApiError(code, text, reason)
+    assert refusal(node_client, "update", ID=3, peerURLs=[NEW]) == (expected or (code, text))
+    assert refusal(node_client, "add", peerURLs=[NEW]) == (expected or (code, text))
 
 
 def test_a_promotion_that_the_leader_refuses_returns_the_matching_etcd_error() -> None:
-    link = three(info(4, "learner"))
-    link.refusal = ApiError(Status(9), "metastore: node 4 has not caught up with the log yet; see")
-    assert refusal(link, "promote", ID=4) == NOT_READY
-    link.refusal = ApiError(Status(9), "reworded", Reason.WOULD_LOSE_QUORUM)
-    assert refusal(link, "promote", ID=4) == UNHEALTHY
+    node_client = three(info(4, "learner"))
+    node_client.refusal = ApiError(
+        Status(9), "metastore: node 4 has not caught up with the log yet; see"
+    )
+    assert refusal(node_client, "promote", ID=4) == NOT_READY
+    node_client.refusal = ApiError(Status(9), "reworded", Reason.WOULD_LOSE_QUORUM)
+    assert refusal(node_client, "promote", ID=4) == UNHEALTHY
 
 
 @pytest.mark.parametrize("method", ["add", "remove", "update", "promote"])
 def test_member_changes_require_admin_permission_but_the_list_does_not(method: str) -> None:
-    link = three(info(4, "learner"))
-    link.may_admin = False
+    node_client = three(info(4, "learner"))
+    node_client.may_admin = False
     fields = {"ID": 4} if method in ("remove", "promote") else {"peerURLs": [NEW]}
     fields |= {"ID": 4} if method == "update" else {}
-    assert refusal(link, method, **fields) == (7, Reason.PERMISSION_DENIED.message)
-    assert not link.levels
-    assert answer(link, "list").members
+    assert refusal(node_client, method, **fields) == (7, Reason.PERMISSION_DENIED.message)
+    assert not node_client.levels
+    assert answer(node_client, "list").members

@@ -10,13 +10,13 @@ from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import WatchCompacted
 from metastore.etcd.protocol.messages import election
 from metastore.etcd.services.concurrency import ElectionService, Waiters
-from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, cancelled
+from metastore.etcd.tests.services.engine_client import CALLER, EngineNodeClient, cancelled
 from metastore.transport.protocol import schema
 
 
 @pytest.fixture
-def service(link: EngineLink) -> ElectionService:
-    return ElectionService(link, Waiters(link))
+def service(node_client: EngineNodeClient) -> ElectionService:
+    return ElectionService(node_client, Waiters(node_client))
 
 
 def standing(service: ElectionService, lease: int, value: bytes = b"v") -> "asyncio.Future[Any]":
@@ -30,15 +30,15 @@ async def leading(service: ElectionService) -> bytes:
 
 
 async def test_an_election_ignores_the_candidates_of_an_election_with_a_longer_name(
-    link: EngineLink, service: ElectionService
+    node_client: EngineNodeClient, service: ElectionService
 ) -> None:
-    link.lease(7), link.lease(8)
-    link.apply(schema.put(b"e/eu/7", b"the leader of e/eu", lease=7))
+    node_client.lease(7), node_client.lease(8)
+    node_client.apply(schema.put(b"e/eu/7", b"the leader of e/eu", lease=7))
     with pytest.raises(ApiError, match="election: no leader"):
         await leading(service)
     spectator = Spectator(service)
-    await eventually(lambda: len(link.watches) == 1)
-    link.apply(schema.put(b"e/eu/8", b"a candidate of e/eu", lease=8))
+    await eventually(lambda: len(node_client.watches) == 1)
+    node_client.apply(schema.put(b"e/eu/8", b"a candidate of e/eu", lease=8))
     await standing(service, 8, b"first")
     assert await leading(service) == b"first"
     await eventually(lambda: spectator.values == [b"first"])
@@ -46,27 +46,27 @@ async def test_an_election_ignores_the_candidates_of_an_election_with_a_longer_n
 
 
 async def test_a_candidate_whose_lease_ends_is_not_elected(
-    link: EngineLink, service: ElectionService
+    node_client: EngineNodeClient, service: ElectionService
 ) -> None:
     """In etcd, such a candidate would be reported as leader once the candidates before it have
     gone.
     """
-    link.lease(7), link.lease(8)
+    node_client.lease(7), node_client.lease(8)
     await standing(service, 7)
     waiting = standing(service, 8)
-    await eventually(lambda: len(link.watches) == 2)
-    link.revoke(8)
+    await eventually(lambda: len(node_client.watches) == 2)
+    node_client.revoke(8)
     with pytest.raises(ApiError, match="election: not leader") as caught:
         await waiting
     assert caught.value.code is Status.UNKNOWN
 
 
 async def test_a_proclamation_never_changes_the_lease_of_the_leader(
-    link: EngineLink, service: ElectionService
+    node_client: EngineNodeClient, service: ElectionService
 ) -> None:
-    link.lease(7), link.lease(8)
+    node_client.lease(7), node_client.lease(8)
     leader = (await standing(service, 7)).leader
-    link.apply(schema.put(b"e/8", b"the next candidate", lease=8))
+    node_client.apply(schema.put(b"e/8", b"the next candidate", lease=8))
 
     async def proclaim(lease: int, value: bytes) -> None:
         leader.lease = lease
@@ -77,7 +77,7 @@ async def test_a_proclamation_never_changes_the_lease_of_the_leader(
     with pytest.raises(ApiError, match="election: not leader"):
         await proclaim(8, b"another lease")
     assert await leading(service) == b"no lease"
-    link.apply(schema.put(leader.key, b"detached from its lease"))
+    node_client.apply(schema.put(leader.key, b"detached from its lease"))
     for lease in (0, 7):
         with pytest.raises(ApiError, match="election: not leader"):
             await proclaim(lease, b"too late")
@@ -103,23 +103,23 @@ class Spectator:
 
 
 async def test_an_observer_continues_after_a_compaction(
-    link: EngineLink, service: ElectionService
+    node_client: EngineNodeClient, service: ElectionService
 ) -> None:
-    link.lease(7)
+    node_client.lease(7)
     await standing(service, 7, b"1")
     spectator = Spectator(service)
-    await eventually(lambda: len(link.watches) == 1)
-    link.watches[0].fail(WatchCompacted(9))
+    await eventually(lambda: len(node_client.watches) == 1)
+    node_client.watches[0].fail(WatchCompacted(9))
     await eventually(lambda: spectator.values == [b"1", b"1"])
     await spectator.close()
 
 
 async def test_an_observer_receives_the_error_that_ended_its_watch(
-    link: EngineLink, service: ElectionService
+    node_client: EngineNodeClient, service: ElectionService
 ) -> None:
     responses = service.observe(election.LeaderRequest(name=b"e"), CALLER)
     first = asyncio.ensure_future(anext(responses))  # type: ignore[arg-type]
-    await eventually(lambda: len(link.watches) == 1)
-    link.watches[0].fail(ApiError(Status.UNAVAILABLE, "etcdserver: server stopped"))
+    await eventually(lambda: len(node_client.watches) == 1)
+    node_client.watches[0].fail(ApiError(Status.UNAVAILABLE, "etcdserver: server stopped"))
     with pytest.raises(ApiError, match="server stopped"):
         await first

@@ -11,7 +11,7 @@ from metastore.etcd.protocol.messages import mvcc, rpc
 from metastore.etcd.services import translation
 from metastore.etcd.services.kv import SHARED_BYTES_MAX, KvService
 from metastore.etcd.services.translation import to_put, to_range, to_txn
-from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, header
+from metastore.etcd.tests.services.engine_client import CALLER, EngineNodeClient, header
 from metastore.transport.limits import DEFAULT_LIMITS, RequestLimits
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel
@@ -20,8 +20,8 @@ from metastore.transport.protocol.rules import KEY_BYTES_MAX
 
 
 @pytest.fixture
-def service(link: EngineLink) -> KvService:
-    return KvService(link)
+def service(node_client: EngineNodeClient) -> KvService:
+    return KvService(node_client)
 
 
 def put(key: bytes, value: bytes = b"", **options: Any) -> Any:
@@ -29,7 +29,7 @@ def put(key: bytes, value: bytes = b"", **options: Any) -> Any:
 
 
 async def test_only_serializable_reads_use_the_local_read_level(
-    link: EngineLink, service: KvService
+    node_client: EngineNodeClient, service: KvService
 ) -> None:
     await service.range(rpc.RangeRequest(key=b"a", serializable=True), CALLER)
     await service.range(rpc.RangeRequest(key=b"a"), CALLER)
@@ -39,7 +39,7 @@ async def test_only_serializable_reads_use_the_local_read_level(
     write = rpc.RequestOp(request_put=put(b"a"))
     await service.txn(rpc.TxnRequest(success=[read, write]), CALLER)
     local, newest = ReadLevel.LOCAL, ReadLevel.LINEARIZABLE
-    assert [level for _, _, level in link.asked] == [local, newest, local, local, newest]
+    assert [level for _, _, level in node_client.asked] == [local, newest, local, local, newest]
 
 
 async def test_the_size_limit_of_transactions_applies_to_writes_but_not_to_reads(
@@ -77,7 +77,7 @@ class Call:
 
 
 async def test_a_small_put_and_the_read_of_one_key_are_served_without_a_task(
-    link: EngineLink, service: KvService
+    node_client: EngineNodeClient, service: KvService
 ) -> None:
     call = Call()
     assert service.start_put(put(b"a", b"1"), CALLER, call)
@@ -89,14 +89,14 @@ async def test_a_small_put_and_the_read_of_one_key_are_served_without_a_task(
         rpc.RangeResponse(header=header(2), kvs=[held], count=1),
         rpc.RangeResponse(header=header(2)),
     ]
-    levels = [level for _, _, level in link.asked]
+    levels = [level for _, _, level in node_client.asked]
     assert levels == [ReadLevel.LINEARIZABLE, ReadLevel.LINEARIZABLE, ReadLevel.LOCAL]
     service.start_put(put(b"a", lease=9), CALLER, call)
     assert call.outcomes[-1].message == Reason.LEASE_NOT_FOUND.message
 
 
 async def test_only_small_operations_are_served_without_a_task(
-    link: EngineLink, service: KvService
+    node_client: EngineNodeClient, service: KvService
 ) -> None:
     call, large = Call(), bytes(SHARED_BYTES_MAX + 1)
     for request in (put(b"a", prev_kv=True), put(b"a", large)):
@@ -104,14 +104,14 @@ async def test_only_small_operations_are_served_without_a_task(
     for options in ({"range_end": b"b"}, {"min_mod_revision": 2}, {"key": large}):
         request = rpc.RangeRequest(**{"key": b"a", **options})
         assert not service.start_range(request, CALLER, call)
-    assert link.asked == []
+    assert node_client.asked == []
 
 
 async def test_after_the_read_of_a_large_value_reads_share_no_request_for_a_while(
-    link: EngineLink, service: KvService
+    node_client: EngineNodeClient, service: KvService
 ) -> None:
     call = Call()
-    link.apply(schema.put(b"large", bytes(SHARED_BYTES_MAX + 1)))
+    node_client.apply(schema.put(b"large", bytes(SHARED_BYTES_MAX + 1)))
     assert service.start_range(rpc.RangeRequest(key=b"large"), CALLER, call)
     assert not service.start_range(rpc.RangeRequest(key=b"large"), CALLER, call)
 

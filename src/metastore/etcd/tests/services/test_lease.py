@@ -7,18 +7,18 @@ from typing import Any
 import pytest
 
 from metastore.client.tests.aio_running import eventually
-from metastore.etcd import shared_requests
+from metastore.etcd import batcher
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services import lease as lease_module
 from metastore.etcd.services.lease import CHOSEN_MIN, LeaseService
-from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, header
+from metastore.etcd.tests.services.engine_client import CALLER, EngineNodeClient, header
 from metastore.transport.protocol.operations import LeaseGrant
 
 
 @pytest.fixture
-def service(link: EngineLink) -> LeaseService:
-    return LeaseService(link)
+def service(node_client: EngineNodeClient) -> LeaseService:
+    return LeaseService(node_client)
 
 
 async def requests_of(*leases: int) -> AsyncIterator[Any]:
@@ -37,9 +37,9 @@ async def test_another_id_is_chosen_when_the_first_is_taken(
 
 
 async def test_a_keep_alive_is_answered_while_the_stream_stays_open(
-    link: EngineLink, service: LeaseService
+    node_client: EngineNodeClient, service: LeaseService
 ) -> None:
-    link.apply(LeaseGrant(7, 60))
+    node_client.apply(LeaseGrant(7, 60))
     more: asyncio.Queue[int] = asyncio.Queue()
     ended = asyncio.Event()
 
@@ -60,27 +60,27 @@ async def test_a_keep_alive_is_answered_while_the_stream_stays_open(
 
 
 async def test_keep_alives_of_many_streams_are_combined_into_few_requests(
-    link: EngineLink, service: LeaseService
+    node_client: EngineNodeClient, service: LeaseService
 ) -> None:
     async def one(service: LeaseService, lease: int) -> int:
         async for reply in service.lease_keep_alive(requests_of(lease), CALLER):
             return int(reply.TTL)
         return -1
 
-    link.apply(LeaseGrant(7, 60))
+    node_client.apply(LeaseGrant(7, 60))
     assert set(await asyncio.gather(*[one(service, 7) for _ in range(500)])) == {60}
-    assert link.requests_count < 20
+    assert node_client.requests_count < 20
 
 
 async def test_a_keep_alive_that_fails_ends_its_stream(
-    link: EngineLink, service: LeaseService
+    node_client: EngineNodeClient, service: LeaseService
 ) -> None:
-    link.failure = ApiError(Status.UNAVAILABLE, "etcdserver: request timed out")
+    node_client.failure = ApiError(Status.UNAVAILABLE, "etcdserver: request timed out")
     with pytest.raises(ApiError) as caught:
         async for _ in service.lease_keep_alive(requests_of(7, 8), CALLER):
             pass
-    assert caught.value is link.failure
-    link.failure = None
+    assert caught.value is node_client.failure
+    node_client.failure = None
     replies = service.lease_keep_alive(requests_of(7), CALLER)
     assert [reply.TTL async for reply in replies] == [0]
 
@@ -100,7 +100,7 @@ async def test_an_error_in_the_request_stream_is_raised_after_the_pending_replie
 
 
 async def test_a_stream_reads_only_a_limited_number_of_unanswered_keep_alives(
-    link: EngineLink, service: LeaseService, monkeypatch: pytest.MonkeyPatch
+    node_client: EngineNodeClient, service: LeaseService, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lease_module, "PENDING_MAX", 5)
     read_count = 0
@@ -111,28 +111,28 @@ async def test_a_stream_reads_only_a_limited_number_of_unanswered_keep_alives(
             read_count += 1
             yield rpc.LeaseKeepAliveRequest(ID=read_count)
 
-    link.together_gate = asyncio.Event()
+    node_client.together_gate = asyncio.Event()
     replies = service.lease_keep_alive(requests(), CALLER)
     first = asyncio.ensure_future(anext(replies))
     for _ in range(100):
         await asyncio.sleep(0)
     assert read_count <= 6
-    link.together_gate.set()
+    node_client.together_gate.set()
     assert (await first).ID == 1
     assert [reply.ID async for reply in replies] == list(range(2, 1001))
 
 
 async def test_waiting_keep_alives_of_a_closed_stream_are_not_sent(
-    link: EngineLink, service: LeaseService
+    node_client: EngineNodeClient, service: LeaseService
 ) -> None:
-    link.renewals = shared_requests.SharedRequests(link.ask_together, link.ask, 1)
-    link.together_gate = asyncio.Event()
+    node_client.renewals = batcher.Batcher(node_client.execute_batch, node_client.execute, 1)
+    node_client.together_gate = asyncio.Event()
     replies = service.lease_keep_alive(requests_of(1, 2, 3, 4, 5), CALLER)
     first = asyncio.ensure_future(anext(replies))
-    await eventually(lambda: link.requests_count == shared_requests.REQUESTS_MAX)
+    await eventually(lambda: node_client.requests_count == batcher.REQUESTS_MAX)
     first.cancel()
     await asyncio.wait([first])
-    link.together_gate.set()
+    node_client.together_gate.set()
     last = service.lease_keep_alive(requests_of(9), CALLER)
     assert [reply.ID async for reply in last] == [9]
-    assert [operation.lease for _, operation, _ in link.asked] == [1, 2, 9]
+    assert [operation.lease for _, operation, _ in node_client.asked] == [1, 2, 9]

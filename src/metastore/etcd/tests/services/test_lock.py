@@ -10,14 +10,14 @@ from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import WatchCompacted
 from metastore.etcd.protocol.messages import lock
 from metastore.etcd.services.concurrency import LockService, Waiters
-from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, cancelled
+from metastore.etcd.tests.services.engine_client import CALLER, EngineNodeClient, cancelled
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import Txn
 
 
 @pytest.fixture
-def service(link: EngineLink) -> LockService:
-    return LockService(link, Waiters(link))
+def service(node_client: EngineNodeClient) -> LockService:
+    return LockService(node_client, Waiters(node_client))
 
 
 def asking(service: LockService, lease: int) -> "asyncio.Future[Any]":
@@ -26,13 +26,13 @@ def asking(service: LockService, lease: int) -> "asyncio.Future[Any]":
 
 
 async def test_the_oldest_key_has_the_lock_and_the_others_follow_in_order(
-    link: EngineLink, service: LockService
+    node_client: EngineNodeClient, service: LockService
 ) -> None:
-    holders = [link.lease(lease) for lease in (7, 5, 6)]
+    holders = [node_client.lease(lease) for lease in (7, 5, 6)]
     calls = []
     for number, lease in enumerate(holders):
         calls.append(asking(service, lease))
-        await eventually(lambda number=number: len(link.keys()) > number)  # type: ignore[misc]
+        await eventually(lambda number=number: len(node_client.keys()) > number)  # type: ignore[misc]
     for number, lease in enumerate(holders):
         answer = await calls[number]
         assert answer.key == b"n/%x" % lease
@@ -42,152 +42,152 @@ async def test_the_oldest_key_has_the_lock_and_the_others_follow_in_order(
 
 
 async def test_a_lease_with_a_negative_id_can_hold_a_lock(
-    link: EngineLink, service: LockService
+    node_client: EngineNodeClient, service: LockService
 ) -> None:
-    link.lease(-31), link.lease(7)
+    node_client.lease(-31), node_client.lease(7)
     assert (await asking(service, -31)).key == b"n/-1f"
     second = asking(service, 7)
-    await eventually(lambda: len(link.watches) == 2)
+    await eventually(lambda: len(node_client.watches) == 2)
     await service.unlock(lock.UnlockRequest(key=b"n/-1f"), CALLER)
     assert (await second).key == b"n/7"
 
 
 async def test_a_lock_ignores_keys_under_its_name_that_are_not_queue_entries(
-    link: EngineLink, service: LockService
+    node_client: EngineNodeClient, service: LockService
 ) -> None:
-    link.lease(7), link.lease(8)
+    node_client.lease(7), node_client.lease(8)
     for key, lease in ((b"n/last-run", 0), (b"n/7/8", 8), (b"n/a", 7), (b"n/0", 0)):
-        link.apply(schema.put(key, b"", lease=lease))
+        node_client.apply(schema.put(key, b"", lease=lease))
     assert (await asking(service, 7)).key == b"n/7"
     call = asking(service, 8)
-    await eventually(lambda: len(link.watches) == 2)
-    assert [watch.key for watch in link.watches] == [b"n/7", b"n/8"]
+    await eventually(lambda: len(node_client.watches) == 2)
+    assert [watch.key for watch in node_client.watches] == [b"n/7", b"n/8"]
     await cancelled(call)
-    await eventually(lambda: len(link.keys()) == 5)
+    await eventually(lambda: len(node_client.keys()) == 5)
 
 
 async def test_a_lock_request_fails_if_its_queue_entry_exists_as_a_plain_key(
-    link: EngineLink, service: LockService
+    node_client: EngineNodeClient, service: LockService
 ) -> None:
-    link.lease(7)
-    link.apply(schema.put(b"n/7", b"precious"))
+    node_client.lease(7)
+    node_client.apply(schema.put(b"n/7", b"precious"))
     with pytest.raises(ApiError, match="use another lease"):
         await asking(service, 7)
     await eventually(lambda: not service._waiters._leaving)
-    assert link.keys() == [b"n/7"]
+    assert node_client.keys() == [b"n/7"]
 
 
 async def test_a_repeated_lock_request_of_the_holder_succeeds(
-    link: EngineLink, service: LockService
+    node_client: EngineNodeClient, service: LockService
 ) -> None:
-    link.lease(7)
+    node_client.lease(7)
     first = await asking(service, 7)
     assert (await asking(service, 7)).key == first.key
 
 
 async def test_a_lock_request_cancelled_before_its_entry_was_confirmed_leaves_no_entry(
-    link: EngineLink, service: LockService
+    node_client: EngineNodeClient, service: LockService
 ) -> None:
-    link.lease(7)
-    link.slow_txns = asyncio.Event()
+    node_client.lease(7)
+    node_client.slow_txns = asyncio.Event()
     call = asking(service, 7)
-    await eventually(lambda: len(link.keys()) == 1)
+    await eventually(lambda: len(node_client.keys()) == 1)
     await cancelled(call)
-    link.slow_txns.set()
-    await eventually(lambda: link.keys() == [])
+    node_client.slow_txns.set()
+    await eventually(lambda: node_client.keys() == [])
 
 
 async def test_a_cancelled_repeated_lock_request_does_not_release_the_lock(
-    link: EngineLink, service: LockService
+    node_client: EngineNodeClient, service: LockService
 ) -> None:
-    link.lease(7)
+    node_client.lease(7)
     await asking(service, 7)
-    link.slow_txns = asyncio.Event()
-    asked_count = len(link.asked)
+    node_client.slow_txns = asyncio.Event()
+    asked_count = len(node_client.asked)
     call = asking(service, 7)
-    await eventually(lambda: len(link.asked) > asked_count)
+    await eventually(lambda: len(node_client.asked) > asked_count)
     await cancelled(call)
-    link.slow_txns.set()
+    node_client.slow_txns.set()
     await eventually(lambda: not service._waiters._leaving)
-    assert link.keys() == [b"n/7"]
+    assert node_client.keys() == [b"n/7"]
 
 
 async def test_a_cancelled_lock_request_leaves_its_entry_to_the_next_request_with_its_lease(
-    link: EngineLink, service: LockService
+    node_client: EngineNodeClient, service: LockService
 ) -> None:
-    link.lease(7)
-    link.slow_txns = asyncio.Event()
+    node_client.lease(7)
+    node_client.slow_txns = asyncio.Event()
     first = asking(service, 7)
-    await eventually(lambda: len(link.asked) == 1)
+    await eventually(lambda: len(node_client.asked) == 1)
     await cancelled(first)
     again = asking(service, 7)
-    await eventually(lambda: len(link.asked) == 2)
-    link.slow_txns.set()
+    await eventually(lambda: len(node_client.asked) == 2)
+    node_client.slow_txns.set()
     assert (await again).key == b"n/7"
     await eventually(lambda: not service._waiters._leaving)
-    assert link.keys() == [b"n/7"]
+    assert node_client.keys() == [b"n/7"]
 
 
 async def test_a_queue_entry_is_removed_when_all_requests_with_its_lease_are_cancelled(
-    link: EngineLink, service: LockService
+    node_client: EngineNodeClient, service: LockService
 ) -> None:
-    link.lease(7)
-    link.slow_txns = asyncio.Event()
+    node_client.lease(7)
+    node_client.slow_txns = asyncio.Event()
     for count in (1, 2, 3):
         call = asking(service, 7)
-        await eventually(lambda count=count: len(link.asked) == count)  # type: ignore[misc]
+        await eventually(lambda count=count: len(node_client.asked) == count)  # type: ignore[misc]
         await cancelled(call)
-    link.slow_txns.set()
+    node_client.slow_txns.set()
     await eventually(lambda: not service._waiters._leaving)
-    assert link.keys() == []
+    assert node_client.keys() == []
     assert not service._waiters._calls
 
 
 async def test_a_cancelled_lock_request_does_not_end_another_one_with_the_same_lease(
-    link: EngineLink, service: LockService
+    node_client: EngineNodeClient, service: LockService
 ) -> None:
-    link.lease(7), link.lease(8)
+    node_client.lease(7), node_client.lease(8)
     await asking(service, 7)
     call, repeated = asking(service, 8), asking(service, 8)
-    await eventually(lambda: len(link.watches) == 4)
+    await eventually(lambda: len(node_client.watches) == 4)
     await cancelled(repeated)
     await eventually(lambda: not service._waiters._leaving)
-    link.revoke(7)
+    node_client.revoke(7)
     assert (await call).key == b"n/8"
-    assert link.keys() == [b"n/8"]
+    assert node_client.keys() == [b"n/8"]
 
 
 @pytest.mark.parametrize("how", ["revoked", "unlocked", "made anew"])
 async def test_a_waiting_lock_request_fails_immediately_if_its_queue_entry_is_deleted(
-    link: EngineLink, service: LockService, how: str
+    node_client: EngineNodeClient, service: LockService, how: str
 ) -> None:
     """etcd reports this only when it is the caller's turn."""
-    link.lease(7), link.lease(8)
+    node_client.lease(7), node_client.lease(8)
     await asking(service, 7)
     call = asking(service, 8)
-    await eventually(lambda: len(link.watches) == 2)
+    await eventually(lambda: len(node_client.watches) == 2)
     if how == "revoked":
-        link.revoke(8)
+        node_client.revoke(8)
     else:
-        link.apply(schema.delete_range(b"n/8"))
+        node_client.apply(schema.delete_range(b"n/8"))
     if how == "made anew":
-        link.apply(schema.put(b"n/8", b""))
+        node_client.apply(schema.put(b"n/8", b""))
     with pytest.raises(ApiError, match="mutex: session is expired") as caught:
         await call
     assert caught.value.code is Status.UNKNOWN
 
 
 async def test_a_waiting_lock_request_continues_after_a_compaction(
-    link: EngineLink, service: LockService
+    node_client: EngineNodeClient, service: LockService
 ) -> None:
-    link.lease(7), link.lease(8)
+    node_client.lease(7), node_client.lease(8)
     await asking(service, 7)
     call = asking(service, 8)
-    await eventually(lambda: len(link.watches) == 2)
-    link.watches[0].fail(WatchCompacted(9))
+    await eventually(lambda: len(node_client.watches) == 2)
+    node_client.watches[0].fail(WatchCompacted(9))
     await asyncio.sleep(0)
-    await eventually(lambda: len(link.watches) == 2)
-    link.revoke(7)
+    await eventually(lambda: len(node_client.watches) == 2)
+    node_client.revoke(7)
     assert (await call).key == b"n/8"
 
 
@@ -201,9 +201,9 @@ async def test_a_waiting_lock_request_continues_after_a_compaction(
     ],
 )
 async def test_only_unavailable_and_unauthenticated_errors_keep_their_status_code(
-    link: EngineLink, service: LockService, failure: Status, shown: Status
+    node_client: EngineNodeClient, service: LockService, failure: Status, shown: Status
 ) -> None:
-    link.failure = ApiError(failure, "why")
+    node_client.failure = ApiError(failure, "why")
     unlock = service.unlock(lock.UnlockRequest(key=b"n/7"), CALLER)
     for call in (asking(service, 7), unlock):
         with pytest.raises(ApiError, match="why") as caught:
@@ -212,75 +212,75 @@ async def test_only_unavailable_and_unauthenticated_errors_keep_their_status_cod
 
 
 async def test_a_waiting_lock_request_fails_when_its_watch_fails(
-    link: EngineLink, service: LockService
+    node_client: EngineNodeClient, service: LockService
 ) -> None:
-    link.lease(7), link.lease(8)
+    node_client.lease(7), node_client.lease(8)
     await asking(service, 7)
     call = asking(service, 8)
-    await eventually(lambda: len(link.watches) == 2)
-    link.watches[0].fail(ApiError(Status.UNAVAILABLE, "etcdserver: server stopped"))
+    await eventually(lambda: len(node_client.watches) == 2)
+    node_client.watches[0].fail(ApiError(Status.UNAVAILABLE, "etcdserver: server stopped"))
     with pytest.raises(ApiError, match="server stopped"):
         await call
-    await eventually(lambda: link.keys() == [b"n/7"])
+    await eventually(lambda: node_client.keys() == [b"n/7"])
 
 
 async def test_a_failed_lock_request_removes_the_queue_entry_of_an_earlier_cancelled_one(
-    link: EngineLink, service: LockService
+    node_client: EngineNodeClient, service: LockService
 ) -> None:
-    link.lease(7), link.lease(8)
+    node_client.lease(7), node_client.lease(8)
     await asking(service, 7)
     first = asking(service, 8)
-    await eventually(lambda: len(link.watches) == 2)
-    ask, may_fail = link.ask, asyncio.Event()
+    await eventually(lambda: len(node_client.watches) == 2)
+    execute, may_fail = node_client.execute, asyncio.Event()
 
-    async def ask_in_vain(caller: Any, operation: Any, **options: Any) -> Any:
+    async def execute_in_vain(caller: Any, operation: Any, **options: Any) -> Any:
         if type(operation) is Txn and not may_fail.is_set():
             await may_fail.wait()
             raise ApiError(Status.UNAVAILABLE, "no leader for a moment")
-        return await ask(caller, operation, **options)
+        return await execute(caller, operation, **options)
 
-    link.ask = ask_in_vain  # type: ignore[method-assign]
+    node_client.execute = execute_in_vain  # type: ignore[method-assign]
     second = asking(service, 8)
     await eventually(lambda: service._waiters._calls[b"n/8"].count == 2)
     await cancelled(first)
     may_fail.set()
     with pytest.raises(ApiError):
         await second
-    await eventually(lambda: link.keys() == [b"n/7"])
+    await eventually(lambda: node_client.keys() == [b"n/7"])
 
 
 async def test_a_request_given_up_at_one_gateway_leaves_the_entry_to_another_gateway(
-    link: EngineLink, service: LockService
+    node_client: EngineNodeClient, service: LockService
 ) -> None:
     """Otherwise the entry of a holder is deleted, and the next client gets the lock as well."""
-    link.lease(7), link.lease(8)
-    other = LockService(link, Waiters(link))  # another gateway of the same store
+    node_client.lease(7), node_client.lease(8)
+    other = LockService(node_client, Waiters(node_client))  # another gateway of the same store
     await asking(service, 8)
     first = asking(service, 7)
-    await eventually(lambda: len(link.watches) == 2)
+    await eventually(lambda: len(node_client.watches) == 2)
     again = asking(other, 7)
-    await eventually(lambda: len(link.watches) == 4)
+    await eventually(lambda: len(node_client.watches) == 4)
     await cancelled(first)
     await eventually(lambda: not service._waiters._leaving)
-    assert link.keys() == [b"n/8", b"n/7"]
+    assert node_client.keys() == [b"n/8", b"n/7"]
     await service.unlock(lock.UnlockRequest(key=b"n/8"), CALLER)
     assert (await again).key == b"n/7"
 
 
 async def test_a_late_request_leaves_the_entry_to_a_later_one_at_another_gateway(
-    link: EngineLink, service: LockService
+    node_client: EngineNodeClient, service: LockService
 ) -> None:
-    link.lease(7), link.lease(8)
-    other = LockService(link, Waiters(link))
+    node_client.lease(7), node_client.lease(8)
+    other = LockService(node_client, Waiters(node_client))
     await asking(other, 8)
     again = asking(other, 7)
-    await eventually(lambda: len(link.watches) == 2)
-    link.slow_txns, count = asyncio.Event(), len(link.asked)
+    await eventually(lambda: len(node_client.watches) == 2)
+    node_client.slow_txns, count = asyncio.Event(), len(node_client.asked)
     late = asking(service, 7)
-    await eventually(lambda: len(link.asked) > count)
+    await eventually(lambda: len(node_client.asked) > count)
     await cancelled(late)
-    link.slow_txns.set()
+    node_client.slow_txns.set()
     await eventually(lambda: not service._waiters._leaving)
-    assert link.keys() == [b"n/8", b"n/7"]
+    assert node_client.keys() == [b"n/8", b"n/7"]
     await other.unlock(lock.UnlockRequest(key=b"n/8"), CALLER)
     assert (await again).key == b"n/7"

@@ -37,7 +37,7 @@ REPORTED = {
 }
 
 
-class Link:
+class FakeNodeClient:
     """Returns the configured replies and records the requests."""
 
     access = None
@@ -61,7 +61,7 @@ class Link:
     async def status(self) -> DetailedStatus:
         return status_with(**self.reported)
 
-    async def ask(self, caller: Caller, operation: Any) -> Ok:
+    async def execute(self, caller: Caller, operation: Any) -> Ok:
         assert caller is CALLER
         if type(operation) is ListAlarms:
             return AlarmsOk(12, tuple(self.alarms), tuple(self.quarantined))
@@ -70,13 +70,13 @@ class Link:
 
     current_status = status
 
-    async def ask_own_node(self, operation: Any) -> Ok:
+    async def execute_on_own_node(self, operation: Any) -> Ok:
         self.hash_questions.append(operation.revision)
         if isinstance(self.hashed, ApiError):
             raise self.hashed
         return self.hashed
 
-    async def ask_as_gateway(self, operation: Any, timeout_s: float | None = None) -> Ok:
+    async def execute_unchecked(self, operation: Any, timeout_s: float | None = None) -> Ok:
         self.moves.append(operation)
         return MoveOk(12)
 
@@ -86,19 +86,19 @@ class Link:
             raise self.refusal
 
 
-def ask(link: Link, name: str, request: Any) -> Any:
-    service: Any = MaintenanceService(link)  # type: ignore[arg-type]
+def ask(node_client: FakeNodeClient, name: str, request: Any) -> Any:
+    service: Any = MaintenanceService(node_client)  # type: ignore[arg-type]
     return asyncio.run(getattr(service, name)(request, CALLER))
 
 
-def fault_of(link: Link, name: str, request: Any) -> tuple[int, str]:
+def fault_of(node_client: FakeNodeClient, name: str, request: Any) -> tuple[int, str]:
     with pytest.raises(ApiError) as caught:
-        ask(link, name, request)
+        ask(node_client, name, request)
     return int(caught.value.code), caught.value.message
 
 
 def test_the_status_is_that_of_the_node_not_of_the_gateway() -> None:
-    reply = ask(Link(), "status", rpc.StatusRequest())
+    reply = ask(FakeNodeClient(), "status", rpc.StatusRequest())
     assert (reply.leader, reply.raftTerm, reply.raftIndex, reply.raftAppliedIndex) == (2, 7, 30, 29)
     assert (reply.header.raft_term, reply.header.revision) == (7, 12)
     assert (reply.dbSize, reply.dbSizeInUse, reply.dbSizeQuota) == (100, 100, 5000)
@@ -108,28 +108,28 @@ def test_the_status_is_that_of_the_node_not_of_the_gateway() -> None:
 
 
 def test_an_empty_store_has_a_size_that_etcdctl_can_divide_by() -> None:
-    reply = ask(Link(store={"size_bytes": 0}), "status", rpc.StatusRequest())
+    reply = ask(FakeNodeClient(store={"size_bytes": 0}), "status", rpc.StatusRequest())
     assert (reply.dbSize, reply.dbSizeInUse) == (1, 1)
 
 
 def test_the_status_reports_a_learner_a_missing_leader_and_alarms() -> None:
     alarms = ["NOSPACE", "99"]
-    link = Link(node_id=4, leader_id=0, alarms=alarms)
-    reply = ask(link, "status", rpc.StatusRequest())
+    node_client = FakeNodeClient(node_id=4, leader_id=0, alarms=alarms)
+    reply = ask(node_client, "status", rpc.StatusRequest())
     assert reply.isLearner
     assert list(reply.errors) == ["etcdserver: no leader", "memberID:4 alarm:NOSPACE "]
-    assert link.checks == []  # no token is necessary
+    assert node_client.checks == []  # no token is necessary
 
 
 @pytest.mark.parametrize(
     ("alarm", "shown"), [(NONE, [NOSPACE, CORRUPT]), (CORRUPT, [CORRUPT]), (77, [])]
 )
 def test_alarms_are_listed_all_or_of_one_kind(alarm: int, shown: list[int]) -> None:
-    link = Link()
-    link.alarms = [NOSPACE, CORRUPT]
-    reply = ask(link, "alarm", rpc.AlarmRequest(action=GET, alarm=alarm))
+    node_client = FakeNodeClient()
+    node_client.alarms = [NOSPACE, CORRUPT]
+    reply = ask(node_client, "alarm", rpc.AlarmRequest(action=GET, alarm=alarm))
     assert [(one.memberID, one.alarm) for one in reply.alarms] == [(2, one) for one in shown]
-    assert (reply.header.revision, link.changes) == (12, [])
+    assert (reply.header.revision, node_client.changes) == (12, [])
 
 
 @pytest.mark.parametrize(
@@ -144,11 +144,11 @@ def test_alarms_are_listed_all_or_of_one_kind(alarm: int, shown: list[int]) -> N
 def test_an_alarm_can_be_activated_and_deactivated(
     action: int, alarm: int, active: list[int], shown: list[int], is_on: bool
 ) -> None:
-    link = Link()
-    link.alarms = active
-    reply = ask(link, "alarm", rpc.AlarmRequest(action=action, alarm=alarm, memberID=3))
+    node_client = FakeNodeClient()
+    node_client.alarms = active
+    reply = ask(node_client, "alarm", rpc.AlarmRequest(action=action, alarm=alarm, memberID=3))
     assert [(one.memberID, one.alarm) for one in reply.alarms] == [(3, one) for one in shown]
-    assert link.changes == [AlarmChange(alarm, is_on)]
+    assert node_client.changes == [AlarmChange(alarm, is_on)]
     assert reply.header.revision == 13
 
 
@@ -157,10 +157,10 @@ def test_an_alarm_can_be_activated_and_deactivated(
     [(ACTIVATE, NONE), (DEACTIVATE, NONE), (ACTIVATE, 77), (DEACTIVATE, 77), (5, NOSPACE)],
 )
 def test_an_unknown_alarm_or_action_changes_nothing(action: int, alarm: int) -> None:
-    link = Link()
-    link.alarms = [NOSPACE]
-    reply = ask(link, "alarm", rpc.AlarmRequest(action=action, alarm=alarm))
-    assert (list(reply.alarms), link.changes, reply.header.revision) == ([], [], 12)
+    node_client = FakeNodeClient()
+    node_client.alarms = [NOSPACE]
+    reply = ask(node_client, "alarm", rpc.AlarmRequest(action=action, alarm=alarm))
+    assert (list(reply.alarms), node_client.changes, reply.header.revision) == ([], [], 12)
 
 
 @pytest.mark.parametrize(
@@ -170,43 +170,45 @@ def test_an_unknown_alarm_or_action_changes_nothing(action: int, alarm: int) -> 
 def test_a_quarantined_member_has_the_alarm_corrupt(
     alarm: int, shown: list[tuple[int, int]]
 ) -> None:
-    link = Link(quarantined=[3])
-    link.alarms, link.quarantined = [NOSPACE], [(3, 33), (3, 34)]
-    reply = ask(link, "alarm", rpc.AlarmRequest(action=GET, alarm=alarm))
+    node_client = FakeNodeClient(quarantined=[3])
+    node_client.alarms, node_client.quarantined = [NOSPACE], [(3, 33), (3, 34)]
+    reply = ask(node_client, "alarm", rpc.AlarmRequest(action=GET, alarm=alarm))
     assert [(one.memberID, one.alarm) for one in reply.alarms] == shown
-    status = ask(link, "status", rpc.StatusRequest())
+    status = ask(node_client, "status", rpc.StatusRequest())
     assert list(status.errors) == ["memberID:3 alarm:CORRUPT "]
 
 
 def test_disarming_the_alarm_of_a_quarantined_member_removes_only_its_quarantine() -> None:
-    link = Link()
-    link.alarms, link.quarantined = [CORRUPT], [(3, 33)]
+    node_client = FakeNodeClient()
+    node_client.alarms, node_client.quarantined = [CORRUPT], [(3, 33)]
     off = rpc.AlarmRequest(action=DEACTIVATE, alarm=CORRUPT, memberID=3)
-    reply = ask(link, "alarm", off)
+    reply = ask(node_client, "alarm", off)
     assert [(one.memberID, one.alarm) for one in reply.alarms] == [(3, CORRUPT)]
-    assert (link.changes, reply.header.revision) == ([Unquarantine(3)], 13)
-    link.changes.clear()
-    reply = ask(link, "alarm", rpc.AlarmRequest(action=DEACTIVATE, alarm=CORRUPT, memberID=2))
-    assert link.changes == [AlarmChange(CORRUPT, False)], (
+    assert (node_client.changes, reply.header.revision) == ([Unquarantine(3)], 13)
+    node_client.changes.clear()
+    reply = ask(
+        node_client, "alarm", rpc.AlarmRequest(action=DEACTIVATE, alarm=CORRUPT, memberID=2)
+    )
+    assert node_client.changes == [AlarmChange(CORRUPT, False)], (
         "expected the cluster-wide alarm to be cleared"
     )
 
 
 def test_without_a_leader_alarms_are_listed_for_the_own_node() -> None:
-    link = Link(leader_id=0)
-    link.alarms = [NOSPACE]
-    reply = ask(link, "alarm", rpc.AlarmRequest())
+    node_client = FakeNodeClient(leader_id=0)
+    node_client.alarms = [NOSPACE]
+    reply = ask(node_client, "alarm", rpc.AlarmRequest())
     assert reply.alarms[0].memberID == 1
 
 
 def test_checksums_have_32_bits_and_are_of_the_own_node() -> None:
-    link = Link()
-    link.hashed = HashOk(12, (1 << 40) + 5, 3, 11)
-    assert ask(link, "hash", rpc.HashRequest()).hash == 5
-    reply = ask(link, "hash_kv", rpc.HashKVRequest(revision=11))
+    node_client = FakeNodeClient()
+    node_client.hashed = HashOk(12, (1 << 40) + 5, 3, 11)
+    assert ask(node_client, "hash", rpc.HashRequest()).hash == 5
+    reply = ask(node_client, "hash_kv", rpc.HashKVRequest(revision=11))
     assert (reply.hash, reply.compact_revision, reply.hash_revision) == (5, 3, 11)
     assert reply.header.revision == 12
-    assert link.hash_questions == [0, 11]
+    assert node_client.hash_questions == [0, 11]
 
 
 @pytest.mark.parametrize(
@@ -228,12 +230,12 @@ def test_checksums_and_defragment_require_admin_permission(name: str, request_: 
         (Status.UNAUTHENTICATED, INVALID_TOKEN, (2, "auth: invalid auth token")),
         (Status.UNAVAILABLE, TIMED_OUT, (14, TIMED_OUT)),  # unrelated to permissions
     ):
-        link = Link()
-        link.refusal = ApiError(code, text)
-        assert fault_of(link, name, request_) == reported
+        node_client = FakeNodeClient()
+        node_client.refusal = ApiError(code, text)
+        assert fault_of(node_client, name, request_) == reported
         # The node checks this itself, because the data is needed most when there is no majority.
-        assert link.checks == [(CALLER, Need.ADMIN, ReadLevel.LOCAL)]
-        assert link.hash_questions == []
+        assert node_client.checks == [(CALLER, Need.ADMIN, ReadLevel.LOCAL)]
+        assert node_client.hash_questions == []
 
 
 @pytest.mark.parametrize(
@@ -248,17 +250,17 @@ def test_checksums_and_defragment_require_admin_permission(name: str, request_: 
 def test_only_the_leader_can_transfer_its_leadership_and_only_to_a_voter(
     leader: int, target: int, fault: tuple[int, str]
 ) -> None:
-    link = Link(leader_id=leader)
-    assert fault_of(link, "move_leader", rpc.MoveLeaderRequest(targetID=target)) == fault
-    assert link.moves == []
+    node_client = FakeNodeClient(leader_id=leader)
+    assert fault_of(node_client, "move_leader", rpc.MoveLeaderRequest(targetID=target)) == fault
+    assert node_client.moves == []
 
 
 def test_a_leadership_transfer_is_requested_unless_the_target_is_the_leader() -> None:
-    link = Link(leader_id=1)
-    assert ask(link, "move_leader", rpc.MoveLeaderRequest(targetID=1)).header.revision == 12
-    assert link.moves == []
-    ask(link, "move_leader", rpc.MoveLeaderRequest(targetID=3))
-    assert link.moves == [MoveLeader(3)]
+    node_client = FakeNodeClient(leader_id=1)
+    assert ask(node_client, "move_leader", rpc.MoveLeaderRequest(targetID=1)).header.revision == 12
+    assert node_client.moves == []
+    ask(node_client, "move_leader", rpc.MoveLeaderRequest(targetID=3))
+    assert node_client.moves == [MoveLeader(3)]
 
 
 @pytest.mark.parametrize(
@@ -282,4 +284,4 @@ def test_a_leadership_transfer_is_requested_unless_the_target_is_the_leader() ->
 )
 def test_a_downgrade_is_refused(action: int, version: str, fault: tuple[int, str]) -> None:
     request = rpc.DowngradeRequest(action=action, version=version)
-    assert fault_of(Link(), "downgrade", request) == fault
+    assert fault_of(FakeNodeClient(), "downgrade", request) == fault

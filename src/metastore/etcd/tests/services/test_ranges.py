@@ -9,15 +9,15 @@ from metastore.etcd.failures import ResultTooLarge
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services import kv, ranges
 from metastore.etcd.services.kv import KvService
-from metastore.etcd.tests.services.engine_link import CALLER, EngineLink, fill, header
+from metastore.etcd.tests.services.engine_client import CALLER, EngineNodeClient, fill, header
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Compact, Flag
 
 
 @pytest.fixture
-def service(link: EngineLink) -> KvService:
-    return KvService(link)
+def service(node_client: EngineNodeClient) -> KvService:
+    return KvService(node_client)
 
 
 @pytest.fixture
@@ -33,61 +33,64 @@ def all_keys(**options: Any) -> Any:
 
 @pytest.mark.usefixtures("small_pages")
 async def test_a_range_of_many_keys_is_read_in_pages_as_of_one_revision(
-    link: EngineLink, service: KvService
+    node_client: EngineNodeClient, service: KvService
 ) -> None:
-    fill(link, 50)
+    fill(node_client, 50)
     # A write between the pages: it must not be seen, neither in the keys nor in the header.
-    link.before_ask = [lambda: None, lambda: link.apply(schema.put(b"k049", b"later"))]
+    node_client.before_ask = [
+        lambda: None,
+        lambda: node_client.apply(schema.put(b"k049", b"later")),
+    ]
     reply = await service.range(all_keys(), CALLER)
     assert [kv.key for kv in reply.kvs] == [b"k%03d" % number for number in range(50)]
     assert (reply.header.revision, reply.count, reply.more) == (51, 50, False)
     assert reply.kvs[49].value == b"v001"
     # Counting reads the whole range, so only the first request counts.
-    counts = [not operation.flags & Flag.NO_COUNT for _, operation, _ in link.asked]
+    counts = [not operation.flags & Flag.NO_COUNT for _, operation, _ in node_client.asked]
     assert counts == [True] + [False] * (len(counts) - 1)
-    assert len(link.asked) > 2
+    assert len(node_client.asked) > 2
 
 
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("limit", [1, 6, 7, 8, 20, 49, 50, 51])
 async def test_a_limit_applies_to_all_pages_together(
-    link: EngineLink, service: KvService, limit: int
+    node_client: EngineNodeClient, service: KvService, limit: int
 ) -> None:
-    fill(link, 50)
+    fill(node_client, 50)
     reply = await service.range(all_keys(limit=limit), CALLER)
     assert [kv.key for kv in reply.kvs] == [b"k%03d" % n for n in range(min(limit, 50))]
     assert (reply.count, reply.more) == (50, limit < 50)
 
 
 async def test_a_page_that_is_too_large_for_a_reply_is_requested_again_with_fewer_keys(
-    link: EngineLink, service: KvService
+    node_client: EngineNodeClient, service: KvService
 ) -> None:
-    fill(link, 50)
-    link.answer_keys_max = 3
+    fill(node_client, 50)
+    node_client.answer_keys_max = 3
     reply = await service.range(all_keys(), CALLER)
     assert len(reply.kvs) == reply.count == 50
 
 
 async def test_a_single_key_that_is_too_large_for_a_reply_raises_an_error(
-    link: EngineLink, service: KvService
+    node_client: EngineNodeClient, service: KvService
 ) -> None:
-    fill(link, 2)
-    link.answer_keys_max = 0
+    fill(node_client, 2)
+    node_client.answer_keys_max = 0
     with pytest.raises(ResultTooLarge):
         await service.range(all_keys(), CALLER)
 
 
 @pytest.mark.usefixtures("small_pages")
 async def test_a_range_is_read_again_after_a_compaction_between_its_pages(
-    link: EngineLink, service: KvService
+    node_client: EngineNodeClient, service: KvService
 ) -> None:
-    fill(link, 50)
+    fill(node_client, 50)
 
     def compact() -> None:
-        link.apply(schema.put(b"k000", b"new"))
-        link.apply(Compact(52, True))
+        node_client.apply(schema.put(b"k000", b"new"))
+        node_client.apply(Compact(52, True))
 
-    link.before_ask = [lambda: None, lambda: None, compact]
+    node_client.before_ask = [lambda: None, lambda: None, compact]
     reply = await service.range(all_keys(), CALLER)
     assert [kv.key for kv in reply.kvs] == [b"k%03d" % number for number in range(50)]
     assert (reply.header.revision, reply.kvs[0].value) == (52, b"new")
@@ -95,32 +98,32 @@ async def test_a_range_is_read_again_after_a_compaction_between_its_pages(
 
 @pytest.mark.usefixtures("small_pages")
 async def test_a_range_at_a_requested_revision_fails_if_that_revision_is_compacted(
-    link: EngineLink, service: KvService
+    node_client: EngineNodeClient, service: KvService
 ) -> None:
-    fill(link, 50)
-    link.apply(schema.put(b"k000", b"new"))
-    link.before_ask = [lambda: None, lambda: link.apply(Compact(52, True))]
+    fill(node_client, 50)
+    node_client.apply(schema.put(b"k000", b"new"))
+    node_client.before_ask = [lambda: None, lambda: node_client.apply(Compact(52, True))]
     with pytest.raises(ApiError) as caught:
         await service.range(all_keys(revision=51), CALLER)
     assert caught.value.message == Reason.COMPACTED.message
-    assert len(link.asked) == 2
+    assert len(node_client.asked) == 2
 
 
 @pytest.mark.usefixtures("small_pages")
 async def test_a_range_fails_after_too_many_compactions(
-    link: EngineLink, service: KvService
+    node_client: EngineNodeClient, service: KvService
 ) -> None:
-    fill(link, 50)
+    fill(node_client, 50)
 
     def compact() -> None:
-        (result,) = link.apply(schema.put(b"k000", b"new"))
-        link.apply(Compact(result.revision, True))
+        (result,) = node_client.apply(schema.put(b"k000", b"new"))
+        node_client.apply(Compact(result.revision, True))
 
-    link.before_ask = [compact] * 20
+    node_client.before_ask = [compact] * 20
     with pytest.raises(ApiError) as caught:
         await service.range(all_keys(), CALLER)
     assert caught.value.message == Reason.COMPACTED.message
-    assert len(link.asked) == 2 * ranges.ATTEMPTS_MAX
+    assert len(node_client.asked) == 2 * ranges.ATTEMPTS_MAX
 
 
 SORTED = [
@@ -134,25 +137,25 @@ SORTED = [
 
 @pytest.mark.parametrize("options", SORTED, ids=str)
 async def test_sorting_in_the_gateway_returns_the_same_result_as_sorting_in_the_node(
-    link: EngineLink, service: KvService, options: dict[str, Any]
+    node_client: EngineNodeClient, service: KvService, options: dict[str, Any]
 ) -> None:
-    fill(link, 60)
+    fill(node_client, 60)
     by_node = await service.range(all_keys(**options), CALLER)
-    asked_before = len(link.asked)
-    link.answer_keys_max = 5
+    asked_before = len(node_client.asked)
+    node_client.answer_keys_max = 5
     here = await service.range(all_keys(**options), CALLER)
     assert here == by_node
-    assert len(link.asked) > asked_before + 1
+    assert len(node_client.asked) > asked_before + 1
 
 
 async def test_a_large_sorted_range_is_read_again_after_a_compaction(
-    link: EngineLink, service: KvService
+    node_client: EngineNodeClient, service: KvService
 ) -> None:
-    fill(link, 30)
-    link.answer_keys_max = 5
-    link.before_ask = [
+    fill(node_client, 30)
+    node_client.answer_keys_max = 5
+    node_client.before_ask = [
         *[lambda: None] * 8,
-        lambda: (link.apply(schema.put(b"a", b"")), link.apply(Compact(32, True))),
+        lambda: (node_client.apply(schema.put(b"a", b"")), node_client.apply(Compact(32, True))),
     ]
     reply = await service.range(all_keys(sort_order=2), CALLER)
     assert [kv.key for kv in reply.kvs] == [b"k%03d" % n for n in reversed(range(30))]
@@ -172,9 +175,9 @@ def merged(parts: list[Any]) -> Any:
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("options", [{}, {"limit": 30}, {"count_only": True}, {"keys_only": True}])
 async def test_the_merged_parts_of_a_range_stream_equal_the_range(
-    link: EngineLink, service: KvService, options: dict[str, Any]
+    node_client: EngineNodeClient, service: KvService, options: dict[str, Any]
 ) -> None:
-    fill(link, 50)
+    fill(node_client, 50)
     parts = await stream(service, all_keys(**options))
     assert merged(parts) == await service.range(all_keys(**options), CALLER)
     assert (len(parts) == 1) == ("count_only" in options)
@@ -206,7 +209,7 @@ async def test_a_range_stream_refuses_sorting_and_filtering(
 
 @pytest.mark.parametrize("options", [{"sort_order": 1}, {"sort_target": 3}])
 async def test_a_range_stream_accepts_a_request_for_key_order(
-    link: EngineLink, service: KvService, options: dict[str, int]
+    node_client: EngineNodeClient, service: KvService, options: dict[str, int]
 ) -> None:
-    fill(link, 3)
+    fill(node_client, 3)
     assert merged(await stream(service, all_keys(**options))).count == 3

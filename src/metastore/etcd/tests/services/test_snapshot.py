@@ -37,7 +37,7 @@ def write_backup(path: Path, value_bytes: int = 100_000) -> None:
 
 
 class OneNode:
-    """A link to a node whose cluster may have no leader."""
+    """A node client to a node whose cluster may have no leader."""
 
     private_id = b""
     context = security = None
@@ -46,7 +46,7 @@ class OneNode:
     def __init__(self, *, has_leader: bool = True) -> None:
         self.has_leader = has_leader
 
-    async def ask_as_gateway(self, operation: Any, **_: Any) -> Any:
+    async def execute_unchecked(self, operation: Any, **_: Any) -> Any:
         if not self.has_leader:
             raise ApiError(Status.UNAVAILABLE, "etcdserver: request timed out")
         return RangeOk(REVISION, (), False, 0)

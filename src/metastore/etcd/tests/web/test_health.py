@@ -147,6 +147,6 @@ async def test_the_checks_of_a_probe_wait_for_a_paused_node_at_the_same_time(
         await all_wait.wait()
         raise LATE
 
-    for name in ("status", "ask_own_node"):
+    for name in ("status", "execute_on_own_node"):
         monkeypatch.setattr(one.node, name, time_out)
     assert (await one.get("/readyz")).body.count(TIMED_OUT.encode()) == 4

@@ -116,7 +116,7 @@ class Fakes:
 
 
 class ScriptedNode:
-    """Replaces the link for health checks. If `scripted_status` is None, the node does not
+    """Replaces the node client for health checks. If `scripted_status` is None, the node does not
     answer."""
 
     limits = DEFAULT_LIMITS
@@ -165,10 +165,10 @@ class ScriptedNode:
     async def current_status(self, timeout_s: float) -> Any:
         return await self.status(timeout_s)
 
-    async def ask_own_node(self, operation: Any, *, timeout_s: float) -> Any:
+    async def execute_on_own_node(self, operation: Any, *, timeout_s: float) -> Any:
         return self._read(ReadLevel.LOCAL)
 
-    async def ask_as_gateway(self, operation: Any, *, timeout_s: float) -> Any:
+    async def execute_unchecked(self, operation: Any, *, timeout_s: float) -> Any:
         return self._read(ReadLevel.LINEARIZABLE)
 
     def _read(self, level: ReadLevel) -> Any:

@@ -8,13 +8,13 @@ import pytest
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import TIMED_OUT, WatchCompacted
 from metastore.etcd.services.watch import service
-from metastore.etcd.tests.services.watch_link import Reader, turns
+from metastore.etcd.tests.services.watch_client import Reader, turns
 
 
 async def test_a_new_watch_sees_a_compaction_that_the_own_node_has_not_applied(
     reader: Reader,
 ) -> None:
-    reader.link.compact_revision = 6
+    reader.node_client.compact_revision = 6
     reader.create(start_revision=5)
     created, ended = await reader.next(), await reader.next()
     assert (created.created, created.canceled, created.header.revision) == (True, False, 10)
@@ -36,7 +36,7 @@ async def test_creations_are_answered_in_the_order_of_the_requests(reader: Reade
     reader.create(b"a")
     reader.create(b"b")
     await reader.quiet()
-    first, second = reader.link.watches
+    first, second = reader.node_client.watches
     second.accept()
     second.put(11)
     await reader.quiet()
@@ -64,7 +64,7 @@ async def test_a_watch_cancelled_before_its_creation_is_confirmed_and_then_cance
     reader.cancel(0)
     answers = [await reader.next() for _ in range(2)]
     assert [(a.created, a.canceled) for a in answers] == [(True, False), (False, True)]
-    assert reader.link.watches[0].is_closed
+    assert reader.node_client.watches[0].is_closed
 
 
 async def test_no_event_of_a_watch_is_sent_after_its_cancellation(reader: Reader) -> None:
@@ -81,10 +81,10 @@ async def test_a_watch_without_a_start_revision_skips_events_up_to_its_confirmed
     reader: Reader,
 ) -> None:
     """The watch's node may be behind the node that applied the writes."""
-    reader.link.revision = 20
+    reader.node_client.revision = 20
     reader.create()
     await reader.quiet()
-    watch = reader.link.watches[0]
+    watch = reader.node_client.watches[0]
     watch.accept(17)
     assert (await reader.next()).header.revision == 20
     watch.put(18, 19)
@@ -116,7 +116,7 @@ async def test_a_watch_that_the_node_refuses_ends_with_the_reason(
 ) -> None:
     reader.create()
     await reader.quiet()
-    watch = reader.link.watches[0]
+    watch = reader.node_client.watches[0]
     if is_created:
         watch.accept()
         assert (await reader.next()).created
@@ -129,10 +129,10 @@ async def test_a_watch_that_the_node_refuses_ends_with_the_reason(
 async def test_a_watch_with_an_invalid_request_is_refused_without_ending_the_stream(
     reader: Reader,
 ) -> None:
-    reader.link.follow_error = ApiError(Status.INVALID_ARGUMENT, "too large")
+    reader.node_client.follow_error = ApiError(Status.INVALID_ARGUMENT, "too large")
     reader.create()
     assert (await reader.next()).cancel_reason.endswith("too large")
-    reader.link.follow_error = None
+    reader.node_client.follow_error = None
     await reader.created()
 
 
@@ -140,7 +140,7 @@ async def test_a_watch_with_an_invalid_request_is_refused_without_ending_the_str
 async def test_closing_the_node_client_ends_the_stream(reader: Reader, is_created: bool) -> None:
     reader.create()
     await reader.quiet()
-    watch = reader.link.watches[0]
+    watch = reader.node_client.watches[0]
     if is_created:
         watch.accept()
         await reader.next()
@@ -163,16 +163,16 @@ async def test_a_watch_above_the_limit_of_the_nodes_is_refused_without_ending_th
     reader: Reader,
 ) -> None:
     reader.resources.opening_s_max = 0.005
-    reader.link.stale_reason = ApiError(Status.RESOURCE_EXHAUSTED, "too many")
+    reader.node_client.stale_reason = ApiError(Status.RESOURCE_EXHAUSTED, "too many")
     reader.create(watch_id=7)
     refused = await reader.next()
     assert (refused.watch_id, refused.created, refused.canceled) == (-1, True, True)
     assert refused.cancel_reason == "rpc error: code = ResourceExhausted desc = too many"
-    assert reader.link.watches[0].is_closed
+    assert reader.node_client.watches[0].is_closed
     reader.resources.opening_s_max = 60.0
     reader.create(watch_id=7)
     await turns()
-    reader.link.watches[1].accept()
+    reader.node_client.watches[1].accept()
     assert (await reader.next()).watch_id == 7
 
 
@@ -181,11 +181,11 @@ async def test_an_accepted_watch_does_not_time_out_while_its_client_reads_slowly
 ) -> None:
     reader.create()
     await reader.quiet()
-    reader.link.watches[0].accept()
+    reader.node_client.watches[0].accept()
     assert (await reader.next()).created
     reader.create()
     await turns()
-    reader.link.watches[1].accept()
+    reader.node_client.watches[1].accept()
     reader.resources.opening_s_max = -1.0
     reader.stream._give_up()
     response = await reader.next()
@@ -197,28 +197,28 @@ async def test_the_end_of_a_stream_closes_all_its_watches_at_once(reader: Reader
         reader.create()
     await reader.quiet()
     await reader.close()
-    assert reader.link.closings == [3]
+    assert reader.node_client.closings == [3]
 
 
 async def test_permissions_are_checked_concurrently_and_a_denied_watch_uses_no_id(
     reader: Reader,
 ) -> None:
-    link = reader.link
-    link.access, link.check_gate = object(), asyncio.Event()
-    link.denials[b"b"] = ApiError(Status.PERMISSION_DENIED, "etcdserver: permission denied")
-    link.denials[b"c"] = ApiError(Status.UNAUTHENTICATED, "etcdserver: invalid auth token")
+    node_client = reader.node_client
+    node_client.access, node_client.check_gate = object(), asyncio.Event()
+    node_client.denials[b"b"] = ApiError(Status.PERMISSION_DENIED, "etcdserver: permission denied")
+    node_client.denials[b"c"] = ApiError(Status.UNAUTHENTICATED, "etcdserver: invalid auth token")
     for key in (b"b", b"a", b"c", b"a"):
         reader.create(key)
     await reader.quiet()
-    assert (link.checks_count, link.watches) == (4, [])
-    link.check_gate.set()
+    assert (node_client.checks_count, node_client.watches) == (4, [])
+    node_client.check_gate.set()
     denied = await reader.next()
     assert (denied.watch_id, denied.created, denied.canceled) == (-1, True, True)
     assert denied.cancel_reason == (
         "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
     )
     await reader.quiet()
-    for watch in link.watches:
+    for watch in node_client.watches:
         watch.accept()
     answers = [await reader.next() for _ in range(3)]
     assert [answer.watch_id for answer in answers] == [0, -1, 1]
@@ -231,8 +231,8 @@ async def test_an_unavailable_permission_check_ends_the_stream_instead_of_the_wa
     """After the end of a stream, clients open their watches again. They do not retry a single watch
     that was refused.
     """
-    reader.link.access = object()
-    reader.link.denials[b"k"] = ApiError(Status.UNAVAILABLE, TIMED_OUT)
+    reader.node_client.access = object()
+    reader.node_client.denials[b"k"] = ApiError(Status.UNAVAILABLE, TIMED_OUT)
     reader.create()
     with pytest.raises(ApiError, match=TIMED_OUT):
         await reader.next()
@@ -241,8 +241,8 @@ async def test_an_unavailable_permission_check_ends_the_stream_instead_of_the_wa
 async def test_the_permission_for_the_smallest_key_is_checked_if_a_watch_has_no_key(
     reader: Reader,
 ) -> None:
-    reader.link.access = object()
-    reader.link.denials[b"\0"] = ApiError(Status.PERMISSION_DENIED, "no")
+    reader.node_client.access = object()
+    reader.node_client.denials[b"\0"] = ApiError(Status.PERMISSION_DENIED, "no")
     reader.create(b"")
     assert (await reader.next()).canceled
 
@@ -255,7 +255,7 @@ async def test_an_error_in_the_request_stream_ends_the_watch_stream(
     reader.send(error)
     with pytest.raises(type(error), match="bad"):
         await reader.next()
-    assert reader.link.watches[0].is_closed
+    assert reader.node_client.watches[0].is_closed
 
 
 async def test_an_unexpected_exception_while_a_watch_is_created_ends_the_stream(
@@ -288,12 +288,12 @@ async def test_permission_checks_are_cancelled_when_their_stream_is_closed(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(service, "REQUESTS_MAX", 2)
-    reader.link.access, reader.link.check_gate = object(), asyncio.Event()
+    reader.node_client.access, reader.node_client.check_gate = object(), asyncio.Event()
     for _ in range(5):
         reader.create()
     await reader.quiet()
     every = asyncio.all_tasks()
-    checks = [task for task in every if "WatchLink.check" in repr(task.get_coro())]
+    checks = [task for task in every if "WatchNodeClient.check" in repr(task.get_coro())]
     assert len(checks) == 1 + 2 + 1  # awaited, in the queue, waiting for the queue
     await reader.close()
     await turns()

@@ -4,12 +4,12 @@ import pytest
 
 from metastore.etcd.failures import WatchCompacted
 from metastore.etcd.services.watch import subscription
-from metastore.etcd.tests.services.watch_link import Reader
+from metastore.etcd.tests.services.watch_client import Reader
 
 
 async def test_progress_is_reported_only_after_all_earlier_events_were_sent(reader: Reader) -> None:
     watch = await reader.created()
-    reader.link.newest = 12  # known to the node, but not to the gateway
+    reader.node_client.newest = 12  # known to the node, but not to the gateway
     reader.ask_progress()
     await reader.quiet()
     watch.put(11)
@@ -28,12 +28,12 @@ async def test_progress_is_reported_only_after_all_watches_have_reached_the_revi
     reader: Reader,
 ) -> None:
     first, second = [await reader.created() for _ in range(2)]
-    reader.link.newest = 12
+    reader.node_client.newest = 12
     reader.ask_progress()
     await reader.quiet()
-    assert reader.link.reports_asked == [[first, second]] or reader.link.reports_asked == [
-        [second, first]
-    ]
+    assert reader.node_client.reports_asked == [
+        [first, second]
+    ] or reader.node_client.reports_asked == [[second, first]]
     first.send_events(12)
     await reader.quiet()
     second.send_events(14)
@@ -45,12 +45,12 @@ async def test_progress_is_requested_again_from_a_lagging_node(
 ) -> None:
     monkeypatch.setattr(subscription, "ASK_AGAIN_S", 0.0)
     watch = await reader.created()
-    reader.link.newest = 12
+    reader.node_client.newest = 12
     reader.ask_progress()
     await reader.quiet()
     watch.send_events(11)
     await reader.quiet()
-    assert reader.link.reports_asked == [[watch], [watch]]
+    assert reader.node_client.reports_asked == [[watch], [watch]]
     watch.send_events(12)
     assert (await reader.next()).header.revision == 12
 
@@ -59,7 +59,7 @@ async def test_no_progress_is_reported_below_the_future_start_of_a_watch(reader:
     await reader.created(start_revision=99)
     reader.ask_progress()
     await reader.quiet()
-    reader.link.newest = 98
+    reader.node_client.newest = 98
     reader.ask_progress()
     assert (await reader.next()).header.revision == 98
     await reader.quiet()
@@ -69,11 +69,11 @@ async def test_no_progress_is_reported_below_a_watch_that_was_created_after_the_
     reader: Reader,
 ) -> None:
     old = await reader.created()
-    reader.link.newest = 12
+    reader.node_client.newest = 12
     reader.ask_progress()
     reader.create()
     await reader.quiet()
-    reader.link.watches[-1].accept(15)
+    reader.node_client.watches[-1].accept(15)
     assert (await reader.next()).header.revision == 15
     old.send_events(12)
     await reader.quiet()
@@ -84,7 +84,7 @@ async def test_no_progress_is_reported_below_a_watch_that_was_created_after_the_
 
 async def test_no_progress_is_reported_below_an_event_that_was_sent(reader: Reader) -> None:
     watch = await reader.created()
-    reader.link.newest = 12
+    reader.node_client.newest = 12
     reader.ask_progress()
     await reader.quiet()
     watch.put(12, 13, 14)
@@ -109,17 +109,17 @@ async def test_progress_requests_that_arrive_during_another_one_share_the_next_r
     reader: Reader,
 ) -> None:
     watch = await reader.created()
-    reader.link.newest = 12
+    reader.node_client.newest = 12
     reader.ask_progress()
     await reader.quiet()
-    reader.link.newest = 13
+    reader.node_client.newest = 13
     reader.ask_progress(2)
     await reader.quiet()
-    assert len(reader.link.reports_asked) == 1
+    assert len(reader.node_client.reports_asked) == 1
     watch.send_events(12)
     assert (await reader.next()).header.revision == 12
     await reader.quiet()
-    assert len(reader.link.reports_asked) == 2
+    assert len(reader.node_client.reports_asked) == 2
     watch.send_events(13)
     assert [(await reader.next()).header.revision for _ in range(2)] == [13, 13]
 
@@ -129,7 +129,7 @@ async def test_progress_does_not_wait_for_a_watch_that_has_ended(
     reader: Reader, is_canceled: bool
 ) -> None:
     watch = await reader.created()
-    reader.link.newest = 12
+    reader.node_client.newest = 12
     reader.ask_progress()
     await reader.quiet()
     if is_canceled:
@@ -147,7 +147,7 @@ async def test_a_progress_request_waits_for_watches_that_were_requested_before_i
     reader.create()
     reader.ask_progress()
     await reader.quiet()
-    reader.link.watches[0].accept()
+    reader.node_client.watches[0].accept()
     assert (await reader.next()).created
     assert (await reader.next()).watch_id == -1
 
@@ -161,12 +161,12 @@ async def test_progress_is_requested_for_a_limited_number_of_watches_at_a_time(
     monkeypatch.setattr(subscription, "ASKED_MAX", 4)
     for _ in range(10):
         await reader.created()
-    reader.link.newest = 12
+    reader.node_client.newest = 12
     reader.ask_progress()
     answered = 0
     while answered < 10:
         await reader.quiet()
-        asked = [watch for asking in reader.link.reports_asked for watch in asking]
+        asked = [watch for asking in reader.node_client.reports_asked for watch in asking]
         assert len(asked) - answered <= 4
         asked[answered].send_events(12)
         answered += 1
@@ -179,14 +179,14 @@ async def test_a_cancelled_watch_frees_its_slot_for_the_progress_request_of_anot
 ) -> None:
     monkeypatch.setattr(subscription, "ASKED_MAX", 1)
     watches = [await reader.created() for _ in range(2)]
-    reader.link.newest = 12
+    reader.node_client.newest = 12
     reader.ask_progress()
     await reader.quiet()
-    ((asked,),) = reader.link.reports_asked
+    ((asked,),) = reader.node_client.reports_asked
     reader.cancel(watches.index(asked))
     assert (await reader.next()).canceled
     await reader.quiet()
-    assert sum(map(len, reader.link.reports_asked)) == 2
+    assert sum(map(len, reader.node_client.reports_asked)) == 2
 
 
 async def test_only_an_idle_watch_with_progress_notify_receives_progress_reports(
@@ -195,9 +195,9 @@ async def test_only_an_idle_watch_with_progress_notify_receives_progress_reports
     reader.resources.notice_s = 0.02
     quiet = await reader.created(progress_notify=True)
     await reader.created()
-    while not reader.link.reports_asked:
+    while not reader.node_client.reports_asked:
         await reader.quiet()
-    assert reader.link.reports_asked[0] == [quiet]
+    assert reader.node_client.reports_asked[0] == [quiet]
     quiet.send_events(15)
     response = await reader.next()
     assert (response.watch_id, response.header.revision) == (0, 15)
@@ -210,24 +210,24 @@ async def test_a_watch_with_recent_events_receives_no_progress_report(reader: Re
     busy.put(11)
     await reader.next()
     reader.stream._request_notices()
-    assert reader.link.reports_asked == [[quiet]]
+    assert reader.node_client.reports_asked == [[quiet]]
     quiet.send_events(12)
     assert (await reader.next()).watch_id == 1
     reader.stream._request_notices()
-    assert reader.link.reports_asked[1] == [busy, quiet]  # `busy` had no new events
+    assert reader.node_client.reports_asked[1] == [busy, quiet]  # `busy` had no new events
 
 
 async def test_no_progress_is_reported_for_a_revision_that_the_client_already_has(
     reader: Reader,
 ) -> None:
     reader.resources.notice_s = 0.02
-    reader.link.revision = 20
+    reader.node_client.revision = 20
     reader.create(progress_notify=True)
     await reader.quiet()
-    watch = reader.link.watches[0]
+    watch = reader.node_client.watches[0]
     watch.accept(17)
     assert (await reader.next()).created
-    while not reader.link.reports_asked:
+    while not reader.node_client.reports_asked:
         await reader.quiet()
     watch.put(18)
     await reader.quiet()

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from metastore.etcd.services.watch import service, subscription
+from metastore.etcd.services.watch import service, watcher
 from metastore.etcd.services.watch.messages import EventEncoder, events_bytes, split
-from metastore.etcd.tests.services.watch_link import Reader, turns
+from metastore.etcd.tests.services.watch_client import Reader, turns
 
 VALUE = b"v" * 1000
 
@@ -33,14 +33,14 @@ async def test_the_watch_of_a_slow_reader_is_closed_and_reopened_without_losing_
         watch.put(revision, value=VALUE)
     assert watch.is_closed
     await reader.quiet()  # the reader reads again and reopens the watch
-    again = reader.link.watches[-1]
+    again = reader.node_client.watches[-1]
     assert (again is not watch, again.start) == (True, 12)
     for revision in range(12, 20):
         again.put(revision, value=VALUE)
     assert again.is_closed  # again more than the stream can buffer
     assert await revisions_read(reader, 12) == [12]  # but the reader made progress
     await reader.quiet()
-    last = reader.link.watches[-1]
+    last = reader.node_client.watches[-1]
     assert (last is not again, last.start) == (True, 13)
     last.put(*range(13, 20), value=VALUE)
     assert await revisions_read(reader, 19) == list(range(13, 20))
@@ -58,7 +58,7 @@ async def test_a_closed_watch_is_reopened_at_its_first_unread_event(
         watch.put(revision, value=VALUE)
     assert watch.is_closed
     await reader.quiet()
-    assert reader.link.watches[-1].start == 1_000
+    assert reader.node_client.watches[-1].start == 1_000
 
 
 async def test_the_watch_of_a_fast_reader_is_not_closed(
@@ -79,7 +79,7 @@ async def test_a_slow_reader_does_not_close_the_watches_of_other_streams(
 ) -> None:
     monkeypatch.setattr(service, "HELD_BYTES_FREE", 3000)
     reader.resources.held_bytes_max = 5000
-    other = Reader(reader.link, reader.resources)
+    other = Reader(reader.node_client, reader.resources)
     watch = await reader.created()
     watch.put(*range(11, 20), value=VALUE)  # more than all streams together may buffer
     little = await other.created()
@@ -116,8 +116,8 @@ async def test_closed_watches_are_reopened_one_at_a_time(
         reader.create(b"b", range_end=b"a")
         assert (await reader.next()).canceled
         await reader.quiet()  # the reader repeatedly tries to reopen
-        assert len(reader.link.watches) == 4 + number
-        reader.link.watches[-1].put(11, value=VALUE)
+        assert len(reader.node_client.watches) == 4 + number
+        reader.node_client.watches[-1].put(11, value=VALUE)
         assert await revisions_read(reader, 11) == [11]
 
 
@@ -127,11 +127,11 @@ async def test_a_reopened_watch_without_missed_events_does_not_keep_others_close
     monkeypatch.setattr(service, "HELD_BYTES_FREE", 0)
     reader.resources.held_bytes_max = 0
     quiet, busy = await reader.created(b"quiet"), await reader.created(b"busy")
-    link = reader.link
+    node_client = reader.node_client
     await turns()
     quiet.put(11, value=VALUE)
     await reader.quiet()
-    again = link.watches[-1]
+    again = node_client.watches[-1]
     again.accept()
     await reader.quiet()
     busy.put(12)  # while the reader processes this event, the other watch is closed again
@@ -139,21 +139,21 @@ async def test_a_reopened_watch_without_missed_events_does_not_keep_others_close
     assert again.is_closed
     assert [await revisions_read(reader, 11) for _ in range(2)] == [[12], [11]]
     await reader.quiet()
-    last = link.watches[-1]
+    last = node_client.watches[-1]
     assert (last.key, last.start) == (b"quiet", 12)
-    link.reports_asked.clear()
+    node_client.reports_asked.clear()
     last.accept()
-    assert link.reports_asked == [[last]]
+    assert node_client.reports_asked == [[last]]
     await reader.quiet()
     busy.put(13)
     assert await revisions_read(reader, 13) == [13]
     busy.put(14, value=VALUE)
     assert busy.is_closed
     await reader.quiet()
-    assert link.watches[-1] is last
+    assert node_client.watches[-1] is last
     last.send_events(14)
     await reader.quiet()
-    assert (link.watches[-1].key, link.watches[-1].start) == (b"busy", 14)
+    assert (node_client.watches[-1].key, node_client.watches[-1].start) == (b"busy", 14)
 
 
 async def test_progress_is_reported_only_after_a_reopened_watch_has_caught_up(
@@ -161,19 +161,19 @@ async def test_progress_is_reported_only_after_a_reopened_watch_has_caught_up(
 ) -> None:
     monkeypatch.setattr(service, "HELD_BYTES_FREE", 0)
     # The lost request for progress must also be repeated.
-    monkeypatch.setattr(subscription, "ASKED_MAX", 1)
+    monkeypatch.setattr(watcher, "ASKED_MAX", 1)
     reader.resources.held_bytes_max = 0
     watch = await reader.created()
-    reader.link.newest = 15
+    reader.node_client.newest = 15
     reader.ask_progress()
     await reader.quiet()
-    assert reader.link.reports_asked == [[watch]]
+    assert reader.node_client.reports_asked == [[watch]]
     watch.put(11, value=VALUE)
     watch.put(12, value=VALUE)  # before the reader reads
     assert watch.is_closed
     await reader.quiet()
-    again = reader.link.watches[-1]
-    assert reader.link.reports_asked[1:] == [[again]]
+    again = reader.node_client.watches[-1]
+    assert reader.node_client.reports_asked[1:] == [[again]]
     again.put(11, 12)
     assert await revisions_read(reader, 12) == [11, 12]
     again.send_events(15)
@@ -191,7 +191,7 @@ async def test_a_watch_that_is_cancelled_after_it_was_closed_to_save_memory_is_n
     await turns()
     assert (await reader.next()).canceled
     await reader.quiet()
-    assert reader.link.watches == [watch]
+    assert reader.node_client.watches == [watch]
 
 
 async def test_a_watch_without_buffered_events_is_not_closed(
@@ -202,7 +202,7 @@ async def test_a_watch_without_buffered_events_is_not_closed(
     large = await reader.created()
     reader.create()
     await reader.quiet()
-    new = reader.link.watches[-1]
+    new = reader.node_client.watches[-1]
     large.put(11, value=VALUE)  # the reader is about to read
     new.accept()
     assert not new.is_closed
@@ -225,7 +225,7 @@ async def test_a_reopened_watch_starts_after_the_last_event_that_was_sent(
     watch.put(6, value=VALUE)
     watch.put(7, value=VALUE)
     await reader.quiet()
-    assert reader.link.watches[-1].start == 6
+    assert reader.node_client.watches[-1].start == 6
 
 
 async def test_watches_with_new_events_take_turns(reader: Reader) -> None:
@@ -249,13 +249,13 @@ def put(key: bytes, revision: int, value: bytes = b"v", before: Any = None) -> A
 async def test_a_large_response_is_fragmented_only_if_the_client_requested_it(
     reader: Reader, fragment: bool, at_once: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(subscription, "ENCODED_AT_ONCE", at_once)
-    monkeypatch.setattr(subscription, "SLICE_BYTES", 1_000)
-    monkeypatch.setattr(subscription, "FRAGMENT_BYTES_MAX", 3000)
+    monkeypatch.setattr(watcher, "ENCODED_AT_ONCE", at_once)
+    monkeypatch.setattr(watcher, "SLICE_BYTES", 1_000)
+    monkeypatch.setattr(watcher, "FRAGMENT_BYTES_MAX", 3000)
     watch = await reader.created(fragment=fragment)
     events = [put(b"%d" % number, 11, VALUE) for number in range(10)]
     watch.send_events(11, *events)
-    reader.link.newest = 11
+    reader.node_client.newest = 11
     reader.ask_progress()
     await turns()
     answers = [await reader.next()]

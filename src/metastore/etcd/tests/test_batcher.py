@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from metastore.etcd import shared_requests
+from metastore.etcd import batcher
+from metastore.etcd.batcher import Batcher
 from metastore.etcd.calls import ApiError, Caller, Status
-from metastore.etcd.shared_requests import SharedRequests
 from metastore.transport.protocol.operations import LeaseKeepAlive, Operation
 from metastore.transport.protocol.results import Failure, Ok, Result, StoreOk
 
@@ -30,9 +30,9 @@ class Node:
         self.failure: Exception | None = None
         self.dropped: set[int] = set()
         self.outcomes: dict[int, Ok | Exception] = {}
-        self.shared = SharedRequests(self._ask, self._ask_alone)
+        self.batcher = Batcher(self._execute, self._execute_alone)
 
-    async def _ask(self, operations: Sequence[Operation]) -> Sequence[Result]:
+    async def _execute(self, operations: Sequence[Operation]) -> Sequence[Result]:
         numbers = [operation.lease for operation in operations]
         self.requests.append(numbers)
         await self.gate.wait()
@@ -44,7 +44,7 @@ class Node:
             Failure(3, "wrong") if number == self.wrong else StoreOk(number) for number in numbers
         ]
 
-    async def _ask_alone(self, _: Caller, operation: Operation) -> Result:
+    async def _execute_alone(self, _: Caller, operation: Operation) -> Result:
         self.alone.append(operation.lease)
         if operation.lease in (self.bad, self.wrong):
             raise REFUSED
@@ -52,7 +52,7 @@ class Node:
 
     def add(self, *numbers: int) -> None:
         for number in numbers:
-            self.shared.add(
+            self.batcher.add(
                 LeaseKeepAlive(number),
                 CALLER,
                 lambda found, n=number: self.outcomes.update({n: found}),
@@ -73,22 +73,22 @@ async def test_operations_of_one_turn_share_a_request_and_each_gets_its_own_resu
     node: Node,
 ) -> None:
     node.add(1, 2, 3)
-    assert not node.shared.is_idle
+    assert not node.batcher.is_idle
     await node.until(lambda: len(node.outcomes) == 3)
     assert node.requests == [[1, 2, 3]]
     assert node.outcomes == {1: StoreOk(1), 2: StoreOk(2), 3: StoreOk(3)}
-    await node.until(lambda: node.shared.is_idle)
+    await node.until(lambda: node.batcher.is_idle)
 
 
 async def test_operations_wait_while_the_maximum_number_of_requests_is_running(node: Node) -> None:
-    node.shared = SharedRequests(node._ask, node._ask_alone, together_max=4)
+    node.batcher = Batcher(node._execute, node._execute_alone, batch_size_max=4)
     node.gate.clear()
     node.add(*range(1, 12))
-    await node.until(lambda: len(node.requests) == shared_requests.REQUESTS_MAX)
+    await node.until(lambda: len(node.requests) == batcher.REQUESTS_MAX)
     node.add(*range(12, 15))
     for _ in range(10):
         await asyncio.sleep(0)
-    assert len(node.requests) == shared_requests.REQUESTS_MAX
+    assert len(node.requests) == batcher.REQUESTS_MAX
     node.gate.set()
     await node.until(lambda: len(node.outcomes) == 14)
     assert node.requests == [[1, 2, 3, 4], [5, 6, 7, 8], [9, 10, 11, 12], [13, 14]]
@@ -126,7 +126,7 @@ async def test_a_call_that_cannot_take_its_outcome_gets_the_error_and_does_not_s
         taken.append(outcome)
         [].pop()
 
-    node.shared.add(LeaseKeepAlive(1), CALLER, take, bool)
+    node.batcher.add(LeaseKeepAlive(1), CALLER, take, bool)
     node.add(2)
     await node.until(lambda: len(node.outcomes) == 1)
     assert taken[0] == StoreOk(1)
@@ -138,7 +138,7 @@ async def test_operations_of_ended_calls_are_not_sent(node: Node) -> None:
     node.add(1, 2)
     await node.until(lambda: len(node.outcomes) == 1)
     node.add(3)
-    await node.until(lambda: node.shared.is_idle)
+    await node.until(lambda: node.batcher.is_idle)
     node.wrong = 5
     node.dropped = set()
     node.gate.clear()
@@ -146,7 +146,7 @@ async def test_operations_of_ended_calls_are_not_sent(node: Node) -> None:
     await node.until(lambda: len(node.requests) == 2)
     node.dropped = {5}
     node.gate.set()
-    await node.until(lambda: node.shared.is_idle)
+    await node.until(lambda: node.batcher.is_idle)
     assert (node.requests, node.alone) == ([[2], [5]], [])
 
 
@@ -158,7 +158,7 @@ async def test_an_operation_that_waited_too_long_is_not_sent(
     await node.until(lambda: len(node.requests) == 1)
     node.add(2)
     await node.until(lambda: len(node.requests) == 2)
-    monkeypatch.setattr(shared_requests, "WAIT_S", 0.0)
+    monkeypatch.setattr(batcher, "WAIT_S", 0.0)
     node.add(3)  # waits for one of the others
     node.gate.set()
     await node.until(lambda: len(node.outcomes) == 3)

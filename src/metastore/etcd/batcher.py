@@ -21,7 +21,7 @@ from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Operation, Returning, Success
 from metastore.transport.protocol.results import Ok, Result
 
-TOGETHER_MAX = 128  # maximum number of operations batched into one request
+BATCH_SIZE_MAX = 128  # maximum number of operations batched into one request
 REQUESTS_MAX = 2  # maximum number of requests in flight; more would only shrink the batches
 WAIT_S = 7.0  # how long an operation may wait to be sent, for example during an election
 
@@ -42,21 +42,21 @@ class QueuedOperation(NamedTuple):
     give_up_at: float
 
 
-class SharedRequests:
+class Batcher:
     """The operations that may share a request, for one event loop.
 
-    `ask` sends several operations in one request and returns their results. `ask_alone` sends one
+    `execute` sends several operations in one request and returns their results. `execute_alone` sends one
     operation for its caller and returns its result. Both raise ApiError."""
 
     def __init__(
         self,
-        ask: Callable[[Sequence[Operation]], Coroutine[Any, Any, Sequence[Result]]],
-        ask_alone: Callable[[Caller, Operation], Coroutine[Any, Any, Ok]],
-        together_max: int = TOGETHER_MAX,
+        execute: Callable[[Sequence[Operation]], Coroutine[Any, Any, Sequence[Result]]],
+        execute_alone: Callable[[Caller, Operation], Coroutine[Any, Any, Ok]],
+        batch_size_max: int = BATCH_SIZE_MAX,
     ) -> None:
-        self._ask = ask
-        self._ask_alone = ask_alone
-        self._together_max = together_max
+        self._execute = execute
+        self._execute_alone = execute_alone
+        self._batch_size_max = batch_size_max
         self._waiting: list[QueuedOperation] = []
         self._requests: set[asyncio.Task[None]] = set()
         # Tasks that retry an operation individually.
@@ -84,7 +84,7 @@ class SharedRequests:
 
     def _send(self) -> None:
         self._is_due = False
-        size = self._together_max
+        size = self._batch_size_max
         while self._waiting and len(self._requests) < REQUESTS_MAX:
             batch, self._waiting = self._waiting[:size], self._waiting[size:]
             if wanted := self._still_wanted(batch):
@@ -111,7 +111,7 @@ class SharedRequests:
     async def _serve(self, batch: Sequence[QueuedOperation]) -> None:
         results: Sequence[Result] = ()
         try:
-            results = await self._ask([waiting.operation for waiting in batch])
+            results = await self._execute([waiting.operation for waiting in batch])
         except Exception as error:
             if not _is_refusal(error):  # the writes may have been applied, so do not retry
                 for waiting in batch:
@@ -129,7 +129,7 @@ class SharedRequests:
 
     async def _serve_alone(self, waiting: QueuedOperation) -> None:
         try:
-            outcome: Ok | Exception = await self._ask_alone(waiting.caller, waiting.operation)
+            outcome: Ok | Exception = await self._execute_alone(waiting.caller, waiting.operation)
         except Exception as error:
             outcome = error
         _pass(waiting, outcome)

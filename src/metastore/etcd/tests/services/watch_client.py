@@ -1,4 +1,4 @@
-"""A link whose watches return what the test specifies, and a reader that reads only on request.
+"""A node client whose watches return what the test specifies, and a reader that reads only on request.
 
 `Reader` controls one stream of the Watch service. Nothing is read from the stream until the test
 calls `next`. A slow reader is therefore a test that does not call `next`.
@@ -21,7 +21,7 @@ from metastore.transport.protocol.envelope import ReadLevel
 TURNS = 50  # of the event loop; enough to process everything that needs no new input
 
 
-class LinkedWatch:
+class FakeWatch:
     """Replaces FollowedWatch."""
 
     def __init__(
@@ -67,7 +67,7 @@ class LinkedWatch:
             self._on_update()
 
 
-class WatchLink:
+class WatchNodeClient:
     """Replaces NodeClient for streams of watches."""
 
     def __init__(self) -> None:
@@ -77,9 +77,9 @@ class WatchLink:
         self.access: object | None = None  # any object enables the checks of callers
         self.denials: dict[bytes, ApiError] = {}  # by key
         self.check_gate: asyncio.Event | None = None
-        self.watches: list[LinkedWatch] = []  # all watches ever opened
+        self.watches: list[FakeWatch] = []  # all watches ever opened
         self.closings: list[int] = []  # number of watches closed by each call
-        self.reports_asked: list[list[LinkedWatch]] = []
+        self.reports_asked: list[list[FakeWatch]] = []
         self.checks_count = 0
         self.follow_error: ApiError | None = None
         self.stale_reason = ApiError(Status.UNAVAILABLE, TIMED_OUT)  # if no node accepts a watch
@@ -90,17 +90,17 @@ class WatchLink:
     def fill_header(self, header: Any, revision: int) -> None:
         header.CopyFrom(self.header(revision))
 
-    def follow_watch(self, *arguments: Any) -> LinkedWatch:
+    def follow_watch(self, *arguments: Any) -> FakeWatch:
         if self.follow_error is not None:
             raise self.follow_error
-        self.watches.append(LinkedWatch(*arguments))
+        self.watches.append(FakeWatch(*arguments))
         self.watches[-1].stale_reason = self.stale_reason
         return self.watches[-1]
 
-    def ask_progress(self, watches: Iterable[LinkedWatch]) -> None:
+    def ask_progress(self, watches: Iterable[FakeWatch]) -> None:
         self.reports_asked.append(list(watches))
 
-    def close_watches(self, watches: Iterable[LinkedWatch]) -> None:
+    def close_watches(self, watches: Iterable[FakeWatch]) -> None:
         closed = list(watches)
         for watch in closed:
             watch.is_closed = True
@@ -121,12 +121,12 @@ class WatchLink:
 
 
 class Reader(AbstractAsyncContextManager):
-    """One stream. `link` contains its watches."""
+    """One stream. `node_client` contains its watches."""
 
-    def __init__(self, link: WatchLink, resources: WatchResources) -> None:
-        self.link, self.resources = link, resources
+    def __init__(self, node_client: WatchNodeClient, resources: WatchResources) -> None:
+        self.node_client, self.resources = node_client, resources
         self._requests: asyncio.Queue[Any] = asyncio.Queue()
-        self.responses = WatchStreamService(link, resources).watch(self._sent(), Caller())
+        self.responses = WatchStreamService(node_client, resources).watch(self._sent(), Caller())
         self._next: asyncio.Task[Any] | None = None
 
     @property
@@ -156,15 +156,15 @@ class Reader(AbstractAsyncContextManager):
             request = rpc.WatchRequest(progress_request=rpc.WatchProgressRequest())
             self.send(request)
 
-    async def created(self, key: bytes = b"k", **options: Any) -> LinkedWatch:
+    async def created(self, key: bytes = b"k", **options: Any) -> FakeWatch:
         """Creates a watch. Returns it after the node has accepted it and the client has received
         the confirmation.
         """
         self.create(key, **options)
         await self.quiet()
-        self.link.watches[-1].accept()
+        self.node_client.watches[-1].accept()
         assert (await self.next()).created
-        return self.link.watches[-1]
+        return self.node_client.watches[-1]
 
     async def next(self) -> Any:
         """Returns the next response, or raises the error that ended the stream."""
@@ -186,7 +186,7 @@ class Reader(AbstractAsyncContextManager):
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
-        assert all(watch.is_closed for watch in self.link.watches)
+        assert all(watch.is_closed for watch in self.node_client.watches)
 
     async def close(self) -> None:
         if self._next is not None:

@@ -16,24 +16,25 @@ PUT = schema.put(b"k", b"v")
 
 
 @asynccontextmanager
-async def link_to(
+async def node_client_for(
     cluster: FakeCluster, node_id: int = 1, timeout_s: float = 7.0, starts: bool = True
 ) -> AsyncIterator[NodeClient]:
     node = cluster[node_id]
-    link = NodeClient(node.client_address, node.status_address, timeout_s=timeout_s)
+    node_client = NodeClient(node.client_address, node.status_address, timeout_s=timeout_s)
     try:
         if starts:
-            await link.start(PLAY_S)
-        yield link
+            await node_client.start(PLAY_S)
+        yield node_client
     finally:
-        await link.close()
+        await node_client.close()
 
 
 @asynccontextmanager
-async def linked(
+async def connected(
     count: int, leader_id: int = 1, **options: Any
 ) -> AsyncIterator[tuple[FakeCluster, NodeClient]]:
-    """Yields a new cluster of `count` nodes and a link. The options are those of `link_to`."""
+    """Yields a new cluster of `count` nodes and a node client. The options are those of
+    `node_client_for`."""
     with closing(FakeCluster(count, leader_id)) as cluster:
-        async with link_to(cluster, **options) as link:
-            yield cluster, link
+        async with node_client_for(cluster, **options) as node_client:
+            yield cluster, node_client

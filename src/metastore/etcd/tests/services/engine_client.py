@@ -1,4 +1,4 @@
-"""A link for tests of the services, with the real state machine in the same process.
+"""A node client for tests of the services, with the real state machine in the same process.
 
 Replies with more than `answer_keys_max` keys are refused, as by the client library. All requests
 are recorded.
@@ -11,11 +11,11 @@ from typing import Any
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.state import State
+from metastore.etcd.batcher import Batcher
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import ResultTooLarge
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.shared_requests import SharedRequests
-from metastore.etcd.tests.services.watch_link import LinkedWatch
+from metastore.etcd.tests.services.watch_client import FakeWatch
 from metastore.transport.limits import DEFAULT_LIMITS
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel, WatchFlag
@@ -32,7 +32,7 @@ CLUSTER_ID, NODE_ID, TERM = 77, 3, 5
 CALLER = Caller()
 
 
-class EngineLink:
+class EngineNodeClient:
     """Replaces NodeClient for the services of keys, leases, locks and elections."""
 
     limits = DEFAULT_LIMITS
@@ -46,12 +46,12 @@ class EngineLink:
         self.failure: Exception | None = None  # error of all further requests
         self.together_gate: asyncio.Event | None = None  # combined requests wait for it
         self.slow_txns: asyncio.Event | None = None  # the replies to transactions wait for it
-        self.watches: list[LinkedWatch] = []
+        self.watches: list[FakeWatch] = []
         self.state.keys.events = []
         self._index = 0
-        self.renewals = SharedRequests(self.ask_together, self.ask)
+        self.renewals = Batcher(self.execute_batch, self.execute)
 
-    async def ask(
+    async def execute(
         self, caller: Caller, operation: Operation, *, level: ReadLevel = ReadLevel.LINEARIZABLE
     ) -> Any:
         if self.before_ask:
@@ -68,7 +68,7 @@ class EngineLink:
             await self.slow_txns.wait()
         return result
 
-    def ask_shared(
+    def submit(
         self,
         caller: Caller,
         operation: Operation,
@@ -87,7 +87,7 @@ class EngineLink:
         )
         return True
 
-    async def ask_together(self, operations: Sequence[Operation]) -> Sequence[Any]:
+    async def execute_batch(self, operations: Sequence[Operation]) -> Sequence[Any]:
         self.requests_count += 1
         if self.together_gate is not None:
             await self.together_gate.wait()
@@ -114,11 +114,11 @@ class EngineLink:
     def fill_header(self, message: Any, revision: int) -> None:
         message.CopyFrom(header(revision))
 
-    def follow_watch(self, *arguments: Any) -> LinkedWatch:
-        self.watches.append(LinkedWatch(*arguments))
+    def follow_watch(self, *arguments: Any) -> FakeWatch:
+        self.watches.append(FakeWatch(*arguments))
         return self.watches[-1]
 
-    def close_watches(self, watches: Iterable[LinkedWatch]) -> None:
+    def close_watches(self, watches: Iterable[FakeWatch]) -> None:
         for watch in watches:
             watch.is_closed = True
             self.watches.remove(watch)
@@ -138,7 +138,7 @@ class EngineLink:
         return [kv[0] for kv in sorted(found, key=lambda kv: int(kv[2]))]
 
 
-def _is_for(watch: LinkedWatch, kv: Any) -> bool:
+def _is_for(watch: FakeWatch, kv: Any) -> bool:
     is_inside = kv[0] == watch.key or watch.key <= kv[0] < watch.range_end
     is_wanted = not (watch.flags & WatchFlag.NO_PUT and kv[4])
     return is_inside and is_wanted and kv[3] >= watch.start
@@ -156,7 +156,7 @@ def header(revision: int) -> Any:
     )
 
 
-def fill(link: EngineLink, count: int) -> None:
+def fill(node_client: EngineNodeClient, count: int) -> None:
     """Writes k000, k001 and so on. The values are in the opposite order of the keys."""
     for number in range(count):
-        link.apply(schema.put(b"k%03d" % number, b"v%03d" % (count - number)))
+        node_client.apply(schema.put(b"k%03d" % number, b"v%03d" % (count - number)))
