@@ -10,7 +10,12 @@ from integration.fuzzing.targets import Target, each, of_one
 from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.grpc import heads
 from metastore.etcd.grpc.framing import MessageReader, framed
-from metastore.etcd.http2.connection import DataReceived, Failed, Opened, ServerConnection
+from metastore.etcd.http2.connection import (
+    ConnectionTerminated,
+    DataReceived,
+    RequestReceived,
+    ServerConnection,
+)
 from metastore.etcd.http2.fields import read_fields, write_fields
 from metastore.etcd.http2.frames import (
     HEADER_BYTES,
@@ -102,11 +107,11 @@ def _serve(parts: Parts) -> None:
     connection = ServerConnection(heads.head_reader(heads.Methods(()), Caller()), lambda: 0.0)
     for data in (PREFACE, *parts):
         for event in connection.receive(data):
-            if isinstance(event, Opened | DataReceived) and event.is_complete:
+            if isinstance(event, RequestReceived | DataReceived) and event.is_complete:
                 connection.send(
                     event.stream_id, headers=heads.HEADERS, data=_REQUEST, trailers=heads.OK
                 )
-            elif isinstance(event, Failed):
+            elif isinstance(event, ConnectionTerminated):
                 _check_frames(connection.take_output())
                 raise Over(event.reason)
         _check_frames(connection.take_output())
@@ -128,7 +133,7 @@ def _read_head(block: bytes) -> None:
 def _read_messages(parts: Parts) -> None:
     reader = MessageReader(b"gzip", message_bytes_max())
     for part in parts:
-        reader.take(part)
+        reader.feed(part)
         if reader.missing_bytes < 0:
             raise AssertionError("missing_bytes is negative")
 

@@ -37,9 +37,9 @@ from metastore.etcd.web.http_server import (
     NOT_FOUND,
     WRONG_METHOD,
     caller_of,
+    error_response,
     json_response,
     plain,
-    refusal,
 )
 from metastore.transport.addresses import folder_or_none
 from metastore.transport.protocol.auth_ops import ListUsers
@@ -174,9 +174,9 @@ class PageServer:
                 return json_response(await reply(caller, await _read_json(request, bytes_max)))
         except ApiError as error:
             log_refusal(error, caller_of(request), request.path)
-            return refusal(error)
+            return error_response(error)
         except MetastoreError as error:
-            return refusal(translated(error))
+            return error_response(translated(error))
 
     async def _read_overview(self, caller: Caller, _: Any) -> dict[str, Any]:
         await self._check_user(caller)

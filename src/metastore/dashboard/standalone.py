@@ -18,7 +18,7 @@ from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.listener import Listener
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.web.browsers import BrowserRules
-from metastore.etcd.web.http_server import caller_of, http_server, refusal
+from metastore.etcd.web.http_server import caller_of, error_response, http_server
 
 NO_SECRET = "metastore: open the full URL that `metastore dashboard` printed"
 HOST = "127.0.0.1"
@@ -62,8 +62,8 @@ class _PrivatePage:
         try:
             self._rules.check(request)
         except ApiError as error:
-            return refusal(error)
+            return error_response(error)
         token = caller_of(request).token.encode(errors="replace")
         if request.method != "GET" and not hmac.compare_digest(token, self._secret):
-            return refusal(ApiError(Status.UNAUTHENTICATED, NO_SECRET))
+            return error_response(ApiError(Status.UNAUTHENTICATED, NO_SECRET))
         return await self._page.serve(request)

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from metastore.base.log_lines import ADMINISTRATION_LOGGER
-from metastore.etcd.calls import ApiError, Caller, Refused
+from metastore.etcd.calls import ApiError, AuthError, Caller
 from metastore.etcd.node_client import NodeClient
 from metastore.transport.protocol.administration import EVENT, actions_of, shortened
 from metastore.transport.protocol.operations import Operation, Returning, Success
@@ -36,7 +36,7 @@ class Refusals:
 
     def log(self, error: ApiError, caller: Caller, method: str) -> None:
         """Logs the error of a call if it is a refusal."""
-        if not isinstance(error, Refused):
+        if not isinstance(error, AuthError):
             return
         if (now := self._clock()) >= self._period_ends_s:
             self._period_ends_s = now + PERIOD_S

@@ -31,13 +31,13 @@ _log = logging.getLogger("metastore.etcd")
 class QueuedOperation(NamedTuple):
     """An operation of one call.
 
-    take: gets the outcome, which is the successful result or the error that ended the operation.
+    on_result: gets the successful result or the error that ended the operation.
     is_dropped: returns whether the call has ended, so that the operation must not be sent any more.
     """
 
     operation: Operation
     caller: Caller
-    take: Callable[[Any], None]
+    on_result: Callable[[Any], None]
     is_dropped: Callable[[], bool]
     give_up_at: float
 
@@ -45,8 +45,8 @@ class QueuedOperation(NamedTuple):
 class Batcher:
     """The operations that may share a request, for one event loop.
 
-    `execute` sends several operations in one request and returns their results. `execute_alone` sends one
-    operation for its caller and returns its result. Both raise ApiError."""
+    `execute` sends several operations in one request and returns their results. `execute_alone`
+    sends one operation for its caller and returns its result. Both raise ApiError."""
 
     def __init__(
         self,
@@ -71,12 +71,14 @@ class Batcher:
         self,
         operation: Returning[Success],
         caller: Caller,
-        take: Callable[[Success | Exception], None],
+        on_result: Callable[[Success | Exception], None],
         is_dropped: Callable[[], bool],
     ) -> None:
         """Sends the operation with the next request. QueuedOperation describes the arguments."""
         give_up_at = clock.now() + WAIT_S
-        queued = QueuedOperation(cast(Operation, operation), caller, take, is_dropped, give_up_at)
+        queued = QueuedOperation(
+            cast(Operation, operation), caller, on_result, is_dropped, give_up_at
+        )
         self._waiting.append(queued)
         if not self._is_due and len(self._requests) < REQUESTS_MAX:
             self._is_due = True
@@ -144,8 +146,8 @@ def _is_refusal(error: Exception) -> bool:
 
 def _pass(waiting: QueuedOperation, outcome: Ok | Exception) -> None:
     try:
-        waiting.take(outcome)
+        waiting.on_result(outcome)
     except Exception as error:  # one failing callback must not affect the other operations
         _log.exception("could not deliver the result of a call")
         with suppress(Exception):
-            waiting.take(error)
+            waiting.on_result(error)

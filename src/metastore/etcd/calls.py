@@ -50,7 +50,7 @@ class ApiError(Exception):
         self.reason = reason
 
 
-class Refused(ApiError):
+class AuthError(ApiError):
     """Raised if the caller lacks a valid credential or a permission.
 
     `user` is for the log. It is "" unless the user exists, because an unknown name may be a

@@ -59,7 +59,7 @@ class FollowedWatch:
         """The batches that can be taken now. A batch without events is a progress report."""
         return self._batches
 
-    def take(self) -> EventBatch:
+    def pop(self) -> EventBatch:
         """Removes and returns the first waiting batch."""
         batch = self._batches.popleft()
         self._read_count += bool(batch.events)

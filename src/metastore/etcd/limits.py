@@ -9,9 +9,9 @@ METADATA_BYTES_MAX = 64 << 10
 CALLS_MAX = 65_536  # maximum number of concurrent calls in each server (gRPC and HTTP)
 # The total size of all requests that are served at a time. Each request needs about three times its
 # size in memory until it is answered. Above this limit, the server refuses further requests, except
-# small ones (REQUEST_BYTES_FREE).
+# small ones (REQUEST_BYTES_EXEMPT).
 REQUEST_BYTES_MAX = 256 << 20
-REQUEST_BYTES_FREE = 4096
+REQUEST_BYTES_EXEMPT = 4096
 # Between two checks for unfinished input. A connection must begin HTTP/2 before the first check. A
 # call with one request must not lack it at two checks. Idle connections and streams have no limit.
 UNFINISHED_S = 30.0

@@ -24,7 +24,7 @@ from metastore.client.connections.sessions import HEADER_BYTES_MAX
 from metastore.client.connections.watch_state import WatchState
 from metastore.client.system_environment import SocketEnvironment
 from metastore.etcd.batcher import BATCH_SIZE_MAX, Batcher
-from metastore.etcd.calls import NOBODY, Access, ApiError, Caller, Refused, Status, UserIdentity
+from metastore.etcd.calls import NOBODY, Access, ApiError, AuthError, Caller, Status, UserIdentity
 from metastore.etcd.failures import TIMED_OUT, TOO_LARGE, translated
 from metastore.etcd.followed_watch import FollowedWatch
 from metastore.etcd.own_node import LocalReads, OwnNode
@@ -248,24 +248,26 @@ class NodeClient:
                 level = lookup_level = ReadLevel.LINEARIZABLE
             await self.access.refresh(lookup_level)
         if failure.code == Status.PERMISSION_DENIED:  # etcd clients match the exact message
-            raise Refused(Status.PERMISSION_DENIED, Reason.PERMISSION_DENIED.message, identity.user)
+            raise AuthError(
+                Status.PERMISSION_DENIED, Reason.PERMISSION_DENIED.message, identity.user
+            )
         if failure.reason is Reason.USER_EMPTY and not identity.user:
-            raise Refused(Status(failure.code), failure.message)
+            raise AuthError(Status(failure.code), failure.message)
         raise ApiError(Status(failure.code), failure.message, failure.reason)
 
     def submit(
         self,
         caller: Caller,
         operation: Returning[Success],
-        take: Callable[[Success | Exception], None],
+        on_result: Callable[[Success | Exception], None],
         is_dropped: Callable[[], bool],
         *,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> bool:
         """Performs a small operation as the caller's user, batched with other calls' operations.
 
-        `take` receives the result that `execute` would return, or the exception. The operation is not
-        sent if `is_dropped` returns True by then. Returns False if the caller can only be
+        `on_result` receives the result that `execute` would return, or the exception. The operation
+        is not sent if `is_dropped` returns True by then. Returns False if the caller can only be
         identified by `execute`.
         """
         identity = NOBODY if self.access is None else self.access.known_or_none(caller)
@@ -273,7 +275,7 @@ class NodeClient:
             return False
         key = (identity, level, type(operation))
         batcher = self._batchers.get(key) or self._add_batcher(*key)
-        batcher.add(operation, caller, take, is_dropped)
+        batcher.add(operation, caller, on_result, is_dropped)
         return True
 
     def _add_batcher(self, identity: UserIdentity, level: ReadLevel, kind: type) -> Batcher:

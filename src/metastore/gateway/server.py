@@ -26,7 +26,7 @@ from metastore.etcd.services.kv import KvService
 from metastore.etcd.services.lease import LeaseService
 from metastore.etcd.services.maintenance import MaintenanceService
 from metastore.etcd.services.watch.service import WatchStreamService
-from metastore.etcd.services.watch.subscription import WatchResources
+from metastore.etcd.services.watch.watcher import WatchResources
 from metastore.etcd.web.app import WebApp
 from metastore.etcd.web.browsers import BrowserRules
 from metastore.gateway.settings import GatewaySettings
@@ -119,7 +119,7 @@ def _services(
     cluster = ClusterService(
         node_client, settings.etcd_learners_max, is_forced=settings.etcd_force_member_changes
     )
-    watches = WatchResources(notice_s=settings.etcd_watch_progress_ms / 1000)
+    watches = WatchResources(progress_notify_s=settings.etcd_watch_progress_ms / 1000)
     return (
         ("etcdserverpb.KV", KvService(node_client)),
         ("etcdserverpb.Watch", WatchStreamService(node_client, watches)),

@@ -1,6 +1,6 @@
 """Authenticates callers by token, password or certificate.
 
-    tokens          the tokens that Authenticate issues, signed with the cluster secret
+    tokens          the tokens that Authenticate issues, signed with the token signing key
     jwt_tokens      tokens signed with the operator's keys
     passwords       hashes and checks passwords with bcrypt, off the event loop
     known_users     caches users and the tokens issued by `metastore token create`

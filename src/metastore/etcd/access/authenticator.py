@@ -28,7 +28,7 @@ from metastore.etcd.access.tokens import (
     TokenSpecInvalid,
     TokenSubject,
 )
-from metastore.etcd.calls import ApiError, Caller, Refused, Status, UserIdentity
+from metastore.etcd.calls import ApiError, AuthError, Caller, Status, UserIdentity
 from metastore.etcd.failures import AUTH_NOT_ENABLED
 from metastore.etcd.node_client import NodeClient
 from metastore.transport.protocol.auth_ops import AuthEnable
@@ -46,7 +46,7 @@ NO_CREDENTIAL = (
     "metastore: this cluster requires a token or a client certificate. Create a token with "
     "`metastore token create NAME`, and use it as the password for user NAME"
 )
-NO_SECRET = "metastore: cannot sign tokens, because the cluster has no secret"
+NO_SIGNING_KEY = "metastore: cannot sign tokens, because the cluster has no secret"
 # Tokens in the cache. Above this number, the least recently used one is removed, and decoded again
 # at its next use.
 TOKENS_MAX = 20_000
@@ -92,7 +92,7 @@ class _Bearer:
     """A token that was decoded before."""
 
     claims: Claims
-    ends_s: float  # when the token expires, on the monotonic clock
+    expires_at: float  # when the token expires, on the monotonic clock
 
 
 class Authenticator:
@@ -122,7 +122,7 @@ class Authenticator:
         self._cluster_tokens = ClusterTokens(node_client, self.known_users)
         # The most recently used token is last.
         self._bearers: OrderedDict[str, _Bearer] = OrderedDict()
-        self._read_with = b""  # the secret that was used to decode the tokens cached in `_bearers`
+        self._read_with = b""  # the signing key that decoded the tokens cached in `_bearers`
 
     async def identity_of(
         self, caller: Caller, level: ReadLevel = ReadLevel.LINEARIZABLE
@@ -142,8 +142,8 @@ class Authenticator:
         if self._is_unauthenticated(caller):
             # After etcd's own error, clients that have a password log in.
             if (await self.known_users.ask(level=ReadLevel.LOCAL)).state.is_enabled:
-                raise Refused(Status.INVALID_ARGUMENT, Reason.USER_EMPTY.message)
-            raise Refused(Status.UNAUTHENTICATED, NO_CREDENTIAL)
+                raise AuthError(Status.INVALID_ARGUMENT, Reason.USER_EMPTY.message)
+            raise AuthError(Status.UNAUTHENTICATED, NO_CREDENTIAL)
         await self.known_users.ask(level=level)
         return self._without_token(caller)
 
@@ -176,7 +176,7 @@ class Authenticator:
         """Returns the current state of a cluster token. Raises ApiError if it is invalid."""
         token = await self._cluster_tokens.look_up(text, level)
         if token is None:
-            raise Refused(Status.UNAUTHENTICATED, INVALID_TOKEN)
+            raise AuthError(Status.UNAUTHENTICATED, INVALID_TOKEN)
         return token
 
     async def refresh(self, level: ReadLevel = ReadLevel.LINEARIZABLE) -> None:
@@ -196,7 +196,7 @@ class Authenticator:
         if self.is_cluster_token(password):
             token = await self._cluster_tokens.look_up(password, ReadLevel.LOCAL)
             if token is None or name not in ("", token.identity.user):
-                raise Refused(Status.INVALID_ARGUMENT, AUTH_FAILED)
+                raise AuthError(Status.INVALID_ARGUMENT, AUTH_FAILED)
             return LogIn(password.strip(), token.revision)
         found = await self.known_users.ask(name)
         if not found.state.is_enabled:
@@ -205,24 +205,26 @@ class Authenticator:
         # users exist.
         is_right = await self.passwords.is_right(password, found.password_hash)
         if found.password_revision and not found.password_hash:
-            raise Refused(Status.UNKNOWN, NO_PASSWORD, name)
+            raise AuthError(Status.UNKNOWN, NO_PASSWORD, name)
         if not is_right:
-            raise Refused(
+            raise AuthError(
                 Status.INVALID_ARGUMENT, AUTH_FAILED, name if found.password_revision else ""
             )
-        secret = found.state.token_secret
-        if self._tokens.needs_secret and not secret:
-            secret = await self._make_secret()
-        subject = TokenSubject(name, found.password_revision, found.state.auth_revision, secret)
+        signing_key = found.state.token_secret
+        if self._tokens.needs_signing_key and not signing_key:
+            signing_key = await self._make_signing_key()
+        subject = TokenSubject(
+            name, found.password_revision, found.state.auth_revision, signing_key
+        )
         return LogIn(self._tokens.issue(subject, self._clock()), found.revision)
 
-    async def _make_secret(self) -> bytes:
-        """Creates the token secret of a cluster that started with users and roles from an etcd."""
-        secret = secrets.token_bytes(SECRET_BYTES)
-        await self._node_client.execute_unchecked(AuthEnable(secret))
+    async def _make_signing_key(self) -> bytes:
+        """Creates the signing key of a cluster that started with users and roles from an etcd."""
+        signing_key = secrets.token_bytes(SECRET_BYTES)
+        await self._node_client.execute_unchecked(AuthEnable(signing_key))
         state = (await self.known_users.ask()).state
         if not state.token_secret:
-            raise ApiError(Status.UNKNOWN, NO_SECRET)
+            raise ApiError(Status.UNKNOWN, NO_SIGNING_KEY)
         return state.token_secret
 
     async def _looked_up(self, token: str, level: ReadLevel) -> UserIdentity:
@@ -233,7 +235,7 @@ class Authenticator:
             identity = await self._queried_or_none(token, ReadLevel.LINEARIZABLE)
         if identity is None:
             self._bearers.pop(token, None)
-            raise Refused(Status.UNAUTHENTICATED, INVALID_TOKEN)
+            raise AuthError(Status.UNAUTHENTICATED, INVALID_TOKEN)
         return identity
 
     async def _queried_or_none(self, token: str, level: ReadLevel) -> UserIdentity | None:
@@ -269,15 +271,15 @@ class Authenticator:
         if bearer is None:
             return None
         now_s = self._timer()
-        if now_s >= bearer.ends_s:
+        if now_s >= bearer.expires_at:
             del self._bearers[token]
             return None
         user = user or self.known_users.find(bearer.claims.user)
-        if user is None or not bearer.claims.is_of(user.password_revision):
+        if user is None or not bearer.claims.matches_password_revision(user.password_revision):
             return None
         self._bearers.move_to_end(token)
         if self._tokens.slides:
-            bearer.ends_s = now_s + self._tokens.ttl_s
+            bearer.expires_at = now_s + self._tokens.ttl_s
         return user.identity
 
     def _bearer_or_none(self, token: str, state: AuthState) -> _Bearer | None:
@@ -291,7 +293,7 @@ class Authenticator:
                 return None
             # A token contains a wall-clock time. The remaining time is computed once, and then
             # measured with a monotonic timer, which nobody can set.
-            left_s = claims.ends_s - self._clock()
+            left_s = claims.expires_at - self._clock()
             bearer = self._bearers[token] = _Bearer(claims, self._timer() + left_s)
             if len(self._bearers) > TOKENS_MAX:
                 self._bearers.popitem(last=False)

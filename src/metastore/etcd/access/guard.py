@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any
 
 from metastore.etcd.access.authenticator import Authenticator
-from metastore.etcd.calls import ApiError, Caller, Method, Refused, Status
+from metastore.etcd.calls import ApiError, AuthError, Caller, Method, Status
 from metastore.etcd.protocol.messages import rpc
 from metastore.transport.protocol.auth_ops import ROOT, UserFlag
 from metastore.transport.protocol.envelope import ReadLevel
@@ -36,7 +36,7 @@ class _Stream:
     token: str
     rights: frozenset[Any] = frozenset()
     revision: int = 0
-    fault: ApiError | None = None
+    error: ApiError | None = None
     # Set while the stream waits for its next response, so that `_end_if_denied` can interrupt the
     # wait by expiring this timeout.
     waiting: asyncio.Timeout | None = None
@@ -85,7 +85,7 @@ class Guard:
         caller = access.without_unneeded_login(caller)
         identity = await access.identity_of(caller, ReadLevel.LOCAL)
         if identity.flags & UserFlag.AUTH_ON and not identity.user:
-            raise Refused(Status.INVALID_ARGUMENT, Reason.USER_EMPTY.message)
+            raise AuthError(Status.INVALID_ARGUMENT, Reason.USER_EMPTY.message)
         return caller
 
     def _serve_stream(self, method: Method, request: Any, caller: Caller) -> Any:
@@ -144,24 +144,24 @@ class Guard:
     async def _end_if_denied(self, stream: _Stream) -> None:
         try:
             await self._confirm(stream)
-        except ApiError as fault:
-            stream.fault = fault
+        except ApiError as error:
+            stream.error = error
             if stream.waiting is not None and not stream.waiting.expired():
                 stream.waiting.reschedule(0)
 
 
 async def _next_or_none(stream: _Stream, replies: AsyncIterator[Any]) -> Any:
-    """Returns the next response, or None at the end. Raises the fault of the stream."""
+    """Returns the next response, or None at the end. Raises the error of the stream."""
     try:
-        if stream.fault is None:
+        if stream.error is None:
             async with asyncio.timeout(None) as stream.waiting:
                 return await anext(replies, None)
     except TimeoutError:
-        if stream.fault is None:
+        if stream.error is None:
             raise
     finally:
         stream.waiting = None
-    raise stream.fault
+    raise stream.error
 
 
 def _has_only_events_up_to(reply: Any, revision: int) -> bool:

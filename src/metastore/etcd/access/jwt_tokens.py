@@ -55,7 +55,7 @@ class JwtTokens:
     revoke a token before it expires is to change its user's password."""
 
     slides = False
-    needs_secret = False
+    needs_signing_key = False
     outlives_auth = True
 
     def __init__(self, options: Mapping[str, str]) -> None:
@@ -83,7 +83,7 @@ class JwtTokens:
         }
         return jwt.encode(claims, self._signing, self._method)
 
-    def read_or_none(self, token: str, secret: bytes) -> Claims | None:
+    def read_or_none(self, token: str, signing_key: bytes) -> Claims | None:
         if len(token) > TOKEN_CHARACTERS_MAX:
             return None
         try:
@@ -92,12 +92,16 @@ class JwtTokens:
             return None
         user: Any = claims.get("username")
         revision: Any = claims.get("revision")
-        ends_s: Any = claims.get("exp", math.inf)
+        expires_at: Any = claims.get("exp", math.inf)
         if type(user) is not str or type(revision) not in (int, float):
             return None
-        if type(ends_s) not in (int, float) or math.isnan(ends_s) or not math.isfinite(revision):
+        if (
+            type(expires_at) not in (int, float)
+            or math.isnan(expires_at)
+            or not math.isfinite(revision)
+        ):
             return None
-        return Claims(user, int(revision), False, ends_s)
+        return Claims(user, int(revision), False, expires_at)
 
     def _try_out(self) -> None:
         """Raises TokenSpecInvalid if the keys do not fit the method or each other."""

@@ -1,7 +1,7 @@
 """Authentication tokens, which Authenticate issues and later calls present.
 
 Read this module first. A simple token contains the user name, the revision of the user's password
-and the time of issue. It is signed with the cluster secret, so any gateway can verify it without
+and the time of issue. It is signed with the token signing key, so any gateway can verify it without
 storing it. jwt_tokens.py implements the other kind of token. Neither kind contains the user's
 permissions or proves that the user still exists.
 """
@@ -21,7 +21,7 @@ from metastore.base.etcd_options import TOKEN_TTL_S
 SIGNATURE_BYTES = 32
 RANDOM_BYTES = 8
 TOKEN_CHARACTERS_MAX = 8192  # enough for a token with the longest allowed user name
-# Ensures that no other data that may be signed with this secret are valid as a token.
+# Ensures that no other data that may be signed with this key are valid as a token.
 _PURPOSE = b"metastore simple token 1\0"
 
 
@@ -33,15 +33,15 @@ class Claims(NamedTuple):
     """The contents of a token.
 
     The token is valid for `user` if the user's password has the revision `revision`, or an older
-    revision if `is_exact` is false. It expires at `ends_s` (Unix time), unless use extends it.
+    revision if `is_exact` is false. It expires at `expires_at` (Unix time), unless use extends it.
     """
 
     user: str
     revision: int
     is_exact: bool
-    ends_s: float
+    expires_at: float
 
-    def is_of(self, password_revision: int) -> bool:
+    def matches_password_revision(self, password_revision: int) -> bool:
         """Returns whether the token is valid for this revision of the password. 0 means that the
         user does not exist."""
         if self.is_exact:
@@ -55,17 +55,17 @@ class TokenSubject(NamedTuple):
     user: str
     password_revision: int
     auth_revision: int
-    secret: bytes
+    signing_key: bytes
 
 
 class Tokens(Protocol):
-    """Issues and verifies one kind of token. `secret` is the cluster secret. If it is b"", no token
-    can be issued and none is valid."""
+    """Issues and verifies one kind of token. If `signing_key` is b"", no token can be issued and
+    none is valid."""
 
     ttl_s: float
     # If True, each use of a token extends its validity by a new `ttl_s`.
     slides: bool
-    needs_secret: bool
+    needs_signing_key: bool
     # If True, a token identifies its user even while auth is disabled, as in etcd.
     outlives_auth: bool
 
@@ -73,7 +73,7 @@ class Tokens(Protocol):
         """Returns a new token. `now_s` is Unix time. Raises ApiError."""
         ...
 
-    def read_or_none(self, token: str, secret: bytes) -> Claims | None:
+    def read_or_none(self, token: str, signing_key: bytes) -> Claims | None:
         """Returns the token's claims, or None if it was tampered with or comes from another
         cluster."""
         ...
@@ -83,7 +83,7 @@ class SimpleTokens:
     """Opaque tokens. As in etcd, a token stays valid for as long as it is in use."""
 
     slides = True
-    needs_secret = True
+    needs_signing_key = True
     outlives_auth = False
 
     def __init__(self, ttl_s: float = TOKEN_TTL_S) -> None:
@@ -92,17 +92,17 @@ class SimpleTokens:
     def issue(self, subject: TokenSubject, now_s: float) -> str:
         parts = (subject.user, subject.password_revision, int(now_s))
         data: bytes = msgpack.packb((*parts, secrets.token_bytes(RANDOM_BYTES)))
-        return _text_of(data + _signature(data, subject.secret))
+        return _text_of(data + _signature(data, subject.signing_key))
 
-    def read_or_none(self, token: str, secret: bytes) -> Claims | None:
-        if not secret or len(token) > TOKEN_CHARACTERS_MAX:
+    def read_or_none(self, token: str, signing_key: bytes) -> Claims | None:
+        if not signing_key or len(token) > TOKEN_CHARACTERS_MAX:
             return None
         try:
             sealed = base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_")
         except (binascii.Error, ValueError):
             return None
         data, signature = sealed[:-SIGNATURE_BYTES], sealed[-SIGNATURE_BYTES:]
-        if not hmac.compare_digest(signature, _signature(data, secret)):
+        if not hmac.compare_digest(signature, _signature(data, signing_key)):
             return None
         # base64 has several texts for the same bytes, but only one text is accepted.
         if _text_of(sealed) != token:
@@ -116,5 +116,5 @@ def _text_of(sealed: bytes) -> str:
     return base64.urlsafe_b64encode(sealed).rstrip(b"=").decode()
 
 
-def _signature(data: bytes, secret: bytes) -> bytes:
-    return hmac.digest(secret, _PURPOSE + data, hashlib.sha256)
+def _signature(data: bytes, signing_key: bytes) -> bytes:
+    return hmac.digest(signing_key, _PURPOSE + data, hashlib.sha256)

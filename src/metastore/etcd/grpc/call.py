@@ -64,9 +64,9 @@ class Call:
         "_running",
         "_task",
         "_timer",
-        "held_bytes",
         "is_stream",
         "requires_leader",
+        "reserved_bytes",
     )
 
     def __init__(
@@ -86,7 +86,7 @@ class Call:
         self._metrics = metrics
         self.is_stream = head.method.is_stream
         self.requires_leader = head.caller.requires_leader
-        self.held_bytes = 0
+        self.reserved_bytes = 0
         self._has_headers = False  # whether the response headers have been sent
         self._is_over = False
         self._task: asyncio.Task[None] | None = None
@@ -122,14 +122,14 @@ class Call:
 
     # Endings
 
-    def fail(self, fault: ApiError) -> None:
+    def fail(self, error: ApiError) -> None:
         """Aborts the call and sends the error. Does nothing if the call has already finished."""
         if self._is_over:
             return
-        log_refusal(fault, self._head.caller, self._head.method.path)
-        block = heads.failure_block if self._has_headers else heads.refusal_block
-        self._connection.send(self._id, trailers=block(fault))
-        self._end(fault.code)
+        log_refusal(error, self._head.caller, self._head.method.path)
+        block = heads.error_trailers if self._has_headers else heads.trailers_only_response
+        self._connection.send(self._id, trailers=block(error))
+        self._end(error.code)
         self._cancel_task()
 
     def _on_exception(self, error: Exception) -> None:
@@ -208,16 +208,16 @@ class UnaryCall(Call):
         reader = self._reader
         if reader is None:
             reader = self._reader = MessageReader(self._head.encoding, self._bytes_max)
-        if messages := reader.take(data):
+        if messages := reader.feed(data):
             return messages[0]
         if reader.missing_bytes:
-            self._running.hold(self, reader.expected_bytes)
+            self._running.reserve(self, reader.expected_bytes)
             self._connection.widen_window(self._id, reader.missing_bytes)
         return None
 
     def _serve(self, message: bytes) -> None:
         self._metrics.received_bytes += len(message)
-        self._running.hold(self, len(message))
+        self._running.reserve(self, len(message))
         method, caller = self._head.method, self._head.caller
         request = decoded(method, message, self._bytes_max)
         if method.start is None or not method.start(request, caller, self):
@@ -270,23 +270,23 @@ class StreamCall(Call):
             return
         self._is_complete = is_complete
         try:
-            messages = self._reader.take(data) if data else ()
+            messages = self._reader.feed(data) if data else ()
             self._metrics.received_bytes += sum(map(len, messages))
             if self._method.takes_stream:
                 self._messages.extend(messages)
                 self._wake_reader()
             elif messages and self._task is None:
-                self._running.hold(self, len(messages[0]))
+                self._running.reserve(self, len(messages[0]))
                 self._start_task(self._serve, decoded(self._method, messages[0], self._bytes_max))
             elif is_complete and self._task is None:
                 raise ApiError(Status.UNKNOWN, NO_MESSAGE)
             if not self._method.takes_stream and (missing := self._reader.missing_bytes):
-                self._running.hold(self, self._reader.expected_bytes)
+                self._running.reserve(self, self._reader.expected_bytes)
                 self._connection.widen_window(self._id, missing)
             elif not self._messages:
                 self._widen_window_for_next()
-        except ApiError as fault:
-            self.fail(fault)
+        except ApiError as error:
+            self.fail(error)
 
     def lacks_request(self) -> bool:
         return self._task is None
@@ -331,8 +331,8 @@ class StreamCall(Call):
                     await asyncio.sleep(0)  # yield, so that one stream cannot starve the others
                 try:
                     request = decoded(self._method, self._messages.popleft(), self._bytes_max)
-                except ApiError as fault:
-                    self.fail(fault)
+                except ApiError as error:
+                    self.fail(error)
                     raise
                 yield request
             if self._is_complete:

@@ -66,7 +66,7 @@ class MessageReader:
     def missing_bytes(self) -> int:
         return self._needed - self._size if self._parts else 0
 
-    def take(self, data: bytes) -> Sequence[bytes]:
+    def feed(self, data: bytes) -> Sequence[bytes]:
         """Adds bytes and returns the messages that are complete now. Raises ApiError."""
         if self._parts:
             self._parts.append(data)

@@ -9,18 +9,18 @@ from typing import Protocol
 
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import NO_LEADER, STOPPED, TOO_MANY
-from metastore.etcd.limits import CALLS_MAX, REQUEST_BYTES_FREE
+from metastore.etcd.limits import CALLS_MAX, REQUEST_BYTES_EXEMPT
 
 
 class RunningCall(Protocol):
-    """`held_bytes` is the call's share of the memory for requests."""
+    """`reserved_bytes` is the call's share of the memory for requests."""
 
     is_stream: bool
     requires_leader: bool
-    held_bytes: int
+    reserved_bytes: int
 
-    def fail(self, fault: ApiError) -> None:
-        """Stops the call and sends `fault` to the client."""
+    def fail(self, error: ApiError) -> None:
+        """Stops the call and sends `error` to the client."""
         ...
 
 
@@ -52,21 +52,21 @@ class RunningCalls:
             self._idle.clear()
         self._calls.add(call)
 
-    def hold(self, call: RunningCall, size: int) -> None:
+    def reserve(self, call: RunningCall, size: int) -> None:
         """Accounts for a request of `size` bytes. Raises ApiError if that exceeds the memory limit
         for all requests. Small requests are always accepted."""
-        if size > REQUEST_BYTES_FREE and size > call.held_bytes:
-            more = size - call.held_bytes
+        if size > REQUEST_BYTES_EXEMPT and size > call.reserved_bytes:
+            more = size - call.reserved_bytes
             if more > self._bytes_free:
                 raise ApiError(Status.RESOURCE_EXHAUSTED, TOO_MANY)
             self._bytes_free -= more
-            call.held_bytes = size
+            call.reserved_bytes = size
 
     def ended(self, call: RunningCall) -> None:
         """Removes a call. A second call has no effect."""
         self._calls.discard(call)
-        self._bytes_free += call.held_bytes
-        call.held_bytes = 0
+        self._bytes_free += call.reserved_bytes
+        call.reserved_bytes = 0
         if not self._calls:
             self._idle.set()
 

@@ -20,12 +20,12 @@ from metastore.etcd.grpc.running import RunningCalls
 from metastore.etcd.grpc.standard_services import HEALTH, REFLECTIONS, HealthService, Reflection
 from metastore.etcd.grpc.web_request import WebRequest
 from metastore.etcd.http2.connection import (
-    Abandoned,
+    ConnectionTerminated,
     DataReceived,
-    Failed,
     Flushed,
-    Opened,
+    RequestReceived,
     ServerConnection,
+    StreamReset,
 )
 from metastore.etcd.http2.frames import Http2Error
 from metastore.etcd.http2.requests import RequestHead
@@ -85,12 +85,12 @@ class GrpcConnection(asyncio.Protocol):
                 call = self._calls.get(event.stream_id)
                 if call is not None:
                     call.receive(event.data, event.is_complete)
-            elif isinstance(event, Opened):
+            elif isinstance(event, RequestReceived):
                 self._open(event.stream_id, event.request, event.is_complete)
             elif isinstance(event, Flushed):
                 if event.stream_id in self._calls:
                     self._calls[event.stream_id].on_flushed()
-            elif isinstance(event, Abandoned):
+            elif isinstance(event, StreamReset):
                 if event.stream_id in self._calls:
                     self._calls[event.stream_id].on_abandoned()
             else:
@@ -204,7 +204,7 @@ class GrpcConnection(asyncio.Protocol):
         self, stream_id: int, head: Head | InvalidCall | RequestHead, is_complete: bool
     ) -> None:
         if isinstance(head, InvalidCall):
-            self._http.send(stream_id, trailers=heads.refusal_block(*head))
+            self._http.send(stream_id, trailers=heads.trailers_only_response(*head))
             return
         call: Call | WebRequest
         try:
@@ -213,15 +213,15 @@ class GrpcConnection(asyncio.Protocol):
                 call = kind(self, stream_id, head, self._running, self._metrics)
             else:
                 call = WebRequest(self, stream_id, head, self._running, self._make_http_protocol)
-        except ApiError as fault:
+        except ApiError as error:
             http_status = b"200" if isinstance(head, Head) else b"503"
-            self._http.send(stream_id, trailers=heads.refusal_block(fault, http_status))
+            self._http.send(stream_id, trailers=heads.trailers_only_response(error, http_status))
             return
         self._calls[stream_id] = call
         if is_complete:
             call.receive(b"", True)
 
-    def _fail(self, event: Failed) -> None:
+    def _fail(self, event: ConnectionTerminated) -> None:
         _log.debug(
             "HTTP/2 protocol error from a client",
             extra={"address": self.peer.address, "reason": event.reason},

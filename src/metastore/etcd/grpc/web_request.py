@@ -51,7 +51,7 @@ class WebRequest(asyncio.Transport):
     ) -> None:
         """Raises ApiError if the request must not start."""
         super().__init__()
-        self.held_bytes = 0
+        self.reserved_bytes = 0
         running.begin(self)
         self.peer = connection.peer  # the HTTP server reads this through `get_protocol()`
         self._connection = connection
@@ -97,7 +97,7 @@ class WebRequest(asyncio.Transport):
             self._pause.cancel()
         asyncio.get_running_loop().call_soon(self._protocol.connection_lost, None)
 
-    def fail(self, fault: ApiError) -> None:
+    def fail(self, error: ApiError) -> None:
         self.abort()
 
     # From the HTTP server
@@ -105,7 +105,7 @@ class WebRequest(asyncio.Transport):
     def write(self, data: Any) -> None:
         if self._is_over:
             return
-        heads, body = self._response.take(bytes(data))
+        heads, body = self._response.feed(bytes(data))
         for fields in heads:
             self._connection.send(self._id, headers=write_fields(fields))
         is_sent = self._connection.send(self._id, data=body)
@@ -182,7 +182,7 @@ class ResponseReader:
         self._is_chunked = False
         self._missing_bytes = 0  # bytes still expected in the body, or in the current chunk
 
-    def take(self, data: bytes) -> tuple[list[list[Field]], bytes]:
+    def feed(self, data: bytes) -> tuple[list[list[Field]], bytes]:
         """Returns the fields of each new head, and the new part of the body. An interim response,
         such as 100, has a head of its own."""
         data, heads, parts = self._unread + data, [], []

@@ -63,7 +63,7 @@ class Stream:
             self.unsent = deque()
         self.unsent.append(data)
 
-    def take(self, size: int) -> bytes:
+    def pop(self, size: int) -> bytes:
         """Removes and returns up to `size` bytes of the first piece in `unsent`."""
         if not self.unsent:
             return b""
@@ -77,7 +77,7 @@ class Stream:
         return piece[start:end]
 
 
-class Sending:
+class FrameWriter:
     """The output of one connection.
 
     `streams` are the open streams of the connection. A stream is removed when its response is
@@ -87,7 +87,7 @@ class Sending:
     def __init__(self, streams: dict[int, Stream], on_flushed: Callable[[int], None]) -> None:
         self.output: list[bytes] = []
         self.window = WINDOW_DEFAULT  # the connection's flow-control window
-        self.window_of_new = WINDOW_DEFAULT  # the initial flow-control window of new streams
+        self.initial_window_size = WINDOW_DEFAULT  # the initial flow-control window of new streams
         self.frame_bytes_max = FRAME_BYTES_DEFAULT
         self.table_update = b""  # an HPACK table size update to prepend to the next header block
         self._streams = streams
@@ -142,7 +142,7 @@ class Sending:
 
     def change_windows(self, size: int) -> None:
         """Changes the windows of new streams and of all open streams. Raises ConnectionFailed."""
-        more, self.window_of_new = size - self.window_of_new, size
+        more, self.initial_window_size = size - self.initial_window_size, size
         for stream in self._streams.values():
             stream.send_window += more
             if stream.send_window > WINDOW_MAX:
@@ -167,7 +167,7 @@ class Sending:
             size = min(stream.send_window, self.window, self.frame_bytes_max)
             if size <= 0:  # the client reduced the window after this stream was queued
                 continue
-            data = stream.take(size)
+            data = stream.pop(size)
             stream.send_window -= len(data)
             self.window -= len(data)
             self.output.append(encode_frame(FrameType.DATA, 0, stream.id, data))

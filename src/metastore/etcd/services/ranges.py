@@ -84,9 +84,12 @@ def _next_keys(found: Sequence[Row], page_limit: int) -> int:
 
 
 async def collect(
-    execute: Execute, operation: Range, take: Callable[[RangeOk], None], restart: Callable[[], None]
+    execute: Execute,
+    operation: Range,
+    on_part: Callable[[RangeOk], None],
+    restart: Callable[[], None],
 ) -> RangeOk:
-    """Passes a Range to `take` in parts, and returns the last part.
+    """Passes a Range to `on_part` in parts, and returns the last part.
 
     If the revision is compacted in the meantime, the read starts again, unless the caller requested
     this revision. `restart` must then drop all earlier parts."""
@@ -94,7 +97,7 @@ async def collect(
     while True:
         try:
             async for part in pages(execute, operation):
-                take(part)
+                on_part(part)
             return part
         except ApiError as error:
             attempts_left -= 1

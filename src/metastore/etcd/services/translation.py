@@ -43,7 +43,7 @@ _OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")
 _NO_VERSION = -1  # no key has this version, so comparing with it gives a constant result
 
 
-def _refusal(message: str) -> ApiError:
+def _invalid_argument(message: str) -> ApiError:
     return ApiError(Status.INVALID_ARGUMENT, message)
 
 
@@ -51,7 +51,7 @@ def check_size(request: Message, limits: RequestLimits) -> None:
     """Checks the size of a request that will be written to the log. Raises ApiError if it is too
     large."""
     if request.ByteSize() + ENVELOPE_BYTES > limits.size_bytes:
-        raise _refusal(TOO_LARGE)
+        raise _invalid_argument(TOO_LARGE)
 
 
 # Requests
@@ -61,11 +61,11 @@ def to_put(request: rpc.PutRequest, limits: RequestLimits) -> Put:
     key, value, lease = request.key, request.value, request.lease
     ignore_value, ignore_lease = request.ignore_value, request.ignore_lease
     if not key:
-        raise _refusal(Reason.KEY_NOT_PROVIDED.message)
+        raise _invalid_argument(Reason.KEY_NOT_PROVIDED.message)
     if ignore_value and value:
-        raise _refusal(Reason.VALUE_PROVIDED.message)
+        raise _invalid_argument(Reason.VALUE_PROVIDED.message)
     if ignore_lease and lease:
-        raise _refusal(Reason.LEASE_PROVIDED.message)
+        raise _invalid_argument(Reason.LEASE_PROVIDED.message)
     # Computing the exact size costs as much as encoding the request. So this is done only if it
     # matters.
     if len(key) + len(value) > limits.size_bytes - SMALL_BYTES:
@@ -83,7 +83,7 @@ def to_put(request: rpc.PutRequest, limits: RequestLimits) -> Put:
 def to_delete_range(request: rpc.DeleteRangeRequest, limits: RequestLimits) -> DeleteRange:
     key, range_end = request.key, request.range_end
     if not key:
-        raise _refusal(Reason.KEY_NOT_PROVIDED.message)
+        raise _invalid_argument(Reason.KEY_NOT_PROVIDED.message)
     if len(key) + len(range_end) > limits.size_bytes - SMALL_BYTES:
         check_size(request, limits)
     return delete_range(key, range_end, prev_kv=request.prev_kv)
@@ -92,7 +92,7 @@ def to_delete_range(request: rpc.DeleteRangeRequest, limits: RequestLimits) -> D
 def to_range(request: rpc.RangeRequest) -> Range:
     key = request.key
     if not key:
-        raise _refusal(Reason.KEY_NOT_PROVIDED.message)
+        raise _invalid_argument(Reason.KEY_NOT_PROVIDED.message)
     plain = range_(
         key,
         request.range_end,
@@ -112,7 +112,7 @@ def to_range(request: rpc.RangeRequest) -> Range:
         return plain
     order, target = request.sort_order, request.sort_target
     if not 0 <= order <= _ORDER_MAX or not 0 <= target <= _TARGET_MAX:
-        raise _refusal(INVALID_SORT_OPTION)
+        raise _invalid_argument(INVALID_SORT_OPTION)
     return filtered_range(
         plain,
         sort_order=SortOrder(order),
@@ -130,7 +130,7 @@ def to_txn(request: rpc.TxnRequest, limits: RequestLimits) -> Txn:
     compares, success, failure = request.compare, request.success, request.failure
     left = limits.txn_operations - max(len(compares), len(success), len(failure))
     if left < 0:
-        raise _refusal(TOO_MANY_OPERATIONS)
+        raise _invalid_argument(TOO_MANY_OPERATIONS)
     inner = RequestLimits(limits.size_bytes, left)
     return Txn(
         tuple(map(_to_compare, compares)),
@@ -156,13 +156,13 @@ def _to_part(part: rpc.RequestOp, limits: RequestLimits) -> TxnStep:
         return to_delete_range(part.request_delete_range, limits)
     if kind == "request_txn":
         return to_txn(part.request_txn, limits)
-    raise _refusal(Reason.KEY_NOT_FOUND.message)  # etcd's error for an empty operation
+    raise _invalid_argument(Reason.KEY_NOT_FOUND.message)  # etcd's error for an empty operation
 
 
 def _to_compare(comparison: rpc.Compare) -> Compare:
     key = comparison.key
     if not key:
-        raise _refusal(Reason.KEY_NOT_PROVIDED.message)
+        raise _invalid_argument(Reason.KEY_NOT_PROVIDED.message)
     result, target, range_end = comparison.result, comparison.target, comparison.range_end
     if not 0 <= result <= _RESULT_MAX or not 0 <= target <= _COMPARED_MAX:
         return _undefined_comparison(result, target, key, range_end)

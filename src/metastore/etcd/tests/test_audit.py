@@ -3,9 +3,9 @@
 import pytest
 
 from metastore.etcd.audit import LINES_MAX, PERIOD_S, Refusals
-from metastore.etcd.calls import ApiError, Caller, Refused, Status
+from metastore.etcd.calls import ApiError, AuthError, Caller, Status
 
-DENIED = Refused(Status.PERMISSION_DENIED, "denied", "ann")
+DENIED = AuthError(Status.PERMISSION_DENIED, "denied", "ann")
 
 
 def test_refusals_are_logged_at_a_limited_rate_and_the_others_are_counted(

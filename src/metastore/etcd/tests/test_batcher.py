@@ -122,11 +122,11 @@ async def test_a_call_that_cannot_take_its_outcome_gets_the_error_and_does_not_s
 ) -> None:
     taken: list[Any] = []
 
-    def take(outcome: Any) -> None:
+    def on_result(outcome: Any) -> None:
         taken.append(outcome)
         [].pop()
 
-    node.batcher.add(LeaseKeepAlive(1), CALLER, take, bool)
+    node.batcher.add(LeaseKeepAlive(1), CALLER, on_result, bool)
     node.add(2)
     await node.until(lambda: len(node.outcomes) == 1)
     assert taken[0] == StoreOk(1)

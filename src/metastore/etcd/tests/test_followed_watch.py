@@ -14,7 +14,7 @@ from metastore.etcd.failures import WatchCompacted
 from metastore.etcd.followed_watch import FollowedWatch
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.services.watch.subscription import BufferedBytes, Subscription, WatchSpec
+from metastore.etcd.services.watch.watcher import BufferedBytes, Watcher, WatchSpec
 from metastore.etcd.tests.scripted_client import READ, connected
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.member_ops import ListMembers
@@ -71,9 +71,9 @@ async def test_a_watch_grants_new_credit_after_half_of_its_buffer_was_read(
         scripted_watches.send_events(cluster[1], 3 + number, scripted_watches.put(b"k", 3 + number))
     await eventually(lambda: len(follower.watch.waiting) == CREDIT_FRAMES)
     for _ in range(CREDIT_FRAMES // 2 - 1):
-        follower.watch.take()
+        follower.watch.pop()
     assert frames(cluster, envelope.Credit) == []
-    follower.watch.take()
+    follower.watch.pop()
     await eventually(lambda: bool(frames(cluster, envelope.Credit)))
     assert frames(cluster, envelope.Credit)[0].credit == CREDIT_FRAMES // 2
 
@@ -100,7 +100,7 @@ async def test_the_error_of_a_watch_is_reported_after_its_buffered_events(
     cluster[1].push(envelope.Canceled(request_id, 9).encode())
     await eventually(lambda: follower.watch._error is not None)
     assert follower.watch.error is None
-    follower.watch.take()
+    follower.watch.pop()
     error: ApiError | None = follower.watch.error
     assert isinstance(error, WatchCompacted)
     assert error.compact_revision == 9
@@ -144,7 +144,7 @@ async def test_watches_that_receive_the_same_events_share_one_decoded_copy(
     for frame in frames(cluster, envelope.WatchRequest):
         cluster[1].push(envelope.Events(frame.request_id, 3, data).encode())
     await eventually(lambda: all(follower.watch.waiting for follower in followers))
-    first, second = [follower.watch.take().events for follower in followers]
+    first, second = [follower.watch.pop().events for follower in followers]
     assert first is second
 
 
@@ -190,7 +190,7 @@ async def test_a_watch_on_a_replacement_cluster_starts_at_the_revision_of_that_c
     cluster.sessions.clear()
     cluster[1].break_connections()
     wanted = WatchSpec.from_request(rpc.WatchCreateRequest(key=b"k"))
-    watcher = Subscription(node_client, 0, wanted, BufferedBytes(), lambda _: None)
+    watcher = Watcher(node_client, 0, wanted, BufferedBytes(), lambda _: None)
     await eventually(lambda: watcher.created_revision > 0)
     assert (watcher.created_revision, watcher.next_revision) == (5, 6)
     assert node_client.revision == 0  # no reply of the new cluster yet

@@ -32,9 +32,9 @@ from metastore.etcd.web.http_server import (
     NOT_FOUND_OF_CALLS,
     WRONG_METHOD,
     caller_of,
+    error_response,
     http_server,
     plain,
-    refusal,
 )
 from metastore.etcd.web.incoming import BadRequest, Incoming, timeout_s_of
 from metastore.etcd.web.outgoing import Outgoing, WebSocket
@@ -67,47 +67,46 @@ def handler_of(method: Method, metrics: Metrics, running: RunningCalls) -> Page:
             running.begin(call)
             try:
                 read = None if socket is None else socket.read
-                hold = partial(running.hold, call)
-                incoming = Incoming(method, request, metrics, hold, bytes_max, read)
+                reserve = partial(running.reserve, call)
+                incoming = Incoming(method, request, metrics, reserve, bytes_max, read)
                 response = await _in_time(timeout_s, _call(method, incoming, outgoing, caller))
             finally:
                 running.ended(call)
             counts.end(Status.OK, began_s)
             return response
         except ApiError as error:
-            fault = error
+            api_error = error
             log_refusal(error, caller_of(request), method.path)
         except asyncio.CancelledError:
-            if call is None or call.fault is None:
+            if call is None or call.error is None:
                 counts.end(Status.CANCELLED, began_s)
                 raise  # the client has left, so no response is needed
-            fault = call.fault
+            api_error = call.error
         except Exception as error:
             if isinstance(error, ConnectionError) and outgoing.is_cut:
                 counts.end(Status.CANCELLED, began_s)
                 raise
             _log.exception("call failed", extra={"method": method.path})
-            fault = ApiError(Status.INTERNAL, FAILED)
-        counts.end(fault.code, began_s)
-        return await outgoing.refuse(fault, is_before_stream=isinstance(fault, BadRequest))
+            api_error = ApiError(Status.INTERNAL, FAILED)
+        counts.end(api_error.code, began_s)
+        return await outgoing.refuse(api_error, is_before_stream=isinstance(api_error, BadRequest))
 
     return handle
 
 
 class _WebCall:
-    """Implements running.RunningCall for the current task. `fault` is the error that ended the
-    call."""
+    """Implements running.RunningCall for the current task. `error` is what ended the call."""
 
     def __init__(self, is_stream: bool, requires_leader: bool) -> None:
         self.is_stream = is_stream
         self.requires_leader = requires_leader
-        self.held_bytes = 0
-        self.fault: ApiError | None = None
+        self.reserved_bytes = 0
+        self.error: ApiError | None = None
         self._task = asyncio.current_task()
 
-    def fail(self, fault: ApiError) -> None:
-        if self.fault is None and self._task is not None:
-            self.fault = fault
+    def fail(self, error: ApiError) -> None:
+        if self.error is None and self._task is not None:
+            self.error = error
             self._task.cancel()
 
 
@@ -198,7 +197,7 @@ class WebApp:
                 await self._admit(caller_of(request))
         except ApiError as error:
             log_refusal(error, caller_of(request), "/metrics")
-            return refusal(error)
+            return error_response(error)
         if verb == "OPTIONS":  # a CORS preflight request
             return web.Response(headers=HEADERS)
         call = self._calls.get(path)

@@ -94,15 +94,15 @@ def plain(text: str, status: int = 200, allow: str = "") -> web.Response:
     return web.Response(text=text, status=status, headers=headers, content_type="text/plain")
 
 
-def refusal(error: ApiError, *, of_stream: bool = False) -> web.Response:
+def error_response(error: ApiError, *, of_stream: bool = False) -> web.Response:
     """Returns the error of a call that has not sent anything yet."""
-    body = last_line_of(error) if of_stream else refusal_line(error)
+    body = last_line_of(error) if of_stream else error_line(error)
     return web.Response(
         body=body, status=HTTP_STATUS[error.code], headers=HEADERS, content_type=JSON
     )
 
 
-def refusal_line(error: ApiError) -> bytes:
+def error_line(error: ApiError) -> bytes:
     return json_bytes({"error": error.message, "code": int(error.code), "message": error.message})
 
 

@@ -39,24 +39,24 @@ class Incoming:
         method: Method,
         request: web.BaseRequest,
         metrics: Metrics,
-        hold: Callable[[int], None],
+        reserve: Callable[[int], None],
         bytes_max: int,
         read: Callable[[], Awaitable[bytes]] | None = None,
     ) -> None:
-        """`hold` is called with the size of the body that is in memory. `hold` raises ApiError if
-        this is too much. `bytes_max` limits a decoded message. With `read`, a stream of messages
-        comes from there, not from the body."""
+        """`reserve` is called with the size of the body that is in memory. `reserve` raises
+        ApiError if this is too much. `bytes_max` limits a decoded message. With `read`, a stream of
+        messages comes from there, not from the body."""
         self._bytes_max = bytes_max
         self._read = read
         self._method = method
-        self._hold = hold
+        self._reserve = reserve
         self._request = request
         self._metrics = metrics
 
     async def message(self) -> Any:
         """Returns the only message of the body. Raises BadRequest."""
         try:
-            return self._decoded(await _read_json(self._request, self._hold, self._bytes_max))
+            return self._decoded(await _read_json(self._request, self._reserve, self._bytes_max))
         except JsonInvalid as error:
             raise BadRequest(Status.INVALID_ARGUMENT, str(error)) from None
 
@@ -94,7 +94,7 @@ class Incoming:
                 deadline = _deadline()
             if stream.size > limits.BODY_FACTOR * self._bytes_max:
                 raise _too_large(stream.size, self._bytes_max)
-            self._hold(stream.size)
+            self._reserve(stream.size)
         stream.finish()
 
     def _decoded(self, value: Any) -> Any:
@@ -106,8 +106,10 @@ class Incoming:
         return message
 
 
-async def _read_json(request: web.BaseRequest, hold: Callable[[int], None], bytes_max: int) -> Any:
-    """Returns the first JSON value of the body, or None if the body is empty. `hold` and
+async def _read_json(
+    request: web.BaseRequest, reserve: Callable[[int], None], bytes_max: int
+) -> Any:
+    """Returns the first JSON value of the body, or None if the body is empty. `reserve` and
     `bytes_max` are described in Incoming. Raises BadRequest."""
     if (request.content_length or 0) > limits.BODY_FACTOR * bytes_max:
         raise _too_large(request.content_length or 0, bytes_max)
@@ -117,7 +119,7 @@ async def _read_json(request: web.BaseRequest, hold: Callable[[int], None], byte
             size += len(piece)
             if size > limits.BODY_FACTOR * bytes_max:
                 raise _too_large(size, bytes_max)
-            hold(size)
+            reserve(size)
             pieces.append(piece)
         # Replace invalid UTF-8, as Go's JSON decoder does.
         return first_value(b"".join(pieces).decode(errors="replace"))

@@ -115,7 +115,7 @@ class JsonStream:
             self._keep(text[position:end])
             position = end
             if not self._depth:
-                yield first_value(self._take())
+                yield first_value(self._pop())
 
     def finish(self) -> None:
         """Ends the body. Raises JsonInvalid if the last value is not complete."""
@@ -159,7 +159,7 @@ class JsonStream:
                 raise JsonInvalid("json: a message must be an object")
             raise JsonInvalid(f"invalid character {found[0]!r} looking for beginning of value")
         position += len(found) - len(earlier)
-        self._take()
+        self._pop()
         if found == _NULL:
             return position, True
         self._keep(found)
@@ -169,7 +169,7 @@ class JsonStream:
         self._pieces.append(piece)
         self.size += len(piece)
 
-    def _take(self) -> str:
+    def _pop(self) -> str:
         text = "".join(self._pieces)
         self._pieces.clear()
         self.size = 0

@@ -11,11 +11,11 @@ from metastore.etcd.metrics import Metrics
 from metastore.etcd.web.http_server import (
     HEADERS,
     JSON,
+    error_line,
+    error_response,
     json_bytes,
     json_response,
     last_line_of,
-    refusal,
-    refusal_line,
 )
 from metastore.etcd.web.json_messages import to_json
 
@@ -59,7 +59,7 @@ class Outgoing:
         if self._stream is not None:
             await self._stream.write(last_line_of(error))
             return await self.finish()
-        return refusal(error, of_stream=self._is_stream and not is_before_stream)
+        return error_response(error, of_stream=self._is_stream and not is_before_stream)
 
     async def _send_line(self, line: bytes) -> None:
         await (await self._opened_stream()).write(line)
@@ -102,7 +102,7 @@ class WebSocket(Outgoing):
 
     async def refuse(self, error: ApiError, *, is_before_stream: bool) -> web.StreamResponse:
         await self._open()
-        await self._send_line(refusal_line(error) if is_before_stream else last_line_of(error))
+        await self._send_line(error_line(error) if is_before_stream else last_line_of(error))
         return await self.finish()
 
     @property

@@ -1,6 +1,6 @@
 """etcd's Watch service, in which one stream carries many watches.
 
-messages      converts node events to etcd messages
-subscription  the position and pending responses of one watch, and the progress of a stream
-service       receives a stream's requests, checks permissions, and serves its watches
+messages  converts node events to etcd messages
+watcher   the position and pending responses of one watch, and the progress of a stream
+service   receives a stream's requests, checks permissions, and serves its watches
 """

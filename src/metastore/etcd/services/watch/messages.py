@@ -1,6 +1,6 @@
 """Converts node events to etcd WatchResponse messages.
 
-Read this before subscription.py. When many watches on one range receive the same events, the events
+Read this before watcher.py. When many watches on one range receive the same events, the events
 are encoded only once.
 """
 
@@ -34,7 +34,7 @@ def as_reason(error: ApiError) -> str:
     return f"rpc error: code = {error.code.go_name} desc = {error.message}"
 
 
-def refusal(node_client: NodeClient, reason: str) -> rpc.WatchResponse:
+def error_response(node_client: NodeClient, reason: str) -> rpc.WatchResponse:
     """Returns the response to a WatchCreateRequest that is refused."""
     return rpc.WatchResponse(
         header=node_client.header(node_client.revision),

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from metastore.etcd.access import authenticator
-from metastore.etcd.access.authenticator import INVALID_TOKEN, NO_SECRET, Authenticator
+from metastore.etcd.access.authenticator import INVALID_TOKEN, NO_SIGNING_KEY, Authenticator
 from metastore.etcd.access.passwords import Passwords
 from metastore.etcd.access.tokens import Claims, SimpleTokens, TokenSubject
 from metastore.etcd.calls import ApiError, Caller, UserIdentity
@@ -177,7 +177,9 @@ def test_a_token_does_not_match_a_newer_password_or_a_missing_user(
     is_exact: bool, valid_for: list[int]
 ) -> None:
     claims = Claims("ann", 6, is_exact, 0.0)
-    assert [revision for revision in range(9) if claims.is_of(revision)] == valid_for
+    assert [
+        revision for revision in range(9) if claims.matches_password_revision(revision)
+    ] == valid_for
 
 
 def test_a_simple_token_that_is_too_long_is_not_read() -> None:
@@ -265,7 +267,7 @@ async def test_a_login_fails_if_the_cluster_has_no_token_secret() -> None:
     cluster: Any = Deaf(await passwords.hash("right"))
     with pytest.raises(ApiError) as caught:
         await Authenticator(cluster, passwords=passwords).log_in("ann", "right")
-    assert caught.value.message == NO_SECRET
+    assert caught.value.message == NO_SIGNING_KEY
     passwords.close()
 
 

@@ -22,7 +22,7 @@ def test_messages_are_reassembled_from_pieces_of_any_size(size: int) -> None:
     data = b"".join(map(framed, messages))
     reader, found = MessageReader(b"identity", message_bytes_max()), list[bytes]()
     for place in range(0, len(data), size):
-        found += reader.take(data[place : place + size])
+        found += reader.feed(data[place : place + size])
     assert found == messages
     assert (reader.expected_bytes, reader.missing_bytes) == (0, 0)
 
@@ -33,7 +33,7 @@ def test_messages_are_reassembled_from_pieces_of_any_size(size: int) -> None:
 def test_compressed_messages_are_decompressed(
     encoding: bytes, pack: Callable[[bytes], bytes]
 ) -> None:
-    assert MessageReader(encoding, message_bytes_max()).take(packed(pack(b"k" * 1000))) == [
+    assert MessageReader(encoding, message_bytes_max()).feed(packed(pack(b"k" * 1000))) == [
         b"k" * 1000
     ]
 
@@ -51,7 +51,7 @@ def test_invalid_or_too_large_compressed_messages_are_refused(
     encoding: bytes, message: bytes, code: Status
 ) -> None:
     with pytest.raises(ApiError) as caught:
-        MessageReader(encoding, message_bytes_max()).take(packed(message))
+        MessageReader(encoding, message_bytes_max()).feed(packed(message))
     assert caught.value.code == code
 
 
@@ -59,7 +59,7 @@ def test_a_decompression_bomb_uses_only_a_limited_amount_of_memory() -> None:
     bomb = packed(gzip.compress(bytes(50 * message_bytes_max())))
     tracemalloc.start()
     with pytest.raises(ApiError):
-        MessageReader(b"gzip", message_bytes_max()).take(bomb)
+        MessageReader(b"gzip", message_bytes_max()).feed(bomb)
     _, peak_bytes = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert peak_bytes < 5 * message_bytes_max()
@@ -67,4 +67,4 @@ def test_a_decompression_bomb_uses_only_a_limited_amount_of_memory() -> None:
 
 def test_a_too_large_message_is_refused_before_its_data_arrive() -> None:
     with pytest.raises(ApiError, match=r"larger than max \(4294967295 vs"):
-        MessageReader(b"identity", message_bytes_max()).take(b"\0\xff\xff\xff\xff")
+        MessageReader(b"identity", message_bytes_max()).feed(b"\0\xff\xff\xff\xff")

@@ -10,10 +10,10 @@ from metastore.etcd.grpc.heads import (
     Head,
     InvalidCall,
     Methods,
-    failure_block,
+    error_trailers,
     head_reader,
-    refusal_block,
     timeout_of,
+    trailers_only_response,
 )
 from metastore.etcd.http2.fields import Field, read_fields
 from metastore.etcd.http2.requests import RequestMalformed
@@ -48,7 +48,7 @@ def test_a_wrong_http_method_or_service_is_refused(
 ) -> None:
     assert isinstance(given, InvalidCall)
     assert given.http_status == status
-    assert text in given.fault.message
+    assert text in given.error.message
 
 
 @pytest.mark.parametrize(
@@ -65,10 +65,10 @@ def test_a_malformed_timeout_header_is_refused(text: bytes) -> None:
 
 
 def test_an_error_text_is_percent_encoded_in_the_grpc_message_header() -> None:
-    fault = ApiError(Status.UNKNOWN, "100 % naïve\n")
-    fields = dict(read_fields(Decoder(), failure_block(fault)))
+    error = ApiError(Status.UNKNOWN, "100 % naïve\n")
+    fields = dict(read_fields(Decoder(), error_trailers(error)))
     assert fields == {b"grpc-status": b"2", b"grpc-message": b"100 %25 na%C3%AFve%0A"}
-    fields = dict(read_fields(Decoder(), refusal_block(fault, b"405")))
+    fields = dict(read_fields(Decoder(), trailers_only_response(error, b"405")))
     assert fields[b":status"] == b"405"
 
 

@@ -8,7 +8,7 @@ import h2.config
 import h2.connection
 import h2.events
 
-from metastore.etcd.http2.connection import DataReceived, Event, Opened, ServerConnection
+from metastore.etcd.http2.connection import DataReceived, Event, RequestReceived, ServerConnection
 from metastore.etcd.http2.fields import write_fields
 from metastore.etcd.http2.frames import PREFACE, FrameType, encode_frame
 from metastore.etcd.http2.requests import RequestHead, read_request
@@ -105,4 +105,4 @@ def greeted(**options: Any) -> ServerConnection[RequestHead]:
 
 
 def opened(events: Sequence[Event[RequestHead]]) -> list[int]:
-    return [event.stream_id for event in events if isinstance(event, Opened)]
+    return [event.stream_id for event in events if isinstance(event, RequestReceived)]

@@ -9,12 +9,12 @@ from metastore.etcd.http2.connection import (
     CONTROL_FRAMES_PER_S,
     RESET_COST,
     TURN_S,
-    Abandoned,
+    ConnectionTerminated,
     DataReceived,
-    Failed,
     Flushed,
-    Opened,
+    RequestReceived,
     ServerConnection,
+    StreamReset,
 )
 from metastore.etcd.http2.fields import write_fields
 from metastore.etcd.http2.frames import PREFACE, FrameType, Http2Error, encode_frame
@@ -130,7 +130,7 @@ def test_a_connection_error_sends_goaway_with_the_error_code_and_reason(name: st
     connection = server() if name == "not HTTP/2" else greeted()
     connection.take_output()
     failure = connection.receive(data)[-1]
-    assert isinstance(failure, Failed)
+    assert isinstance(failure, ConnectionTerminated)
     assert failure.code == code
     kind, _, _, payload = frames(connection.take_output())[-1]
     assert (kind, struct.unpack_from(">II", payload)[1]) == (FrameType.GOAWAY, code)
@@ -287,7 +287,9 @@ def test_a_request_is_cached_only_while_the_hpack_table_is_unchanged() -> None:
     add_a, add_b = BLOCK + b"\x40\x05token\x01a", BLOCK + b"\x40\x05token\x01b"
     second_newest = BLOCK + b"\xbf"
     data = requests(add_a, add_b, second_newest, second_newest, add_b, second_newest)
-    heads = [event.request for event in greeted().receive(data) if isinstance(event, Opened)]
+    heads = [
+        event.request for event in greeted().receive(data) if isinstance(event, RequestReceived)
+    ]
     assert b"".join(dict(head.fields)[b"token"] for head in heads) == b"abaabb"
     assert heads[2] is heads[3]
 
@@ -352,7 +354,7 @@ def test_calls_that_are_cancelled_together_do_not_wait() -> None:
     )
     connection._clock.now = 4.0  # type: ignore[attr-defined]
     resets = b"".join(encode_frame(FrameType.RST_STREAM, 0, i, u32(8)) for i in ids)
-    assert connection.receive(resets) == [Abandoned(i) for i in ids]
+    assert connection.receive(resets) == [StreamReset(i) for i in ids]
 
 
 def test_streams_above_the_limit_are_refused_until_others_end() -> None:
@@ -370,13 +372,14 @@ def test_an_endless_header_block_ends_the_connection() -> None:
     connection.receive(encode_frame(FrameType.HEADERS, 0, 1, b"\x00\x7f\xff\xff\x01"))
     part = encode_frame(FrameType.CONTINUATION, 0, 1, b"x" * 500)
     failures = [event for _ in range(5) for event in connection.receive(part)]
-    assert [event.code for event in failures if isinstance(event, Failed)] == [
+    assert [event.code for event in failures if isinstance(event, ConnectionTerminated)] == [
         Http2Error.ENHANCE_YOUR_CALM
     ]
 
 
 @pytest.mark.parametrize(
-    ("count", "outcome"), [(CONTINUATIONS_MAX, Opened), (CONTINUATIONS_MAX + 1, Failed)]
+    ("count", "outcome"),
+    [(CONTINUATIONS_MAX, RequestReceived), (CONTINUATIONS_MAX + 1, ConnectionTerminated)],
 )
 def test_the_number_of_continuation_frames_is_limited(count: int, outcome: type) -> None:
     [event] = greeted().receive(
@@ -389,7 +392,7 @@ def test_the_number_of_continuation_frames_is_limited(count: int, outcome: type)
 
 def test_the_reason_for_an_invalid_block_does_not_quote_the_block() -> None:
     [event] = greeted().receive(requests(b"\x00" + b"\xff" * 9 + b"secret"))
-    assert isinstance(event, Failed)
+    assert isinstance(event, ConnectionTerminated)
     assert "secret" not in event.reason
 
 

@@ -6,7 +6,7 @@ import h2.events
 import h2.settings
 import pytest
 
-from metastore.etcd.http2.connection import Abandoned, Flushed, Opened
+from metastore.etcd.http2.connection import Flushed, RequestReceived, StreamReset
 from metastore.etcd.http2.fields import write_fields
 from metastore.etcd.http2.frames import WINDOW_DEFAULT
 from metastore.etcd.tests.http2.http2_talk import FIELDS, HEADERS, TRAILERS, Talk
@@ -15,7 +15,7 @@ from metastore.etcd.tests.http2.http2_talk import FIELDS, HEADERS, TRAILERS, Tal
 def test_a_request_and_its_response_are_transferred_completely() -> None:
     talk = Talk()
     stream_id = talk.request(b"question", ("x-more", "of it"))
-    [opened] = [event for event in talk.events if isinstance(event, Opened)]
+    [opened] = [event for event in talk.events if isinstance(event, RequestReceived)]
     assert (opened.request.method, opened.request.path) == (b"POST", b"/a.Service/Method")
     assert opened.request.fields == ((b"x-more", b"of it"),)
     assert talk.received(stream_id) == b"question"
@@ -85,7 +85,7 @@ def test_nothing_is_sent_on_a_stream_after_the_client_has_reset_it() -> None:
     stream_id = talk.request(b"")
     talk.client.reset_stream(stream_id)
     talk.carry()
-    assert talk.events[-1] == Abandoned(stream_id)
+    assert talk.events[-1] == StreamReset(stream_id)
     assert talk.server.send(stream_id, headers=HEADERS, data=b"x" * 100_000, trailers=TRAILERS)
     assert talk.server.take_output() == b""
 
@@ -104,7 +104,7 @@ def test_a_response_before_the_end_of_its_request_resets_the_stream_without_an_e
 def test_large_header_fields_are_received_and_sent_in_several_frames() -> None:
     talk = Talk(fields_bytes_max=100_000)
     stream_id = talk.request(None, ("token", "t" * 50_000))
-    [opened] = [event for event in talk.events if isinstance(event, Opened)]
+    [opened] = [event for event in talk.events if isinstance(event, RequestReceived)]
     assert opened.request.fields == ((b"token", b"t" * 50_000),)
     large = write_fields([(b":status", b"200"), (b"x-large", b"v" * 40_000)])
     talk.server.send(stream_id, headers=large, trailers=TRAILERS)

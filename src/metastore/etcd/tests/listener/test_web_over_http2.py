@@ -146,7 +146,7 @@ def test_a_response_is_read_from_pieces_of_any_size(size: int) -> None:
     data += b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nA: b\r\n\r\n"
     data += b"4\r\n\r\n0\r\r\nb\r\nhello world\r\n0\r\n\r\n"
     reader = ResponseReader(is_head=False)
-    taken = [reader.take(data[place : place + size]) for place in range(0, len(data), size)]
+    taken = [reader.feed(data[place : place + size]) for place in range(0, len(data), size)]
     heads = [fields for new, _ in taken for fields in new]
     assert heads == [[(b":status", b"100")], [(b":status", b"200"), (b"a", b"b")]]
     assert b"".join(body for _, body in taken) == b"\r\n0\rhello world"

@@ -1,10 +1,10 @@
-"""Links for the services."""
+"""Node clients for the services."""
 
 from collections.abc import Iterator
 
 import pytest
 
-from metastore.etcd.services.watch.subscription import WatchResources
+from metastore.etcd.services.watch.watcher import WatchResources
 from metastore.etcd.tests.services.engine_client import EngineNodeClient
 from metastore.etcd.tests.services.watch_client import Reader, WatchNodeClient
 

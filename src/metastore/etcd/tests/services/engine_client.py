@@ -72,17 +72,17 @@ class EngineNodeClient:
         self,
         caller: Caller,
         operation: Operation,
-        take: Callable[[Any], None],
+        on_result: Callable[[Any], None],
         is_dropped: Callable[[], bool],
         *,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> bool:
         if isinstance(operation, LeaseKeepAlive):
-            self.renewals.add(operation, caller, take, is_dropped)
+            self.renewals.add(operation, caller, on_result, is_dropped)
             return True
         self.asked.append((caller, operation, level))
         (result,) = self.apply(operation)
-        take(
+        on_result(
             ApiError(Status(result.code), result.message) if isinstance(result, Failure) else result
         )
         return True

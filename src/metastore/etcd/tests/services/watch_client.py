@@ -1,4 +1,4 @@
-"""A node client whose watches return what the test specifies, and a reader that reads only on request.
+"""A node client whose watches return what the test specifies, and a reader that reads on request.
 
 `Reader` controls one stream of the Watch service. Nothing is read from the stream until the test
 calls `next`. A slow reader is therefore a test that does not call `next`.
@@ -15,7 +15,7 @@ from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import TIMED_OUT
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.services.watch.service import WatchStream, WatchStreamService
-from metastore.etcd.services.watch.subscription import WatchResources
+from metastore.etcd.services.watch.watcher import WatchResources
 from metastore.transport.protocol.envelope import ReadLevel
 
 TURNS = 50  # of the event loop; enough to process everything that needs no new input
@@ -39,7 +39,7 @@ class FakeWatch:
     def error(self) -> ApiError | None:
         return None if self.waiting else self._error
 
-    def take(self) -> EventBatch:
+    def pop(self) -> EventBatch:
         return self.waiting.popleft()
 
     # Actions of the node

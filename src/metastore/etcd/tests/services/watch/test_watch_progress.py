@@ -3,7 +3,7 @@
 import pytest
 
 from metastore.etcd.failures import WatchCompacted
-from metastore.etcd.services.watch import subscription
+from metastore.etcd.services.watch import watcher
 from metastore.etcd.tests.services.watch_client import Reader
 
 
@@ -43,7 +43,7 @@ async def test_progress_is_reported_only_after_all_watches_have_reached_the_revi
 async def test_progress_is_requested_again_from_a_lagging_node(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(subscription, "ASK_AGAIN_S", 0.0)
+    monkeypatch.setattr(watcher, "ASK_AGAIN_S", 0.0)
     watch = await reader.created()
     reader.node_client.newest = 12
     reader.ask_progress()
@@ -97,10 +97,10 @@ async def test_a_watch_gets_no_periodic_notification_before_the_store_reaches_it
     reader: Reader,
 ) -> None:
     watch = await reader.created(start_revision=99, progress_notify=True)
-    reader.stream._request_notices()
+    reader.stream._request_notifications()
     watch.send_events(98)  # the position of the watch; the store is at revision 10
     await reader.quiet()
-    reader.stream._request_notices()
+    reader.stream._request_notifications()
     watch.send_events(99)
     assert (await reader.next()).header.revision == 99
 
@@ -158,7 +158,7 @@ async def test_progress_is_requested_for_a_limited_number_of_watches_at_a_time(
     """Otherwise the reports could fill the node's socket to the gateway, because they arrive one by
     one.
     """
-    monkeypatch.setattr(subscription, "ASKED_MAX", 4)
+    monkeypatch.setattr(watcher, "ASKED_MAX", 4)
     for _ in range(10):
         await reader.created()
     reader.node_client.newest = 12
@@ -177,7 +177,7 @@ async def test_progress_is_requested_for_a_limited_number_of_watches_at_a_time(
 async def test_a_cancelled_watch_frees_its_slot_for_the_progress_request_of_another_watch(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(subscription, "ASKED_MAX", 1)
+    monkeypatch.setattr(watcher, "ASKED_MAX", 1)
     watches = [await reader.created() for _ in range(2)]
     reader.node_client.newest = 12
     reader.ask_progress()
@@ -192,7 +192,7 @@ async def test_a_cancelled_watch_frees_its_slot_for_the_progress_request_of_anot
 async def test_only_an_idle_watch_with_progress_notify_receives_progress_reports(
     reader: Reader,
 ) -> None:
-    reader.resources.notice_s = 0.02
+    reader.resources.progress_notify_s = 0.02
     quiet = await reader.created(progress_notify=True)
     await reader.created()
     while not reader.node_client.reports_asked:
@@ -209,18 +209,18 @@ async def test_a_watch_with_recent_events_receives_no_progress_report(reader: Re
     quiet = await reader.created(progress_notify=True)
     busy.put(11)
     await reader.next()
-    reader.stream._request_notices()
+    reader.stream._request_notifications()
     assert reader.node_client.reports_asked == [[quiet]]
     quiet.send_events(12)
     assert (await reader.next()).watch_id == 1
-    reader.stream._request_notices()
+    reader.stream._request_notifications()
     assert reader.node_client.reports_asked[1] == [busy, quiet]  # `busy` had no new events
 
 
 async def test_no_progress_is_reported_for_a_revision_that_the_client_already_has(
     reader: Reader,
 ) -> None:
-    reader.resources.notice_s = 0.02
+    reader.resources.progress_notify_s = 0.02
     reader.node_client.revision = 20
     reader.create(progress_notify=True)
     await reader.quiet()

@@ -62,7 +62,7 @@ class WatchResources:
     held: BufferedBytes = field(default_factory=BufferedBytes)
     held_bytes_max: int = HELD_BYTES_MAX
     encoder: EventEncoder = field(default_factory=EventEncoder)
-    notice_s: float = PROGRESS_MS / 1000  # interval between progress notifications
+    progress_notify_s: float = PROGRESS_MS / 1000  # interval between progress notifications
     opening_s_max: float = OPENING_S_MAX
 
 
@@ -75,7 +75,7 @@ class WatchSpec:
     start_revision: int  # 0 means "start at the next change"
     flags: int
     in_fragments: bool
-    wants_notices: bool
+    progress_notify: bool
     asked_revision: int  # the start revision as the client gave it; can be negative
 
     @classmethod
@@ -99,7 +99,7 @@ class WatchSpec:
         return self.range_end not in (b"", b"\0") and self.key >= self.range_end
 
 
-class Subscription:
+class Watcher:
     """One client watch. Calls `on_update(watcher)` when there may be something to send.
 
     A watch without a start revision must not report events at or before a revision that its client
@@ -112,7 +112,7 @@ class Subscription:
         watch_id: int,
         spec: WatchSpec,
         held: BufferedBytes,
-        on_update: Callable[["Subscription"], None],
+        on_update: Callable[["Watcher"], None],
     ) -> None:
         self.watch_id = watch_id
         self.spec = spec
@@ -122,10 +122,11 @@ class Subscription:
         self.sent_revision = 0  # the client has been sent events up to this revision
         self.is_announced = False  # whether the `created` response was sent to the client
         self.has_ended = False
-        self.refusal = ""  # why the watch could not be created; empty otherwise
+        self.creation_error = ""  # why the watch could not be created; empty otherwise
         self.asked_at = asyncio.get_running_loop().time()
         self.is_quiet = True  # no events were sent in the current progress notification interval
-        self.is_notice_due = False  # whether to forward the next progress report to the client
+        # Whether to forward the next progress report to the client.
+        self.is_notification_due = False
         self._node_client = node_client
         self._known_revision = node_client.revision
         self._held = held
@@ -168,10 +169,10 @@ class Subscription:
     @property
     def is_settled(self) -> bool:
         """Returns whether the gateway can send the client the result of its request."""
-        return bool(self.created_revision or self.refusal or self.has_ended or self.error)
+        return bool(self.created_revision or self.creation_error or self.has_ended or self.error)
 
     @property
-    def is_report_next(self) -> bool:
+    def is_node_progress_next(self) -> bool:
         """Returns whether the first waiting batch is a progress report."""
         watch = self.node_watch
         return watch is not None and bool(watch.waiting) and not watch.waiting[0].events
@@ -190,13 +191,13 @@ class Subscription:
             # Everything before the first waiting event may be compacted before the next `open`.
             first_revision = watch.waiting[0].events[0][0][3]
             self.next_revision = max(self.next_revision, first_revision)
-        self._kept_batch = watch.take() if keeps_first and watch is not None else None
+        self._kept_batch = watch.pop() if keeps_first and watch is not None else None
         kept_bytes = self._sizes[0] if keeps_first else 0
         self._held.add(kept_bytes - self.held_bytes)
         self._sizes = deque([kept_bytes] if keeps_first else ())
         return watch
 
-    def take(self, encoder: EventEncoder) -> Sequence[Piece]:
+    def pop(self, encoder: EventEncoder) -> Sequence[Piece]:
         """Takes the next batch, and returns its responses. There may be none. For a large batch,
         the only item is an asynchronous generator of the responses."""
         batch = self._next_batch_or_none()
@@ -212,8 +213,8 @@ class Subscription:
                 return [self._in_slices(revision, events)]
             pieces = self._pieces(events, encoder)
             return [self._response(revision, *piece) for piece in pieces]
-        if self.is_notice_due and not batch.events:
-            self.is_notice_due = False
+        if self.is_notification_due and not batch.events:
+            self.is_notification_due = False
             if self._has_begun(batch.revision):
                 return [self._response(batch.revision)]
         return ()
@@ -230,7 +231,7 @@ class Subscription:
         kept, self._kept_batch = self._kept_batch, None
         watch = self.node_watch
         if kept is None and watch is not None and watch.waiting:
-            return watch.take()
+            return watch.pop()
         return kept
 
     def _unsent_of(self, events: Sequence[WatchEvent]) -> Sequence[WatchEvent]:
@@ -278,8 +279,8 @@ class Subscription:
         if watch is None:
             return  # no watch is open on the node, so there is nothing to read
         if watch.is_accepted and not self.created_revision:
-            # The node client has a lower revision than before only if another cluster has replaced the old
-            # one. Then the old revision says nothing about the events of the new cluster.
+            # The node client has a lower revision than before only if another cluster has replaced
+            # the old one. Then the old revision says nothing about the events of the new cluster.
             known_revision = min(self._known_revision, self._node_client.revision)
             self.created_revision = max(watch.accepted_revision, known_revision)
             self.next_revision = self.next_revision or self.created_revision + 1
@@ -296,14 +297,14 @@ class ProgressRequests:
 
     def __init__(self, node_client: NodeClient) -> None:
         self._node_client = node_client
-        self._waiting: dict[Subscription, None] = {}
-        self._requested: set[Subscription] = set()
+        self._waiting: dict[Watcher, None] = {}
+        self._requested: set[Watcher] = set()
 
-    def ask(self, watchers: Iterable[Subscription]) -> None:
+    def ask(self, watchers: Iterable[Watcher]) -> None:
         self._waiting.update(dict.fromkeys(watchers))
         self._request_next()
 
-    def on_report(self, watcher: Subscription) -> None:
+    def on_node_progress(self, watcher: Watcher) -> None:
         """Called when the progress report of a watcher has arrived. Also called if no report will
         arrive, because the watch on the node has ended."""
         self._requested.discard(watcher)
@@ -340,19 +341,19 @@ class StreamProgress:
     def __init__(
         self,
         node_client: NodeClient,
-        reports: ProgressRequests,
-        announced: Callable[[], Iterable[Subscription]],
+        progress_requests: ProgressRequests,
+        announced: Callable[[], Iterable[Watcher]],
         respond: Callable[[int, int], None],
     ) -> None:
         self._node_client = node_client
-        self._reports = reports
+        self._progress_requests = progress_requests
         self._announced = announced
         self._respond = respond
         # Number of client progress requests waiting for the next round of polling the watchers.
         self._next_round_count = 0
         self._round_count = 0  # number of requests that this round answers; 0 between rounds
         self._revision = 0  # the revision that all watchers must reach
-        self._behind: set[Subscription] = set()
+        self._behind: set[Watcher] = set()
 
     def ask(self) -> None:
         """Adds one request. A request that arrives during a round is answered by the next round. So
@@ -362,22 +363,22 @@ class StreamProgress:
         if not self._round_count:
             self._begin()
 
-    def on_moved(self, watcher: Subscription, is_report: bool) -> None:
+    def on_moved(self, watcher: Watcher, is_node_progress: bool) -> None:
         """Called when a watcher has sent events or received a progress report."""
         if watcher not in self._behind:
             return
         if watcher.next_revision > self._revision:
             self.forget(watcher)
-        elif is_report:
+        elif is_node_progress:
             asyncio.get_running_loop().call_later(ASK_AGAIN_S, self.ask_again, watcher)
 
-    def ask_again(self, watcher: Subscription) -> None:
+    def ask_again(self, watcher: Watcher) -> None:
         """Requests the progress report again. This is also necessary if the watcher has opened a
         new watch on the node, which has not got the request."""
         if watcher in self._behind:
-            self._reports.ask([watcher])
+            self._progress_requests.ask([watcher])
 
-    def forget(self, watcher: Subscription) -> None:
+    def forget(self, watcher: Watcher) -> None:
         """Removes a watcher that has reached the revision or has ended."""
         if watcher in self._behind:
             self._behind.remove(watcher)
@@ -394,7 +395,7 @@ class StreamProgress:
     def _wait_for(self, revision: int) -> None:
         self._revision = revision
         self._behind = {w for w in self._announced() if w.next_revision <= revision}
-        self._reports.ask(self._behind)
+        self._progress_requests.ask(self._behind)
         self._end_if_complete()
 
     def _end_if_complete(self) -> None:
