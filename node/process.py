@@ -162,7 +162,7 @@ def run_node(
     system.allow_descriptors()
     with (
         opening.open_directory(settings) as directory,
-        # A folder keeps its own record of all final refusals (embedded/host.py).
+        # A folder keeps its own record of all final refusals (embedded/node_runner.py).
         remembering_removal(directory) if local is None else nullcontext(),
         StopSignals() as signals,
         AddressCheck(settings) as addresses,

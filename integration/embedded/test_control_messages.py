@@ -7,16 +7,16 @@ from contextlib import suppress
 import pytest
 
 from integration.support.opened_folders import Programs, control_line, node_of
-from metastore.embedded import files, links
+from metastore.embedded import control_socket, files
 from metastore.embedded.messages import Attach, Failed, Outdated, Replace, Start, encode
 from metastore.health.releases import own_release
 
 
 def connect(programs: Programs) -> socket.socket:
-    link = links.connect_or_none(programs.folder)
-    assert link is not None
-    link.settimeout(30)
-    return link
+    connection = control_socket.connect_or_none(programs.folder)
+    assert connection is not None
+    connection.settimeout(30)
+    return connection
 
 
 def test_an_attach_message_cannot_name_a_program(programs: Programs) -> None:
@@ -26,10 +26,10 @@ def test_an_attach_message_cannot_name_a_program(programs: Programs) -> None:
     program.write_text(f"#!/bin/sh\ntouch {proof}")
     program.chmod(0o755)
     names = {"python": str(program), "import_path": [str(programs.root)]}
-    with connect(programs) as link:
+    with connect(programs) as connection:
         start = {"settings": {"python": str(program)}, "version": "999", "known": {}} | names
-        link.sendall(control_line("attach", start=start))
-        assert next(links.messages_of(link)) == Outdated(False, own_release())
+        connection.sendall(control_line("attach", start=start))
+        assert next(control_socket.messages_of(connection)) == Outdated(False, own_release())
     store.put("key", "value")
     assert node_of(programs.folder) == node
     assert not proof.exists()
@@ -47,9 +47,9 @@ def test_malformed_messages_end_only_their_own_link(programs: Programs) -> None:
     ]
     lines += [b"[" * 100_000, b"17", b"{}", control_line("leases", ids=1), b"x" * (2 << 20)]
     for line in lines:
-        with connect(programs) as link, suppress(ConnectionError):
-            link.sendall(line.strip() + b"\n")
-            assert link.recv(1) == b"", line[:100]
+        with connect(programs) as connection, suppress(ConnectionError):
+            connection.sendall(line.strip() + b"\n")
+            assert connection.recv(1) == b"", line[:100]
     assert programs.open().put("key", "value")
     assert store.get("key").text == "value"
     assert node_of(programs.folder) == node
@@ -66,19 +66,19 @@ def test_a_user_that_does_not_read_blocks_nobody(programs: Programs) -> None:
 def test_a_silent_connection_is_closed(programs: Programs, monkeypatch: pytest.MonkeyPatch) -> None:
     programs.open()
     monkeypatch.chdir(programs.folder)
-    with socket.socket(socket.AF_UNIX) as link:
-        link.settimeout(30)
-        link.connect(files.SOCKET)
-        assert link.recv(1) == b""
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.settimeout(30)
+        connection.connect(files.SOCKET)
+        assert connection.recv(1) == b""
 
 
 def test_the_lock_is_never_free_between_a_node_and_its_successor(programs: Programs) -> None:
     programs.open().close()
-    with connect(programs) as link:
-        links.send(link, Replace(Start({}, "999", {}), own_release()))
-        descriptors = socket.recv_fds(link, 4096, 2)[1]
-        link.shutdown(socket.SHUT_WR)  # the node also sees an end when the successor detaches
-        assert link.recv(1) == b""
+    with connect(programs) as connection:
+        control_socket.send(connection, Replace(Start({}, "999", {}), own_release()))
+        descriptors = socket.recv_fds(connection, 4096, 2)[1]
+        connection.shutdown(socket.SHUT_WR)  # the node also sees an end when the successor detaches
+        assert connection.recv(1) == b""
     try:
         assert "node stopped" in (programs.folder / files.LOG).read_text()
         try_lock = (
@@ -103,8 +103,8 @@ def test_a_user_that_tries_again_at_once_does_not_get_the_former_failure(
             assert len(waiting) == 1
             waiting.append(connect(programs))
 
-        monkeypatch.setattr(links, "send", try_again)
-        links.report(Failed("the cause"), listener, [])
-    for link in waiting:
-        link.close()
+        monkeypatch.setattr(control_socket, "send", try_again)
+        control_socket.report(Failed("the cause"), listener, [])
+    for connection in waiting:
+        connection.close()
     assert len(waiting) == 2

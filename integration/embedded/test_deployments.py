@@ -10,7 +10,7 @@ import pytest
 import metastore
 from integration.support.opened_folders import Programs, next_line, node_of
 from metastore.cli.folder import stop_node
-from metastore.embedded import attachment, files, links
+from metastore.embedded import attachment, control_socket, files
 from metastore.testing.waiting import eventually
 
 
@@ -41,7 +41,7 @@ def test_a_copy_that_overwrites_an_unused_folder_is_served_at_once(programs: Pro
 def test_a_copy_with_hard_links_does_not_reach_the_running_original(programs: Programs) -> None:
     programs.open().put("key", "value")
     shutil.copytree(programs.folder, programs.root / "copy", copy_function=os.link)
-    assert links.connect_or_none(programs.root / "copy") is None
+    assert control_socket.connect_or_none(programs.root / "copy") is None
     assert programs.open().get("key").text == "value"
     with pytest.raises(metastore.MetastoreError, match="is in use by process"):
         programs.open("copy")

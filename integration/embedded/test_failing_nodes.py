@@ -17,11 +17,11 @@ READY = messages.encode(messages.Ready("", "", {}, own_release()))
 
 
 def accept(listener: socket.socket) -> socket.socket:
-    """Returns the next link after reading its `attach` message."""
-    link, _ = listener.accept()
-    with link.makefile("rb") as lines:
+    """Returns the next connection after reading its `attach` message."""
+    connection, _ = listener.accept()
+    with connection.makefile("rb") as lines:
         lines.readline()
-    return link
+    return connection
 
 
 @pytest.mark.parametrize("is_early", [True, False])
@@ -38,20 +38,20 @@ def test_a_failure_is_logged_once_and_still_reported_after_the_restart(
     listener.settimeout(WAIT_S)
     with listener, ThreadPoolExecutor(1) as pool:
         opening = pool.submit(attachment.Attachment, tmp_path, {})
-        with accept(listener) as link:
-            link.sendall(READY)
+        with accept(listener) as connection:
+            connection.sendall(READY)
             attached = opening.result()
         with closing(attached):
-            with accept(listener) as link:
+            with accept(listener) as connection:
                 if not is_early:
-                    link.sendall(READY)
+                    connection.sendall(READY)
                     eventually("the program is attached", lambda: not attached.problem())
-                link.sendall(FAILED)
-            with accept(listener) as link:
-                link.sendall(READY)
+                connection.sendall(FAILED)
+            with accept(listener) as connection:
+                connection.sendall(READY)
                 eventually("the program is attached again", lambda: not attached.problem())
                 assert CAUSE in attached.failure()
-                link.sendall(FAILED)
+                connection.sendall(FAILED)
             with accept(listener):  # the program has handled the second failure
                 attached.close()
     assert caplog.text.count(CAUSE) == 1

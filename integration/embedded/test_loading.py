@@ -11,7 +11,7 @@ import pytest
 import metastore
 from integration.support.opened_folders import Programs, next_line, node_of, nodes_below
 from metastore.cli.folder import stop_node
-from metastore.embedded import attachment, files, progress, user_machine
+from metastore.embedded import attachment, client_machine, files, progress
 from metastore.embedded.messages import Start
 from metastore.testing.waiting import eventually
 
@@ -133,7 +133,7 @@ def test_a_call_says_that_the_restarted_node_is_loading(programs: Programs) -> N
 def test_a_frozen_node_does_not_count_as_loading(
     programs: Programs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(user_machine, "PROGRESS_S", 1.0)
+    monkeypatch.setattr(client_machine, "PROGRESS_S", 1.0)
     with closing(attachment.Attachment(programs.folder, {})) as attached:
         eventually("its first start is over", lambda: not attached.is_loading())
         begin(programs, "reading")
@@ -191,7 +191,7 @@ def test_stop_waits_for_a_node_that_is_loading(
 
 def test_repeated_kills_are_counted_across_processes(programs: Programs) -> None:
     gate = begin(programs, "killed")
-    for starts_count in (user_machine.KILLS_MAX, user_machine.KILLS_MAX + 1):
+    for starts_count in (client_machine.KILLS_MAX, client_machine.KILLS_MAX + 1):
         with pytest.raises(metastore.NodeStopped, match=r"killed repeatedly.*out of memory"):
             programs.open()
         assert progress.count_starts(programs.folder) == starts_count

@@ -29,12 +29,12 @@ from integration.support.opened_folders import (
 )
 from metastore.base import file_locks
 from metastore.cli.folder import stop_node
-from metastore.embedded import attachment, control, files, links, messages
+from metastore.embedded import attachment, control, control_socket, files, messages
 from metastore.testing.waiting import eventually
 
 AT_ONCE = """
     import os, pathlib, traceback, metastore
-    from metastore.embedded.links import connect_or_none
+    from metastore.embedded.control_socket import connect_or_none
     from metastore.base.system import peer_process_id
     metastore.open
     for number in range({rounds}):
@@ -120,11 +120,11 @@ def test_a_message_to_a_dead_node_does_not_end_a_program_that_allows_sigpipe(
 ) -> None:
     program = programs.start("""
         import signal, socket
-        from metastore.embedded import links, messages
+        from metastore.embedded import control_socket, messages
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-        link, node = socket.socketpair()
+        connection, node = socket.socketpair()
         node.close()
-        links.send(link, messages.Leases([]))
+        control_socket.send(connection, messages.Leases([]))
     """)
     assert program.wait() == 0
 
@@ -321,14 +321,14 @@ def test_a_start_that_fails_for_one_user_does_not_fail_a_user_with_other_setting
     programs.folder.mkdir()
     other = messages.Start({"config": str(config)}, metastore.__version__, {})
     attachment.Launcher(programs.folder, attachment.START_S_MAX).run(other)
-    send = links.send
+    send = control_socket.send
 
     def send_and_let_the_start_fail(*arguments: Any) -> None:
         send(*arguments)
-        monkeypatch.setattr(links, "send", send)
+        monkeypatch.setattr(control_socket, "send", send)
         config.write_text("no TOML")
 
-    monkeypatch.setattr(links, "send", send_and_let_the_start_fail)
+    monkeypatch.setattr(control_socket, "send", send_and_let_the_start_fail)
     assert programs.open().put("key", "value")
     assert "valid TOML" in (programs.folder / files.LOG).read_text()
 
@@ -477,9 +477,9 @@ def test_a_client_that_is_closed_during_a_restart_starts_no_further_node(
     os.unlink(files.SOCKET)
     with socket.create_server(files.SOCKET, family=socket.AF_UNIX) as starting_node:
         node_of(programs.folder).kill()
-        link, _ = starting_node.accept()
+        connection, _ = starting_node.accept()
     store.close()
-    link.close()
+    connection.close()
     for thread in set(threading.enumerate()) - earlier_threads:
         if thread.name == "metastore-folder":
             thread.join()
@@ -492,10 +492,10 @@ def test_open_ends_in_a_child_that_gevent_has_forked_during_the_call(programs: P
         import os, gevent, metastore
         from metastore.embedded.attachment import Attachment
         parent, ask = os.getpid(), Attachment._ask
-        def fork_and_ask(self, link):  # as if another greenlet forked during this step
+        def fork_and_ask(self, connection):  # as if another greenlet forked during this step
             if os.getpid() == parent and os.fork():
                 os.wait(), os._exit(0)
-            return ask(self, link)
+            return ask(self, connection)
         Attachment._ask = fork_and_ask
         print(metastore.open("data", timeout_s=60).counter("n").add(), flush=True)
     """)

@@ -11,7 +11,7 @@ import pytest
 
 from integration.support.opened_folders import Programs
 from integration.support.shared_volumes import Container, Volume
-from metastore.embedded import files, links, permissions
+from metastore.embedded import control_socket, files, permissions
 from metastore.embedded.attachment import LAUNCHER
 from metastore.node.access.audit import NOTE_FILE
 from metastore.testing.waiting import eventually
@@ -256,7 +256,7 @@ def test_a_read_only_mount_gives_no_access(volume: Volume) -> None:
     reader = volume.start()
     assert reader.run("os.system(f'mount -o remount,bind,ro {folder}')") == 0
     assert "is on a read-only mount" in reader.run(OPEN)
-    for first_byte in (REQUESTS, links.CONTROL):
+    for first_byte in (REQUESTS, control_socket.CONTROL):
         for proof in ("", "os.open(folder + '/socket', os.O_PATH)", "os.open('.', os.O_PATH)"):
             answer = reader.run(
                 "import socket; link = socket.socket(socket.AF_UNIX); link.settimeout(10)",

@@ -18,7 +18,7 @@ from integration.support.opened_folders import (
     node_of,
 )
 from metastore.cli.folder import stop_node
-from metastore.embedded import files, links, messages
+from metastore.embedded import control_socket, files, messages
 from metastore.testing.waiting import eventually
 from metastore.transport.encryption.secret import create_secret_file
 
@@ -49,16 +49,18 @@ def test_unknown_fields_and_settings_do_not_prevent_a_start(programs: Programs) 
 
 def test_a_node_ignores_unknown_kinds_and_reports_a_later_protocol(programs: Programs) -> None:
     programs.open()
-    node, link = node_of(programs.folder), links.connect_or_none(programs.folder)
-    assert link is not None
-    with link:
-        link.settimeout(30)
-        link.sendall(control_line("later kind"))
+    node, connection = node_of(programs.folder), control_socket.connect_or_none(programs.folder)
+    assert connection is not None
+    with connection:
+        connection.settimeout(30)
+        connection.sendall(control_line("later kind"))
         start = {"settings": {}, "version": "", "known": {}, "later_field": 1}
-        link.sendall(control_line("attach", start=start))
-        assert isinstance(next(links.messages_of(link)), messages.Ready)
-        links.send(link, messages.Stop(protocol=messages.CONTROL_PROTOCOL_VERSION + 1))
-        (failure,) = links.messages_of(link)
+        connection.sendall(control_line("attach", start=start))
+        assert isinstance(next(control_socket.messages_of(connection)), messages.Ready)
+        control_socket.send(
+            connection, messages.Stop(protocol=messages.CONTROL_PROTOCOL_VERSION + 1)
+        )
+        (failure,) = control_socket.messages_of(connection)
     assert "later release" in failure.text
     assert programs.open().put("key", "value")
     assert node_of(programs.folder) == node
@@ -73,12 +75,12 @@ def node_that_replies(
     has_ended = threading.Event()
 
     def serve() -> None:
-        with listener.accept()[0] as link, link.makefile("rb") as lines:
+        with listener.accept()[0] as connection, connection.makefile("rb") as lines:
             lines.readline()
             listener.close()
-            link.sendall(reply)
+            connection.sendall(reply)
             if last_message and has_ended.wait(60):
-                link.sendall(last_message)
+                connection.sendall(last_message)
 
     programs.folder.mkdir(0o700)
     with chdir(programs.folder):

@@ -25,7 +25,7 @@ from metastore.client.leases import protection
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.recipes.acquisition import AsyncAcquisition
 from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
-from metastore.embedded import user_machine
+from metastore.embedded import client_machine
 from metastore.embedded.messages import Ready, Start
 
 PROCESSES = 3
@@ -146,10 +146,10 @@ class Folder:
         self.marks: dict[int, RecordLock] = {}
         self.node = self.cluster.nodes[1]
         self.node.lease_marks = SimulatedMarks(self.marks, 0)
-        self._user = user_machine.UserMachine(
+        self._user = client_machine.ClientStateMachine(
             "the node", "", False, lambda *_: None, bool, int, Start({}, "", {})
         )
-        self._report(user_machine.Event.DONE, Ready("", "", {}, {}))
+        self._report(client_machine.Event.DONE, Ready("", "", {}, {}))
         self.cluster.start()
         self.cluster.settle()
         self.processes = [Process(self, number + 1) for number in range(PROCESSES)]
@@ -164,7 +164,7 @@ class Folder:
     def is_loading(self) -> bool:
         return self._user.is_loading(self.simulation.now)
 
-    def _report(self, *outcomes: user_machine.Outcome) -> None:
+    def _report(self, *outcomes: client_machine.Outcome) -> None:
         """Tells all processes what their links to the node would."""
         for outcome in outcomes:
             self._user.handle(outcome, self.simulation.now)
@@ -174,7 +174,7 @@ class Folder:
             self.node.start()
             self._report(Ready("", "", {}, {}))
 
-        event = user_machine.Event
+        event = client_machine.Event
         self.node.kill()
         self._report(event.NO_NODE, event.DONE, event.DONE)
         for second in range(1, int(seconds)):

@@ -12,7 +12,7 @@ _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----(.*?)-----END", re.DOTALL)
 _VERSION, _UTC_TIME = 0xA0, 0x17  # ASN.1 DER tags
 
 
-def end_of_certificate(data: bytes) -> datetime:
+def not_after(data: bytes) -> datetime:
     """Returns when the certificate expires (UTC). `data` is in the format PEM or DER. If it
     contains several certificates, the first one counts. Raises ValueError if there is none."""
     if found := _PEM.search(data):

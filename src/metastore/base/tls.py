@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from metastore.base.etcd_options import TLS_VERSIONS, TlsFilesInvalid
-from metastore.base.trusted_paths import pinned, read_bytes
+from metastore.base.trusted_paths import descriptor_path, read_bytes
 
 # The first protocol in this list that the client offers, too, is used. A proxy offers both, and can
 # pass on gRPC only over HTTP/2.
@@ -155,7 +155,10 @@ def _load_certificate(context: ssl.SSLContext, files: TlsFiles) -> None:
     try:
         # An encrypted key is refused. Without this function, ssl would ask for a password in the
         # terminal.
-        with pinned(files.cert_file) as cert_file, pinned(files.key_file) as key_file:
+        with (
+            descriptor_path(files.cert_file) as cert_file,
+            descriptor_path(files.key_file) as key_file,
+        ):
             context.load_cert_chain(cert_file, key_file, password=lambda: "")
     except ssl.SSLError as error:
         reason = "is not a PEM private key without a password"
@@ -170,7 +173,7 @@ def _load_authorities(context: ssl.SSLContext, path: Path) -> None:
     """Loads trusted certificates. Also used to check the server's own certificate, because the
     error of load_cert_chain does not show which of its two files is invalid."""
     try:
-        with pinned(path) as file:
+        with descriptor_path(path) as file:
             context.load_verify_locations(file)
     except (ssl.SSLError, ValueError):
         raise TlsFilesInvalid(f"{path}: is not a PEM certificate") from None

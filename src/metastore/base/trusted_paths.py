@@ -65,7 +65,7 @@ def read_bytes(path: FilePath) -> bytes:
 
 
 @contextmanager
-def pinned(path: Path) -> Iterator[Path]:
+def descriptor_path(path: Path) -> Iterator[Path]:
     """Yields a name that no other user can redirect, for a library that opens a file by itself.
     The name can be read once."""
     if os.geteuid() != 0:

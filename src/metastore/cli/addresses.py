@@ -34,7 +34,7 @@ from metastore.client.target import (
     parse_endpoints,
     url_of_environment_or_none,
 )
-from metastore.embedded import files, links
+from metastore.embedded import control_socket, files
 from metastore.embedded.attachment import START_S_MAX, Attachment
 from metastore.transport.addresses import DEFAULT_ADDRESS, folder_endpoint
 from metastore.transport.encryption.secret import read_secret_file
@@ -224,14 +224,14 @@ def reach_folder(ctx: click.Context) -> ReachedFolder:
     folder = existing_folder(ctx)
     check_access(folder)
     last = last_start(folder)
-    if (link := links.connect_or_none(folder)) is not None:
-        link.close()
-    if link is None and last.others and not (folder / files.REFUSAL).exists():
+    if (connection := control_socket.connect_or_none(folder)) is not None:
+        connection.close()
+    if connection is None and last.others and not (folder / files.REFUSAL).exists():
         addresses = [last.address, *last.others]
         options.reached = ReachedFolder(False, addresses, last.address, last.secret_file)
         return options.reached
     wait_s = given_timeout(ctx)
-    if wait_s is None and link is not None and ctx.info_name in ("status", "doctor"):
+    if wait_s is None and connection is not None and ctx.info_name in ("status", "doctor"):
         wait_s = DIAGNOSIS_S
     attachment = _attach(folder, wait_s)
     ctx.find_root().call_on_close(attachment.close)
@@ -240,7 +240,7 @@ def reach_folder(ctx: click.Context) -> ReachedFolder:
         True, [str(folder)], attachment.address, attachment.secret_file, attachment.failure
     )
     if not last.others and ctx.info_name in ("status", "doctor", "ready"):
-        if link is None:
+        if connection is None:
             warn("the node was not running, so this command started it")
         _wait_until_ready(folder, options.timeout_s)
     return options.reached

@@ -19,7 +19,7 @@ from metastore.cli.exit_codes import fail, warn
 from metastore.cli.options import global_options
 from metastore.client.errors import NodeStopped
 from metastore.client.target import URL_VARIABLE
-from metastore.embedded import files, links, messages, permissions, progress
+from metastore.embedded import control_socket, files, messages, permissions, progress
 from metastore.embedded.attachment import LAUNCHER
 
 STOP_S_MAX = 60.0
@@ -320,19 +320,19 @@ def keep_stopped(ctx: click.Context, folder: Path) -> Path:
 def stop_node(folder: Path) -> list[int] | None:
     """Stops the node, and returns its users' process IDs, or None if no node is running."""
     users = None
-    # A node that is replaced at this moment ends the link without an answer.
-    while users is None and (link := links.connect_or_none(folder)) is not None:
-        with link:
-            users = _ask_to_stop(folder, link)
+    # A node that is replaced at this moment ends the connection without an answer.
+    while users is None and (connection := control_socket.connect_or_none(folder)) is not None:
+        with connection:
+            users = _ask_to_stop(folder, connection)
     return users
 
 
-def _ask_to_stop(folder: Path, link: socket.socket) -> list[int] | None:
+def _ask_to_stop(folder: Path, connection: socket.socket) -> list[int] | None:
     users = None
-    link.settimeout(STOP_S_MAX)
-    links.send(link, messages.Stop())
+    connection.settimeout(STOP_S_MAX)
+    control_socket.send(connection, messages.Stop())
     try:
-        for message in progress.Observer(folder, STOP_S_MAX, warn).messages_of(link):
+        for message in progress.Observer(folder, STOP_S_MAX, warn).messages_of(connection):
             if isinstance(message, messages.Stopping):
                 users = message.users
     except messages.LaterRelease as error:

@@ -2,28 +2,28 @@
 
 The lifecycle consists of two state machines, which use neither I/O nor a clock:
 
-messages      the control messages between the processes
-user_machine  the states of a process that uses the folder
-host_machine  the states of a process that runs its node
+messages        the control messages between the processes
+client_machine  the states of a process that uses the folder
+node_machine    the states of a process that runs its node
 
 In the application:
 
-opening       the `open` function, which chooses between a folder and a remote cluster
-aio           the same for asyncio
-attachment    drives the UserMachine: connects to the node, and starts and restarts it
+opening         the `open` function, which chooses between a folder and a remote cluster
+aio             the same for asyncio
+attachment      drives the ClientStateMachine: connects to the node, and starts and restarts it
 
 In the node process:
 
-launcher      the entry point; drives the HostMachine until the process has the lock and the socket
-host          runs the node with the folder's settings
-control       the thread that drives the HostMachine while the node runs, and monitors the users
+launcher        the entry point; drives the NodeStateMachine until it has the lock and the socket
+node_runner     runs the node with the folder's settings
+control         the thread that drives a running node's NodeStateMachine, and monitors the users
 
 In both:
 
-files         the files in a folder
-links         the folder's socket, and the connections that carry control messages
-progress      how a node shows that it is loading its data, and how other processes wait for it
-permissions   who may use a folder, and the modes of its files
+files           the files in a folder
+control_socket  the folder's socket, and the connections that carry control messages
+progress        how a node shows that it is loading its data, and how other processes wait for it
+permissions     who may use a folder, and the modes of its files
 
 See docs/decisions/0025 for the rationale.
 """

@@ -8,7 +8,7 @@ from typing import Literal
 from metastore.client.aio.client import Client
 from metastore.client.arguments import to_default_timeout
 from metastore.client.client import TIMEOUT_S
-from metastore.embedded.opening import reach
+from metastore.embedded.opening import resolve_target
 
 
 def open(
@@ -30,7 +30,7 @@ def open(
     which takes half a second for a small store.
     """
     timeout_s = to_default_timeout(timeout_s)
-    target, environment = reach(
+    target, environment = resolve_target(
         folder, members=members, secret_file=secret_file, address=address, join=join, engine=engine
     )
     return Client(target, timeout_s=timeout_s, environment=environment)

@@ -1,8 +1,8 @@
-"""Drives the UserMachine of one process: starts the folder's node, and restarts it when it exits.
+"""Drives the ClientStateMachine of one process, which starts and restarts the folder's node.
 
-Requests use separate connections to the same socket. The link tells the node who is using the
-folder, and tells the user when the node exits. A thread waits for that, so a cluster member is
-restarted even if the client only talks to other nodes.
+Requests use separate connections to the same socket. The control connection tells the node who is
+using the folder, and tells the user when the node exits. A thread waits for that, so a cluster
+member is restarted even if the client only talks to other nodes.
 
 This is the only module that starts a node, and it always uses the current interpreter.
 """
@@ -26,7 +26,16 @@ from metastore.client.errors import MetastoreError, NodeStopped, SettingsInvalid
 from metastore.client.leases.lease_state import LeaseState
 from metastore.client.log import LOG
 from metastore.client.process_bound import ForkAware, abandon
-from metastore.embedded import files, links, messages, permissions, progress
+from metastore.embedded import control_socket, files, messages, permissions, progress
+from metastore.embedded.client_machine import (
+    CONNECTED,
+    SETTLED,
+    WAITING,
+    ClientStateMachine,
+    Event,
+    Outcome,
+    State,
+)
 from metastore.embedded.messages import (
     Attach,
     Failed,
@@ -36,15 +45,6 @@ from metastore.embedded.messages import (
     Ready,
     Start,
     Stopping,
-)
-from metastore.embedded.user_machine import (
-    LINKED,
-    SETTLED,
-    WAITING,
-    Event,
-    Outcome,
-    State,
-    UserMachine,
 )
 from metastore.health.releases import judge_release
 
@@ -105,11 +105,11 @@ class Attachment(ForkAware):
                 self._step(self._process_id, is_opening=True)
                 if os.getpid() != self._process_id:
                     # The process forked during the step, and this greenlet continues in the child.
-                    abandon(self._link)
+                    abandon(self._connection)
                     self._process_id = os.getpid()
                     self._reset(settings, {})
         except BaseException:
-            self._close_link()
+            self._close_connection()
             raise
         if self.machine.error is not None:
             raise self.machine.error
@@ -119,11 +119,11 @@ class Attachment(ForkAware):
         node = f"the node for {self.folder}"
         start = Start(settings, __version__ if self._may_replace else "", known)
         count_starts = partial(progress.count_starts, self.folder)
-        self.machine = UserMachine(
+        self.machine = ClientStateMachine(
             node, __version__, self._may_replace, judge_release, _has_host, count_starts, start
         )
         self._lock = threading.RLock()  # reentrant, because a signal handler may call `close`
-        self._link: socket.socket | None = None
+        self._connection: socket.socket | None = None
         # Weak references, because the leases would otherwise keep the client alive.
         self._leases: WeakSet[LeaseState] = WeakSet()
         self._restart_at = 0.0
@@ -134,7 +134,7 @@ class Attachment(ForkAware):
 
     def _restart(self) -> None:
         if self._reset_in != os.getpid():  # reset once per fork, even if `_restart` is retried
-            abandon(self._link)
+            abandon(self._connection)
             self._reset({}, self.machine.start.known)
         self._keep_attached()
 
@@ -165,19 +165,23 @@ class Attachment(ForkAware):
         """A node that hangs must not block a client that uses the other members. A lease that the
         node has missed ends with its time to live, unless the next message names it."""
         with self._lock:
-            if self.machine.state is State.ATTACHED and self._link and _is_writable(self._link):
-                links.send(self._link, Leases([lease.id for lease in self._leases]))
+            if (
+                self.machine.state is State.ATTACHED
+                and self._connection
+                and _is_writable(self._connection)
+            ):
+                control_socket.send(self._connection, Leases([lease.id for lease in self._leases]))
 
     def close(self) -> None:
         """Detaches without blocking, so that a finalizer can call this method."""
         self._is_closed = True
         if os.getpid() == self._process_id:
             self._is_needed.set()
-            if (link := self._link) is not None:
+            if (connection := self._connection) is not None:
                 # Unlike close, shutdown also ends the copies of this connection that forked
                 # children have inherited.
                 with suppress(OSError):
-                    link.shutdown(socket.SHUT_RDWR)
+                    connection.shutdown(socket.SHUT_RDWR)
 
     def _keep_attached(self) -> None:
         if not self._is_closed:
@@ -192,7 +196,7 @@ class Attachment(ForkAware):
             if failure := self._step(process_id):
                 LOG.error("%s", failure)
         if os.getpid() == process_id:
-            self._close_link()
+            self._close_connection()
 
     def _continues(self, process_id: int) -> bool:
         # Under gevent, the thread is a greenlet, which a fork copies in the middle of a step.
@@ -226,8 +230,8 @@ class Attachment(ForkAware):
             _warn_once(machine.warning)
         if machine.state in SETTLED:
             self._has_settled.set()
-        if machine.state not in LINKED:
-            self._close_link()
+        if machine.state not in CONNECTED:
+            self._close_connection()
         return "" if str(machine.error or "") in reported else str(machine.error)
 
     def _perform(self) -> Outcome:
@@ -235,14 +239,14 @@ class Attachment(ForkAware):
             case State.CONNECTING:
                 self._launcher.check_folder()
                 permissions.check_user(self.folder)
-                self._link = links.connect_or_none(self.folder)
-                return Event.NO_NODE if self._link is None else Event.DONE
+                self._connection = control_socket.connect_or_none(self.folder)
+                return Event.NO_NODE if self._connection is None else Event.DONE
             case State.STARTING | State.REPLACING:
                 return self._launch()
-            case State.ASKING if self._link:
-                return self._ask(self._link)
-            case State.LOADING if self._link:
-                return self._await_reply(self._link)
+            case State.ASKING if self._connection:
+                return self._ask(self._connection)
+            case State.LOADING if self._connection:
+                return self._await_reply(self._connection)
             case State.GIVING_UP:
                 return _exits_every_time(self.folder)
             case State.ATTACHED:
@@ -274,28 +278,28 @@ class Attachment(ForkAware):
             failure = self._launcher.run(machine.start, machine.replaces)
         return failure or Event.DONE
 
-    def _ask(self, link: socket.socket) -> Outcome:
-        link.settimeout(self._launcher.wait_s)
-        links.send(link, Attach(self.machine.start))
+    def _ask(self, connection: socket.socket) -> Outcome:
+        connection.settimeout(self._launcher.wait_s)
+        control_socket.send(connection, Attach(self.machine.start))
         observer = progress.Observer(self.folder, self._launcher.wait_s, self._notify)
-        self._received = observer.messages_of(link)
-        return self._await_reply(link)
+        self._received = observer.messages_of(connection)
+        return self._await_reply(connection)
 
-    def _await_reply(self, link: socket.socket) -> Outcome:
+    def _await_reply(self, connection: socket.socket) -> Outcome:
         replies = (
             one for one in self._received if isinstance(one, Ready | Outdated | Failed | None)
         )
         if isinstance(reply := next(replies, Event.NO_NODE), Ready):
-            link.settimeout(None)
+            connection.settimeout(None)
             self.address = reply.address
             self.secret_file = files.secret_in(self.folder, reply.secret_file)
         return reply or Event.PROGRESS
 
-    def _close_link(self) -> None:
+    def _close_connection(self) -> None:
         with self._lock, suppress(OSError):  # the application may have closed all descriptors
-            link, self._link = self._link, None
-            if link is not None:
-                link.close()
+            connection, self._connection = self._connection, None
+            if connection is not None:
+                connection.close()
 
     def _explain(self, error: Exception) -> MetastoreError:
         match error:
@@ -444,10 +448,10 @@ def _reap(process: "subprocess.Popen[bytes]") -> None:
         process.wait()
 
 
-def _is_writable(link: socket.socket) -> bool:
-    # The link can have been closed meanwhile. eventlet removes `select.poll`.
+def _is_writable(connection: socket.socket) -> bool:
+    # The connection can have been closed meanwhile. eventlet removes `select.poll`.
     with suppress(OSError, ValueError), selectors.DefaultSelector() as selector:
-        selector.register(link, selectors.EVENT_WRITE)
+        selector.register(connection, selectors.EVENT_WRITE)
         return bool(selector.select(0))
     return False
 

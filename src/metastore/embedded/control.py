@@ -2,14 +2,14 @@
 
 The thread hands request connections to the node's loop. On control connections, it greets users and
 revokes the leases of users that have died. It also stops a node that is no longer needed, maintains
-file permissions, and rotates the log. The HostMachine decides on replies and stops.
+file permissions, and rotates the log. The NodeStateMachine decides on replies and stops.
 
-A closed link proves nothing, because its process may still be working under a lock. Leases are
-therefore revoked only when the kernel reports that the process has exited, and only the kernel is
-trusted to identify that process.
+A closed connection proves nothing, because its process may still be working under a lock. Leases
+are therefore revoked only when the kernel reports that the process has exited, and only the kernel
+is trusted to identify that process.
 
-No user can block this thread, and a malformed message closes only its own link. Nothing here is
-imported lazily, because a deployment may delete a running node's virtual environment.
+No user can block this thread, and a malformed message closes only its own connection. Nothing here
+is imported lazily, because a deployment may delete a running node's virtual environment.
 """
 
 import logging
@@ -33,8 +33,8 @@ from metastore.client.client import Client
 from metastore.client.connections.client_keys import read_security
 from metastore.client.errors import MetastoreError, RequestRefused
 from metastore.client.target import Target
-from metastore.embedded import files, links, messages
-from metastore.embedded.host_machine import Event, HostMachine, State
+from metastore.embedded import control_socket, files, messages
+from metastore.embedded.node_machine import Event, NodeStateMachine, State
 from metastore.embedded.permissions import Access
 from metastore.health.releases import own_release
 from metastore.node.monitoring.status_board import StatusBoard
@@ -56,17 +56,17 @@ CLOSED_USERS_MAX = 256
 
 
 @dataclass(eq=False, slots=True)
-class FolderUser:
+class AttachedProcess:
     """One process that uses the folder.
 
-    `process_id` is only used in messages, and is 0 for a process in another PID namespace. `end`
-    becomes readable when the process exits, and is None if the kernel cannot report that.
+    `process_id` is only used in messages, and is 0 for a process in another PID namespace.
+    `exit_fd` becomes readable when the process exits, and is None if the kernel cannot report that.
     """
 
-    link: socket.socket
-    reader: links.Reader
+    connection: socket.socket
+    reader: control_socket.Reader
     process_id: int
-    end: int | None
+    exit_fd: int | None
     is_attached: bool = False
     knows_of_stop: bool = False
     leases: Sequence[int] = ()
@@ -101,12 +101,12 @@ class WatchedFile:
 
 
 class Control:
-    """The control thread. `differs` and `finish_snapshot` are methods of Host."""
+    """The control thread. `differs` and `finish_snapshot` are methods of NodeRunner."""
 
     def __init__(
         self,
         folder: Path,
-        machine: HostMachine,
+        machine: NodeStateMachine,
         folder_lock: int,
         listener: socket.socket,
         local: LocalClients,
@@ -129,10 +129,10 @@ class Control:
         self._selector = selectors.DefaultSelector()
         self._lock = threading.Lock()  # synchronizes the control thread with `close`
         self._is_closed = False
-        self._users: set[FolderUser] = set()
+        self._processes: set[AttachedProcess] = set()
         # Disconnected processes that are still alive and have leases, oldest first.
-        self._closed: dict[FolderUser, None] = {}
-        self._dead: set[FolderUser] = set()  # processes whose leases are being revoked
+        self._closed: dict[AttachedProcess, None] = {}
+        self._dead: set[AttachedProcess] = set()  # processes whose leases are being revoked
         self._status: StatusServer | None = None
 
     def serve(self, started: files.LastStart, missing_host: str, board: StatusBoard) -> None:
@@ -155,10 +155,10 @@ class Control:
     def announce_stop(self) -> None:
         """Tells the users not to give up their leases, although the node now refuses renewals."""
         with self._lock:
-            for user in self._users:
-                if user.is_attached and not user.knows_of_stop:
-                    user.knows_of_stop = True
-                    links.send(user.link, messages.Stopping([]))
+            for process in self._processes:
+                if process.is_attached and not process.knows_of_stop:
+                    process.knows_of_stop = True
+                    control_socket.send(process.connection, messages.Stopping([]))
 
     def exit_if_overwritten(self) -> None:
         """Ends an unused node whose identity file has changed. Any thread may call this method.
@@ -169,8 +169,8 @@ class Control:
         if self._is_needed() or self._machine.state is not State.SERVING:
             return
         if self._identity_file.has_changed():
-            # A user is added to the next of `_users`, `_closed` and `_dead` before it is removed
-            # from the previous one, so that the node's loop needs no lock to read them in order.
+            # A process enters the next of `_processes`, `_closed` and `_dead` before it leaves
+            # the previous one, so that the node's loop needs no lock to read them in order.
             if (self._closed or self._dead) and self._identity_file.has_same_content():
                 return
             LOG.info("the unused node is exiting, because its files were changed")
@@ -181,10 +181,10 @@ class Control:
             os._exit(0)  # an orderly stop would write to the new files
 
     def close(self) -> list[socket.socket]:
-        """Ends the thread's use of the machine and the sockets. Returns the links of the users."""
+        """Ends the thread's use of the machine and the sockets. Returns the users' connections."""
         with self._lock:
             self._is_closed = True
-            return [user.link for user in self._users]
+            return [process.connection for process in self._processes]
 
     def _run(self) -> None:
         next_look_at = 0.0
@@ -208,7 +208,7 @@ class Control:
     # The folder
 
     def _is_needed(self) -> bool:
-        return bool(self._users or self._others) or self._board.members_count > 1
+        return bool(self._processes or self._others) or self._board.members_count > 1
 
     def _look_after_folder(self) -> None:
         if self._machine.state is not State.SERVING:
@@ -238,18 +238,18 @@ class Control:
         # every check.
         if self._is_outdated or access.is_shared:
             files.correct_modes(Path())
-        if self._is_outdated or not links.has_one_name(Path(files.SOCKET)):
-            with links.listen(files.SOCKET, access) as new:
+        if self._is_outdated or not control_socket.has_one_name(Path(files.SOCKET)):
+            with control_socket.listen(files.SOCKET, access) as new:
                 self._selector.unregister(self._listener)
                 os.dup2(new.fileno(), self._listener.fileno(), inheritable=False)
                 self._register_listener()
-        if self._is_outdated or not links.has_one_name(Path(files.STATUS)):
+        if self._is_outdated or not control_socket.has_one_name(Path(files.STATUS)):
             self._listen_for_status()
         self._is_outdated = False
         files.create_alive(Path())
 
     def _listen_for_status(self) -> None:
-        listener = links.listen(files.STATUS, self._access)
+        listener = control_socket.listen(files.STATUS, self._access)
         if self._status is not None:
             self._status.close()
         self._status = StatusServer(
@@ -268,116 +268,127 @@ class Control:
 
     def _accept(self) -> None:
         try:
-            link = self._listener.accept()[0]
+            connection = self._listener.accept()[0]
         except OSError:  # the client has disconnected, or no file descriptor is free
             time.sleep(0.01)
             return
-        link.setblocking(False)
-        if is_reserved(link.fileno()):
-            with link:
-                links.send(link, messages.Failed(NO_DESCRIPTORS))
+        connection.setblocking(False)
+        if is_reserved(connection.fileno()):
+            with connection:
+                control_socket.send(connection, messages.Failed(NO_DESCRIPTORS))
         else:
-            self._selector.register(link, selectors.EVENT_READ, partial(self._classify, link))
-            self._silent[link] = time.monotonic() + limits.HANDSHAKE_TIMEOUT_MS / 1000
+            self._selector.register(
+                connection, selectors.EVENT_READ, partial(self._classify, connection)
+            )
+            self._silent[connection] = time.monotonic() + limits.HANDSHAKE_TIMEOUT_MS / 1000
             self._limit_silent()
 
     def _limit_silent(self) -> None:
-        """Applies the limits for the handshakes of ZeroMQ to the links without a first byte."""
+        """Applies ZeroMQ's handshake limits to the connections without a first byte."""
         while self._silent:
-            link, deadline = next(iter(self._silent.items()))
+            connection, deadline = next(iter(self._silent.items()))
             if len(self._silent) <= limits.HANDSHAKES_MAX and time.monotonic() < deadline:
                 return
-            self._classify(link)
+            self._classify(connection)
 
-    def _classify(self, link: socket.socket) -> None:
+    def _classify(self, connection: socket.socket) -> None:
         """Reads the first byte of a connection, and closes the connection if there is none."""
-        self._selector.unregister(link)
-        del self._silent[link]
+        self._selector.unregister(connection)
+        del self._silent[connection]
         try:
-            first_byte = receive_first_byte(link, Path(files.SOCKET))
+            first_byte = receive_first_byte(connection, Path(files.SOCKET))
             if first_byte == REQUESTS:
-                self._local.adopt(link)
+                self._local.adopt(connection)
                 return
-            if first_byte != links.CONTROL:
-                link.close()
+            if first_byte != control_socket.CONTROL:
+                connection.close()
                 return
-            user = FolderUser(link, links.Reader(link), peer_process_id(link), watch_peer_end(link))
+            process = AttachedProcess(
+                connection,
+                control_socket.Reader(connection),
+                peer_process_id(connection),
+                watch_peer_end(connection),
+            )
         except OSError:  # the client has sent nothing, or has already exited
-            link.close()
+            connection.close()
             return
-        self._users.add(user)
-        self._selector.register(link, selectors.EVENT_READ, partial(self._receive, user))
-        if user.end is not None:
-            self._selector.register(user.end, selectors.EVENT_READ, partial(self._on_death, user))
+        self._processes.add(process)
+        self._selector.register(connection, selectors.EVENT_READ, partial(self._receive, process))
+        if process.exit_fd is not None:
+            self._selector.register(
+                process.exit_fd, selectors.EVENT_READ, partial(self._on_death, process)
+            )
 
-    def _receive(self, user: FolderUser) -> bool:
-        """Returns False, and closes the link, if it has ended or has nothing valid to read."""
+    def _receive(self, process: AttachedProcess) -> bool:
+        """Closes the connection and returns False if it has ended or has nothing valid to read."""
         try:
-            if (received := user.reader.read_or_none()) is not None:
+            if (received := process.reader.read_or_none()) is not None:
                 for message in received:
-                    self._on_message(user, message)
+                    self._on_message(process, message)
                 return True
         except messages.LaterRelease as error:
-            links.send(user.link, messages.Failed(str(error)))
+            control_socket.send(process.connection, messages.Failed(str(error)))
         except (OSError, ValueError):
             pass
-        if user.leases and user.end is not None:
-            self._closed[user] = None
+        if process.leases and process.exit_fd is not None:
+            self._closed[process] = None
         else:
-            self._stop_watching(user)
-        self._users.remove(user)
-        self._selector.unregister(user.link)
-        if self._machine.on_disconnect(user.link, time.monotonic()):
-            user.link.close()
+            self._stop_watching(process)
+        self._processes.remove(process)
+        self._selector.unregister(process.connection)
+        if self._machine.on_disconnect(process.connection, time.monotonic()):
+            process.connection.close()
         if len(self._closed) > CLOSED_USERS_MAX:
             self._stop_watching(next(iter(self._closed)))
         return False
 
-    def _stop_watching(self, user: FolderUser) -> None:
-        self._closed.pop(user, None)
-        if user.end is not None:
-            self._selector.unregister(user.end)
-            os.close(user.end)
-            user.end = None
+    def _stop_watching(self, process: AttachedProcess) -> None:
+        self._closed.pop(process, None)
+        if process.exit_fd is not None:
+            self._selector.unregister(process.exit_fd)
+            os.close(process.exit_fd)
+            process.exit_fd = None
 
-    def _on_death(self, user: FolderUser) -> None:
-        # A lease can be named just before the end. A child can keep the link open.
-        while user in self._users and self._receive(user):
+    def _on_death(self, process: AttachedProcess) -> None:
+        # A lease can be named just before the end. A child can keep the connection open.
+        while process in self._processes and self._receive(process):
             pass
-        if user.leases:
-            self._dead.add(user)
+        if process.leases:
+            self._dead.add(process)
             # In a thread, because there may be no quorum.
-            threading.Thread(target=self._revoke_and_forget, args=(user,), daemon=True).start()
-        self._stop_watching(user)
+            threading.Thread(target=self._revoke_and_forget, args=(process,), daemon=True).start()
+        self._stop_watching(process)
 
-    def _revoke_and_forget(self, user: FolderUser) -> None:
+    def _revoke_and_forget(self, process: AttachedProcess) -> None:
         try:
-            _revoke(self._client, user)
+            _revoke(self._client, process)
         finally:
-            self._dead.remove(user)
+            self._dead.remove(process)
 
     # Messages
 
-    def _on_message(self, user: FolderUser, message: messages.Message) -> None:
+    def _on_message(self, process: AttachedProcess, message: messages.Message) -> None:
         match message:
             case messages.Leases():
-                user.leases = message.ids
+                process.leases = message.ids
             case messages.Stop():
-                users = {one.process_id for one in self._users if one.is_attached}
-                links.send(user.link, messages.Stopping(sorted(users)))
+                users = {one.process_id for one in self._processes if one.is_attached}
+                control_socket.send(process.connection, messages.Stopping(sorted(users)))
                 if self._machine.state is State.SERVING:
                     self._stop("`metastore stop` was called")
             case messages.Attach() | messages.Replace():
                 differs = self._differs(message.start)
                 reply = self._machine.reply_or_none(message, self._ready, differs=differs)
-                user.is_attached = reply is self._ready and isinstance(message, messages.Attach)
+                process.is_attached = reply is self._ready and isinstance(message, messages.Attach)
                 if isinstance(reply, messages.Handover):
                     descriptors = [self._folder_lock, self._listener.fileno()]
-                    socket.send_fds(user.link, [messages.encode(reply)], descriptors)
+                    socket.send_fds(process.connection, [messages.encode(reply)], descriptors)
                     reason = "a newer version, or the container with its address, is taking over"
-                    self._stop("a process needs other settings" if differs else reason, user.link)
+                    self._stop(
+                        "a process needs other settings" if differs else reason, process.connection
+                    )
                 elif reply is not None:
-                    links.send(user.link, reply)
+                    control_socket.send(process.connection, reply)
 
     def _stop(self, reason: str, successor: socket.socket | None = None) -> None:
         self._machine.on_stop(successor)
@@ -398,10 +409,12 @@ def _on_failed_thread(error: BaseException) -> None:
     os.kill(os.getpid(), signal.SIGTERM)
 
 
-def _revoke(client: Client, user: FolderUser) -> None:
+def _revoke(client: Client, process: AttachedProcess) -> None:
     """Revokes the leases of a dead process through the leader."""
-    name = f"process {user.process_id}" if user.process_id else "a process in another container"
-    for lease in user.leases:
+    name = (
+        f"process {process.process_id}" if process.process_id else "a process in another container"
+    )
+    for lease in process.leases:
         try:
             client.admin.revoke(lease)
             LOG.info("%s exited, so its lease %x was revoked", name, lease)

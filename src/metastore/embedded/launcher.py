@@ -25,9 +25,9 @@ from metastore import __version__
 from metastore.base import file_locks
 from metastore.base.private_files import FILE_MODE, share_new_files
 from metastore.base.system import connect_to_file
-from metastore.embedded import files, links, messages, permissions
-from metastore.embedded.host_machine import Event, HostMachine, State
+from metastore.embedded import control_socket, files, messages, permissions
 from metastore.embedded.messages import Failed, Launch, Replace
+from metastore.embedded.node_machine import Event, NodeStateMachine, State
 from metastore.embedded.permissions import Access, UnsafeFolder
 from metastore.embedded.progress import Observer, Reporter
 
@@ -58,13 +58,13 @@ def _fail(failure: Failed) -> NoReturn:
 
 
 class NodeProcess:
-    """Performs the steps of a HostMachine. Its methods raise UnsafeFolder or another OSError."""
+    """Performs the steps of a NodeStateMachine. Methods raise UnsafeFolder or another OSError."""
 
     def __init__(self, folder: Path, launch: Launch) -> None:
         self._folder, self._wait_s, self._replaces = folder, launch.wait_s, launch.replaces
         self._access = _enter(folder, launch.owner)
-        self._machine = HostMachine(launch.start, __version__, replaces=bool(launch.replaces))
-        # These links end with the process, so a user that sees their end finds the lock free.
+        self._machine = NodeStateMachine(launch.start, __version__, replaces=bool(launch.replaces))
+        # These connections end with the process, so a user that sees their end finds the lock free.
         self._users: list[socket.socket] = []
 
     def run(self) -> NoReturn:
@@ -75,10 +75,11 @@ class NodeProcess:
                     machine.handle(self._take_lock())
                 case State.REQUESTING if self._replaces:
                     machine.handle(self._take_over(Replace(machine.start, self._replaces.release)))
-                case State.SUCCEEDING:
-                    with self._predecessor as link, suppress(ConnectionError):
-                        link.settimeout(None)
-                        while link.recv(4096):  # the connection closes when the old node exits
+                case State.AWAITING_PREDECESSOR:
+                    with self._predecessor as connection, suppress(ConnectionError):
+                        connection.settimeout(None)
+                        # The connection closes when the old node exits.
+                        while connection.recv(4096):
                             pass
                     machine.handle(Event.DONE)
                 case State.STARTING:
@@ -93,7 +94,7 @@ class NodeProcess:
         self._lock = os.open(".", os.O_RDONLY | os.O_DIRECTORY)
         observer = Observer(Path(), self._wait_s)
         while not _try_lock(self._lock):
-            if links.connect_or_none(Path()) is not None:
+            if control_socket.connect_or_none(Path()) is not None:
                 return Event.NOT_NEEDED
             try:
                 # Keep waiting while a node is loading, because its listen backlog may be full.
@@ -111,25 +112,25 @@ class NodeProcess:
         return Event.DONE
 
     def _take_over(self, request: Replace) -> Event:
-        from metastore.embedded import host
+        from metastore.embedded import node_runner
 
-        if (failure := host.failure_or_none(request.start)) is not None:
+        if (failure := node_runner.failure_or_none(request.start)) is not None:
             _fail(failure)  # exit before the handover, so that the old node keeps running
-        if (link := links.connect_or_none(Path())) is None:
+        if (connection := control_socket.connect_or_none(Path())) is None:
             return Event.NOT_NEEDED
-        link.settimeout(self._wait_s)
-        links.send(link, request)
-        if not Observer(Path(), self._wait_s).wait_for(link):
+        connection.settimeout(self._wait_s)
+        control_socket.send(connection, request)
+        if not Observer(Path(), self._wait_s).wait_for(connection):
             return Event.NOT_NEEDED  # another node is loading, and the client will wait for it
         try:
-            descriptors = socket.recv_fds(link, 1 << 16, 2)[1]
+            descriptors = socket.recv_fds(connection, 1 << 16, 2)[1]
         except ConnectionError:
             return Event.NOT_NEEDED
         if len(descriptors) != 2 or not os.path.samestat(os.fstat(descriptors[0]), os.stat(".")):
             return Event.NOT_NEEDED
         for descriptor in descriptors:
             os.set_inheritable(descriptor, False)
-        self._predecessor, self._lock = link, descriptors[0]
+        self._predecessor, self._lock = connection, descriptors[0]
         self._listener = socket.socket(fileno=descriptors[1])
         _detach(self._access)
         return Event.DONE
@@ -137,15 +138,17 @@ class NodeProcess:
     def _run_node(self) -> None:
         try:
             with closing(Reporter(self._access)) as progress:
-                from metastore.embedded.host import Host
+                from metastore.embedded.node_runner import NodeRunner
 
-                host = Host(self._folder, self._machine, self._lock, self._listener, progress)
-                failure, self._users = host.run()
+                runner = NodeRunner(
+                    self._folder, self._machine, self._lock, self._listener, progress
+                )
+                failure, self._users = runner.run()
         except Exception as error:  # for example, an ImportError from an incomplete installation
             traceback.print_exc()
             failure = Failed(repr(error))
         if (failure := self._machine.on_end(failure)) is not None:
-            links.report(failure, self._listener, self._users)
+            control_socket.report(failure, self._listener, self._users)
         _remove_socket(files.STATUS)
 
 
@@ -175,10 +178,10 @@ def _try_lock(lock: int) -> bool:
 
 def _listen(access: Access) -> socket.socket:
     try:
-        listener = links.listen(files.SOCKET, access)
+        listener = control_socket.listen(files.SOCKET, access)
         # Test the socket, because some file systems allow `bind` but not `connect`.
         with socket.socket(socket.AF_UNIX) as probe:
-            connect_to_file(probe, Path(files.SOCKET), links.CONTROL)
+            connect_to_file(probe, Path(files.SOCKET), control_socket.CONTROL)
     except OSError as error:
         reason = error.strerror or error
         if os.stat(".").st_mode & stat.S_ISVTX and os.path.lexists(files.SOCKET):

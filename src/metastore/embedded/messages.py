@@ -104,7 +104,7 @@ class Stopping(Message, frozen=True):
 
 
 class Failed(Message, frozen=True):
-    """From a node process that cannot run, or cannot serve this link."""
+    """From a node process that cannot run, or cannot serve this connection."""
 
     text: str
     error: str = "NodeStopped"  # the name of a class in client/errors.py

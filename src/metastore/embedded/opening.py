@@ -96,13 +96,15 @@ def open(
         NodeStopped: The node cannot run for another reason.
     """
     timeout_s = to_default_timeout(timeout_s)
-    target, environment = reach(
+    target, environment = resolve_target(
         folder, members=members, secret_file=secret_file, address=address, join=join, engine=engine
     )
     return Client(target, timeout_s=timeout_s, environment=environment)
 
 
-def reach(folder: str | os.PathLike[str], **arguments: object) -> tuple[Target, SocketEnvironment]:
+def resolve_target(
+    folder: str | os.PathLike[str], **arguments: object
+) -> tuple[Target, SocketEnvironment]:
     """Returns the target and environment for the client that `open` creates. Raises the errors
     documented there."""
     if not isinstance(folder, str | os.PathLike) or not os.fspath(folder):

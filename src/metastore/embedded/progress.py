@@ -18,7 +18,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from metastore.base.private_files import FILE_MODE
-from metastore.embedded import links
+from metastore.embedded import control_socket
 from metastore.embedded.files import LOADING
 from metastore.embedded.messages import Message
 from metastore.embedded.permissions import Access
@@ -108,22 +108,24 @@ class Observer:
             self._notify(f"waiting for the node for {self._folder}, which is loading its data")
         return True
 
-    def wait_for(self, link: socket.socket) -> bool:
-        """Returns True once the link is readable, or False after progress. Raises TimeoutError."""
+    def wait_for(self, connection: socket.socket) -> bool:
+        """Returns True once the connection is readable, or False after progress. Raises
+        TimeoutError."""
         # A timeout of the socket would look like a TimeoutError from a signal handler.
         with selectors.DefaultSelector() as selector:
-            selector.register(link, selectors.EVENT_READ)
+            selector.register(connection, selectors.EVENT_READ)
             while not selector.select(INTERVAL_S):
                 if self.sees_progress():
                     return False
         return True
 
-    def messages_of(self, link: socket.socket) -> Iterator[Message | None]:
-        """Yields the messages until the link ends, and None after progress. Does not limit the wait
-        while the link has no timeout. Raises the errors of `links.Reader`."""
-        reader = links.Reader(link)
+    def messages_of(self, connection: socket.socket) -> Iterator[Message | None]:
+        """Yields the messages until the connection ends, and None after progress. Does not limit
+        the wait while the connection has no timeout. Raises the errors of
+        `control_socket.Reader`."""
+        reader = control_socket.Reader(connection)
         while True:
-            if link.gettimeout() is not None and not self.wait_for(link):
+            if connection.gettimeout() is not None and not self.wait_for(connection):
                 yield None
             elif (messages := reader.read_or_none()) is not None:
                 yield from messages

@@ -53,7 +53,7 @@ def shared_store(
         _shared.pop(key, None)
     if open_s is not None:
         return _open_in_thread(functools.partial(shared_store, url, cluster, namespace), open_s)
-    origin = open_store(pinned(url), cluster)
+    origin = open_store(absolute_url(url), cluster)
     client = origin.namespace(namespace) if namespace else origin
     found = _shared.setdefault(key, SharedStore(client, SharedLeases(client)))
     if found.client is not client:  # another thread opened the same store first
@@ -85,7 +85,7 @@ def _open_in_thread(open_shared: Callable[[], SharedStore], timeout_s: float) ->
 
 
 @functools.cache
-def pinned(url: str) -> str:
+def absolute_url(url: str) -> str:
     """Resolves a relative folder once for this process and its forks. Otherwise, a task that has
     changed the directory would open a second store."""
     if not url.startswith((f"{SCHEME}./", f"{SCHEME}../")):

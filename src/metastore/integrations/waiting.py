@@ -16,7 +16,7 @@ T = TypeVar("T")
 _next_warnings: dict[str, float] = {}
 
 
-def persist(
+def retry_until_available(
     what: str,
     call: Callable[[], T],
     log: logging.Logger,

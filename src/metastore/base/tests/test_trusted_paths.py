@@ -38,7 +38,7 @@ def replace(path: Path) -> None:
 
 
 def pin(path: Path) -> None:
-    with trusted_paths.pinned(path):
+    with trusted_paths.descriptor_path(path):
         pass
 
 

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from metastore.base import system
-from metastore.base.certificates import end_of_certificate
-from metastore.base.trusted_paths import pinned, read_bytes
+from metastore.base.certificates import not_after
+from metastore.base.trusted_paths import descriptor_path, read_bytes
 from metastore.cli.doctor.data_directory import check_directory, is_used
 from metastore.cli.doctor.disk import check_disk
 from metastore.health.findings import CERTIFICATE_DAYS_MIN, ERROR, NOTE, WARNING, Finding
@@ -140,10 +140,10 @@ def _check_certificate(file: Path | None, key_file: Path | None) -> Iterator[Fin
     if file is None or key_file is None:
         return
     try:
-        with pinned(file) as certificate, pinned(key_file) as key:
+        with descriptor_path(file) as certificate, descriptor_path(key_file) as key:
             ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(certificate, key)
         mode = stat.S_IMODE(key_file.stat().st_mode)
-        end = end_of_certificate(read_bytes(file))
+        end = not_after(read_bytes(file))
     except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
         text = f"the certificate {file} cannot be used with the key {key_file}: {error}"
         yield Finding(ERROR, text, "specify a matching certificate and key, both in PEM format")

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
 
-from metastore.base.certificates import end_of_certificate
+from metastore.base.certificates import not_after
 from metastore.transport.addresses import parse_url
 
 THREADS_MAX = 16
@@ -35,4 +35,4 @@ def _end_or_none(url: str, timeout_s: float) -> datetime | None:
             data = secured.getpeercert(binary_form=True)
     except OSError:
         return None
-    return None if data is None else end_of_certificate(data)
+    return None if data is None else not_after(data)

@@ -25,16 +25,17 @@ class Wait(NamedTuple):
 Program = Generator[Wait, None, None]
 
 
-class Link:
+class Connection:
     """One end of a connection."""
 
-    peer: "Link"
+    peer: "Connection"
     owner: "Process"  # that has connected
 
     def __init__(self) -> None:
         self.inbox: deque[bytes] = deque()
         self.is_closed = False
-        self.has_forked = False  # the process that connected has exited, and its child has the link
+        # The process that connected has exited, and its child has the connection.
+        self.has_forked = False
 
     def send(self, message: Message) -> None:
         if not self.is_closed:
@@ -49,14 +50,14 @@ class Link:
 
 @dataclass(eq=False)
 class Listener:
-    backlog: list[Link] = field(default_factory=list)
+    backlog: list[Connection] = field(default_factory=list)
 
 
 class Process:
     def __init__(self, name: str) -> None:
         self.name = name
         self.program: Program
-        self.links: list[Link] = []
+        self.connections: list[Connection] = []
         self.listener: Listener | None = None
         self.has_lock = False  # a descriptor of the open file that has the folder's lock
         self.is_alive = True
@@ -84,8 +85,8 @@ class Kernel:
         self.processes.remove(process)
         process.is_alive = False
         orphans = process.listener.backlog if self._is_unheld(process.listener) else []
-        for link in (*process.links, *orphans):
-            link.is_closed = True
+        for connection in (*process.connections, *orphans):
+            connection.is_closed = True
 
     def _is_unheld(self, listener: Listener | None) -> bool:
         return listener is not None and all(one.listener is not listener for one in self.processes)
@@ -97,19 +98,19 @@ class Kernel:
     def listen(self, process: Process) -> None:
         self.socket = process.listener = Listener()
 
-    def connect_or_none(self, process: Process) -> Link | None:
+    def connect_or_none(self, process: Process) -> Connection | None:
         if self.socket is None or self._is_unheld(self.socket):
             return None
-        own, other = Link(), Link()
+        own, other = Connection(), Connection()
         own.peer, other.peer = other, own
         own.owner = process
-        process.links.append(own)
+        process.connections.append(own)
         self.socket.backlog.append(other)
         return own
 
-    def accept(self, process: Process) -> Link:
-        process.links.append(link := process.listener.backlog.pop(0))
-        return link
+    def accept(self, process: Process) -> Connection:
+        process.connections.append(connection := process.listener.backlog.pop(0))
+        return connection
 
     def run_for(self, seconds: float) -> None:
         end = self.now + seconds

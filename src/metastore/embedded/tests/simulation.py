@@ -10,7 +10,7 @@ import sys
 from collections.abc import Generator
 from typing import Any
 
-from metastore.embedded import host_machine, user_machine
+from metastore.embedded import client_machine, node_machine
 from metastore.embedded.messages import (
     Attach,
     Failed,
@@ -22,7 +22,7 @@ from metastore.embedded.messages import (
     Stop,
     Stopping,
 )
-from metastore.embedded.tests.kernel import Kernel, Link, Process, Program, Wait
+from metastore.embedded.tests.kernel import Connection, Kernel, Process, Program, Wait
 from metastore.health.findings import NOTE, WARNING, Finding
 
 VERSIONS = ("1", "2", "3")
@@ -55,7 +55,7 @@ class Folder(Kernel):
         self.spawned_count = 0
 
     def end(self, process: Process, reason: str) -> None:
-        loading = (host_machine.State.STARTING, host_machine.State.REPLAYING)
+        loading = (node_machine.State.STARTING, node_machine.State.REPLAYING)
         self.killed_count += isinstance(process, Node) and process.machine.state in loading
         super().end(process, reason)
 
@@ -72,14 +72,14 @@ class Folder(Kernel):
     def work(self, seconds_max: float) -> Wait:
         return Wait(self.random.uniform(0, seconds_max))
 
-    def wait_for(self, link: Link) -> Generator[Wait, None, bool]:
+    def wait_for(self, connection: Connection) -> Generator[Wait, None, bool]:
         """Replaces `Observer.wait_for`."""
         seen = self.reports_count
-        yield Wait(WAIT_S, lambda: link.is_readable() or self.reports_count != seen)
-        assert link.is_readable() or self.reports_count != seen, (
+        yield Wait(WAIT_S, lambda: connection.is_readable() or self.reports_count != seen)
+        assert connection.is_readable() or self.reports_count != seen, (
             "the wait ended without a reply or a progress report"
         )
-        return link.is_readable()
+        return connection.is_readable()
 
     def can_read(self, version: str) -> bool:
         return version == NEW_FORMAT or not self.has_new_format
@@ -95,7 +95,7 @@ class User(Process):
         self.settings = choose(SETTINGS) if self.may_replace else {}
         super().__init__(folder.name("user", self.version))
         start = Start(self.settings, self.version if self.may_replace else "", {})
-        self.machine = user_machine.UserMachine(
+        self.machine = client_machine.ClientStateMachine(
             "the node",
             self.version,
             self.may_replace,
@@ -120,15 +120,15 @@ class User(Process):
             outcome = yield from self._perform()
             machine.handle(outcome, folder.now)
             folder.note(self, f"{outcome!r} -> {machine.state.name}")
-            if machine.state is user_machine.State.LOADING:
+            if machine.state is client_machine.State.LOADING:
                 assert machine.is_loading(folder.now)
                 assert "is loading" in machine.problem()
-            if machine.state not in user_machine.LINKED:
-                while self.links:
-                    self.links.pop().is_closed = True
-            if machine.state is user_machine.State.ATTACHED:
+            if machine.state not in client_machine.CONNECTED:
+                while self.connections:
+                    self.connections.pop().is_closed = True
+            if machine.state is client_machine.State.ATTACHED:
                 self.is_open = self.has_leases = True
-            elif machine.state in user_machine.SETTLED and not self.is_open:
+            elif machine.state in client_machine.SETTLED and not self.is_open:
                 self._check_error_of_open(str(machine.error))
                 return
             yield Wait()
@@ -140,12 +140,12 @@ class User(Process):
         is_own = self.version != NEW_FORMAT
         assert is_own or UNREADABLE not in error, "open failed with an older version's error"
         # The count of starts can include a node that another user has just started.
-        is_killed = self.folder.killed_count >= user_machine.KILLS_MAX - 1
+        is_killed = self.folder.killed_count >= client_machine.KILLS_MAX - 1
         assert is_killed or "memory" not in error, "open blames memory without repeated kills"
 
-    def _perform(self) -> Generator[Wait, None, user_machine.Outcome]:
+    def _perform(self) -> Generator[Wait, None, client_machine.Outcome]:
         folder, machine = self.folder, self.machine
-        state, event = user_machine.State, user_machine.Event
+        state, event = client_machine.State, client_machine.Event
         match machine.state:
             case state.CONNECTING:
                 return event.DONE if folder.connect_or_none(self) else event.NO_NODE
@@ -155,15 +155,15 @@ class User(Process):
                 return node.failure or event.DONE
             case state.ASKING | state.LOADING:
                 if machine.state is state.ASKING:
-                    self.links[0].send(Attach(machine.start))
-                if not (yield from folder.wait_for(self.links[0])):
+                    self.connections[0].send(Attach(machine.start))
+                if not (yield from folder.wait_for(self.connections[0])):
                     return event.PROGRESS
-                return self.links[0].receive_or_none() or event.NO_NODE
+                return self.connections[0].receive_or_none() or event.NO_NODE
             case state.GIVING_UP:
                 raise AssertionError("gave up without naming the cause")
             case state.ATTACHED:
-                yield Wait(math.inf, self.links[0].is_readable)
-                message = self.links[0].receive_or_none() or event.NO_NODE
+                yield Wait(math.inf, self.connections[0].is_readable)
+                message = self.connections[0].receive_or_none() or event.NO_NODE
                 return event.PROGRESS if isinstance(message, Stopping) else message
             case state.FAILED:
                 yield folder.work(3.0)  # until the next call
@@ -176,25 +176,25 @@ class User(Process):
 
 
 class Node(Process):
-    """Replaces launcher.py, host.py and control.py."""
+    """Replaces launcher.py, node_runner.py and control.py."""
 
     def __init__(self, folder: Folder, user: User) -> None:
         super().__init__(folder.name("node", user.version))
         self.folder, self.version = folder, user.version
         self.missing_host = HOST if folder.has_address and not user.has_host else ""
         self.replaces = user.machine.replaces
-        self.machine = host_machine.HostMachine(
+        self.machine = node_machine.NodeStateMachine(
             user.machine.start, user.version, replaces=bool(self.replaces)
         )
         self.is_detached = False
         self.uses_data = False
         self.failure: Failed | None = None  # for the user that has started this process
-        self.served: list[Link] = []
+        self.served: list[Connection] = []
         self.program = self._run()
 
     def _run(self) -> Program:
         folder, machine = self.folder, self.machine
-        state, event = host_machine.State, host_machine.Event
+        state, event = node_machine.State, node_machine.Event
         yield folder.work(0.2)
         while machine.state is not state.EXITING and self.failure is None:
             folder.note(self, machine.state.name)
@@ -203,8 +203,8 @@ class Node(Process):
                     machine.handle((yield from self._take_lock()))
                 case state.REQUESTING:
                     machine.handle((yield from self._take_over()))
-                case state.SUCCEEDING:
-                    yield Wait(math.inf, lambda: self.links[0].peer.is_closed)
+                case state.AWAITING_PREDECESSOR:
+                    yield Wait(math.inf, lambda: self.connections[0].peer.is_closed)
                     machine.handle(event.DONE)
                 case state.STARTING:
                     failure = machine.on_end((yield from self._run_node()))
@@ -221,28 +221,28 @@ class Node(Process):
                     machine.handle(event.DONE)
             yield Wait()
 
-    def _take_lock(self) -> Generator[Wait, None, host_machine.Event]:
+    def _take_lock(self) -> Generator[Wait, None, node_machine.Event]:
         while not self.folder.try_lock(self):
             if self.folder.connect_or_none(self):
-                return host_machine.Event.NOT_NEEDED
+                return node_machine.Event.NOT_NEEDED
             yield Wait(0.05)
         yield Wait()
         self.folder.listen(self)
         self.is_detached = True
-        return host_machine.Event.DONE
+        return node_machine.Event.DONE
 
-    def _take_over(self) -> Generator[Wait, None, host_machine.Event]:
+    def _take_over(self) -> Generator[Wait, None, node_machine.Event]:
         yield self.folder.work(0.5)  # imports the node
         if self.machine.start.settings == INVALID or self.folder.is_refused:
             self.failure = self._failure_or_none()
-        if self.failure or (link := self.folder.connect_or_none(self)) is None:
-            return host_machine.Event.NOT_NEEDED
-        link.send(Replace(self.machine.start, self.replaces.release))
-        yield from self.folder.wait_for(link)
-        if not isinstance(link.receive_or_none(), Handover):
-            return host_machine.Event.NOT_NEEDED
-        self.is_detached = link.has_forked = True
-        return host_machine.Event.DONE
+        if self.failure or (connection := self.folder.connect_or_none(self)) is None:
+            return node_machine.Event.NOT_NEEDED
+        connection.send(Replace(self.machine.start, self.replaces.release))
+        yield from self.folder.wait_for(connection)
+        if not isinstance(connection.receive_or_none(), Handover):
+            return node_machine.Event.NOT_NEEDED
+        self.is_detached = connection.has_forked = True
+        return node_machine.Event.DONE
 
     def _failure_or_none(self) -> Failed | None:
         if self.folder.is_refused:
@@ -262,7 +262,7 @@ class Node(Process):
             return failure
         yield from self._load()
         folder.settings = folder.settings | self.machine.start.settings
-        self.machine.handle(host_machine.Event.OPENED)
+        self.machine.handle(node_machine.Event.OPENED)
         folder.note(self, "REPLAYING")
         yield from self._load()
         # A node can meet an unreadable entry before or after it has accepted its users.
@@ -271,7 +271,7 @@ class Node(Process):
         ends_at = math.inf if folder.can_read(self.version) else folder.now + folder.random.random()
         folder.has_new_format |= self.version == NEW_FORMAT
         folder.starts_count = 0
-        self.machine.handle(host_machine.Event.LOADED)
+        self.machine.handle(node_machine.Event.LOADED)
         folder.note(self, f"SERVING with {folder.settings}")
         yield from self._serve(ends_at)
         return self._failure_or_none() if folder.can_read(self.version) else Failed(UNREADABLE)
@@ -290,10 +290,10 @@ class Node(Process):
         folder, machine = self.folder, self.machine
 
         def is_serving() -> bool:
-            return machine.state is host_machine.State.SERVING
+            return machine.state is node_machine.State.SERVING
 
-        def has_news(link: Link) -> bool:
-            return link.is_readable() or link.peer.has_forked
+        def has_news(connection: Connection) -> bool:
+            return connection.is_readable() or connection.peer.has_forked
 
         def has_work() -> bool:
             return (is_serving() and self.listener.backlog) or any(map(has_news, self.served))
@@ -309,27 +309,27 @@ class Node(Process):
                 ends_at = min(ends_at, folder.now + folder.random.uniform(0, 0.5))
             yield Wait(min(1.0, ends_at - folder.now), has_work)
 
-    def _receive(self, link: Link) -> None:
+    def _receive(self, connection: Connection) -> None:
         folder, machine = self.folder, self.machine
-        match message := link.receive_or_none():
+        match message := connection.receive_or_none():
             case None:
-                self.served.remove(link)
-                link.is_closed = machine.on_disconnect(link, folder.now)
-            case Stop() if machine.state is host_machine.State.SERVING:
+                self.served.remove(connection)
+                connection.is_closed = machine.on_disconnect(connection, folder.now)
+            case Stop() if machine.state is node_machine.State.SERVING:
                 machine.on_stop()
             case Attach() | Replace():
                 ready = Ready("", "", folder.settings, {"version": self.version}, self.missing_host)
                 differs = folder.settings | message.start.settings != folder.settings
                 reply = machine.reply_or_none(message, ready, differs=differs)
                 if isinstance(reply, Handover):
-                    self._hand_over(link, differs=differs)
+                    self._hand_over(connection, differs=differs)
                 if isinstance(reply, Ready | Outdated | Handover):
-                    link.send(reply)
+                    connection.send(reply)
 
-    def _hand_over(self, link: Link, *, differs: bool) -> None:
-        if link.peer.is_closed:  # sending the descriptors fails
+    def _hand_over(self, connection: Connection, *, differs: bool) -> None:
+        if connection.peer.is_closed:  # sending the descriptors fails
             return
-        successor = link.peer.owner
+        successor = connection.peer.owner
         self.folder.note(self, f"hands over to {successor.name}")
         if successor.version < self.version:
             assert differs, "an older version has undone a hand-over"
@@ -338,17 +338,17 @@ class Node(Process):
             )
         self.folder.handovers_count += 1
         successor.has_lock, successor.listener = True, self.listener
-        self.machine.on_stop(link)
+        self.machine.on_stop(connection)
         for other in self.served:
             user = other.peer.owner
-            if isinstance(user, User) and user.machine.state is user_machine.State.ATTACHED:
+            if isinstance(user, User) and user.machine.state is client_machine.State.ATTACHED:
                 other.send(Stopping([]))
 
     def _report(self, failure: Failed) -> Program:
         waiting = [self.folder.accept(self) for _ in list(self.listener.backlog)]
-        for link in (*waiting, *self.served):
-            link.send(failure)
-            link.is_closed |= link in waiting
+        for connection in (*waiting, *self.served):
+            connection.send(failure)
+            connection.is_closed |= connection in waiting
             yield Wait()
 
 
@@ -369,9 +369,9 @@ class StopCommand(Process):
         self.program = self._run(folder)
 
     def _run(self, folder: Folder) -> Program:
-        if link := folder.connect_or_none(self):
-            link.send(Stop())
-            while not (yield from folder.wait_for(link)):
+        if connection := folder.connect_or_none(self):
+            connection.send(Stop())
+            while not (yield from folder.wait_for(connection)):
                 pass
 
 
@@ -406,7 +406,7 @@ def check_settled(folder: Folder) -> None:
         assert not any(user.has_leases for user in users), "a refused store still protects leases"
     elif users and folder.can_read(newest):
         handovers_count = folder.handovers_count
-        folder.run_for(2 * host_machine.LINGER_S)
+        folder.run_for(2 * node_machine.LINGER_S)
         assert folder.handovers_count == handovers_count, "the users keep replacing the node"
         assert not any(user.machine.problem() for user in users), "a user has no node"
         assert not any(user.machine.is_loading(folder.now) for user in users), (
@@ -425,7 +425,7 @@ def simulate(folder: Folder) -> None:
     for _ in range(FAULTS_COUNT):
         inject_fault(folder)
         # Most faults meet a start or a hand-over, and some meet the stop of an idle node.
-        pause_s_max = folder.random.choice([0.05, 0.5, 0.5, 1.5, host_machine.LINGER_S + 2])
+        pause_s_max = folder.random.choice([0.05, 0.5, 0.5, 1.5, node_machine.LINGER_S + 2])
         folder.run_for(folder.random.uniform(0, pause_s_max))
     check_settled(folder)
 

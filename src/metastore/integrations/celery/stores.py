@@ -67,7 +67,9 @@ def check(url: str | None, options: Mapping[str, Any]) -> None:
     """Raises SettingsInvalid for a wrong URL or a misspelled option, and warns of ignored ones."""
     ignore_unknown("transport option", options.keys() - KOMBU_OPTIONS, OPTIONS)
     _namespace(options)
-    urls.folder_or_none(urls.pinned(url or urls.SCHEME), revealed(options.get(URL_OPTION) or ""))
+    urls.folder_or_none(
+        urls.absolute_url(url or urls.SCHEME), revealed(options.get(URL_OPTION) or "")
+    )
 
 
 def inherit(broker: Mapping[str, Any], backend: Mapping[str, Any]) -> dict[str, Any]:

@@ -17,8 +17,8 @@ from metastore.base.private_files import DIRECTORY_MODE, share_new_files
 from metastore.base.system import sync_path
 from metastore.embedded import files
 from metastore.embedded.control import LOG, Control, is_displaced
-from metastore.embedded.host_machine import Event, HostMachine, State
 from metastore.embedded.messages import Failed, LaterRelease, Start
+from metastore.embedded.node_machine import Event, NodeStateMachine, State
 from metastore.embedded.permissions import Access, UnsafeFolder
 from metastore.embedded.progress import Reporter
 from metastore.node.exit_codes import NodeExitCode, describe
@@ -67,13 +67,13 @@ def failure_or_none(start: Start) -> Failed | None:
     return None
 
 
-class Host:
+class NodeRunner:
     """Runs the node once, with the remembered settings and the settings of the machine's start."""
 
     def __init__(
         self,
         folder: Path,
-        machine: HostMachine,
+        machine: NodeStateMachine,
         lock: int,
         listener: socket.socket,
         progress: Reporter,
@@ -83,7 +83,7 @@ class Host:
         self._control: Control | None = None  # None until the node has loaded its data
 
     def run(self) -> tuple[Failed | None, list[socket.socket]]:
-        """Runs the node until it stops. Returns its failure, and the links of its users."""
+        """Runs the node until it stops. Returns its failure, and the connections of its users."""
         failure = None
         try:
             self._run_node()

@@ -1,8 +1,8 @@
 """The states of a process that uses a folder.
 
 Each state names one step for the driver (attachment.py), which passes the step's outcome to
-`UserMachine.handle`. Closing the client or interrupting `open` is not an event, because the driver
-may stop in any state.
+`ClientStateMachine.handle`. Closing the client or interrupting `open` is not an event, because the
+driver may stop in any state.
 """
 
 from collections.abc import Callable
@@ -82,13 +82,13 @@ IN_ANY_STATE = {
 SETTLED = (State.ATTACHED, State.FAILED, State.REFUSED)
 WAITING = (State.ASKING, State.LOADING)
 # Only these states keep the control connection open, because it keeps the node alive.
-LINKED = (*WAITING, State.REPLACING, State.ATTACHED)
+CONNECTED = (*WAITING, State.REPLACING, State.ATTACHED)
 
 Outcome = Event | Ready | Outdated | Failed | MetastoreError
 
 
 @dataclass
-class UserMachine:
+class ClientStateMachine:
     node: str  # how error messages refer to the node
     version: str  # the MetaStore version of this process
     # Whether this process may replace a running node that already has the requested settings, for

@@ -1,6 +1,6 @@
-"""The socket of a folder, and its links, which are the connections for control messages.
+"""The socket of a folder, and its control connections.
 
-The first byte of a connection says whether it is a link or carries requests
+The first byte of a connection says whether it carries control messages or requests
 (transport/local_socket.py), and comes with proof of write access (`system.connect_to_file`).
 """
 
@@ -45,57 +45,57 @@ def has_one_name(path: Path) -> bool:
 
 
 def connect_or_none(folder: Path) -> socket.socket | None:
-    """Returns a link to the socket of the folder, or None if no node accepts it now. The socket of
-    a killed node can have outdated permissions, and that of a paused one a full backlog. Raises
-    OSError."""
+    """Returns a connection to the socket of the folder, or None if no node accepts it now. The
+    socket of a killed node can have outdated permissions, and that of a paused one a full backlog.
+    Raises OSError."""
     if not has_one_name(folder / SOCKET):
         return None
-    link = socket.socket(socket.AF_UNIX)
+    connection = socket.socket(socket.AF_UNIX)
     try:
-        link.setblocking(False)
-        connect_to_file(link, folder / SOCKET, CONTROL)
+        connection.setblocking(False)
+        connect_to_file(connection, folder / SOCKET, CONTROL)
     except BaseException as error:
-        link.close()
+        connection.close()
         absent = FileNotFoundError | ConnectionRefusedError | PermissionError | BlockingIOError
         if not isinstance(error, absent):
             raise
         return None
-    link.setblocking(True)
-    return link
+    connection.setblocking(True)
+    return connection
 
 
-def send(link: socket.socket, message: Message) -> None:
-    """Ignores a broken link, because the reader of the link detects that."""
+def send(connection: socket.socket, message: Message) -> None:
+    """Ignores a broken connection, because the reader of the connection detects that."""
     with suppress(OSError):
-        link.sendall(encode(message), NO_SIGPIPE)
+        connection.sendall(encode(message), NO_SIGPIPE)
 
 
 def report(failure: Failed, listener: socket.socket, accepted: Iterable[socket.socket]) -> None:
-    """Sends a failure on the accepted links, and to all users that are waiting to be accepted."""
+    """Sends a failure on the accepted connections, and to all users waiting to be accepted."""
     # Accepts all of them first, or a user that tries again at once would get the old failure.
     waiting = []
     with suppress(OSError):
         listener.setblocking(False)
         while True:
             waiting.append(listener.accept()[0])
-    for link in (*waiting, *accepted):
-        send(link, failure)
-    for link in waiting:
-        link.close()
+    for connection in (*waiting, *accepted):
+        send(connection, failure)
+    for connection in waiting:
+        connection.close()
 
 
 class Reader:
-    """Splits the bytes of one link into messages."""
+    """Splits the bytes of one connection into messages."""
 
-    def __init__(self, link: socket.socket) -> None:
-        self._link = link
+    def __init__(self, connection: socket.socket) -> None:
+        self._connection = connection
         self._rest = b""
 
     def read_or_none(self) -> list[Message] | None:
         """Receives once, and returns the messages that are complete. Returns None at the end of the
-        link. Raises TimeoutError, and the errors of `decode_or_none`."""
+        connection. Raises TimeoutError, and the errors of `decode_or_none`."""
         try:
-            data = self._link.recv(1 << 16)
+            data = self._connection.recv(1 << 16)
         except ConnectionError:
             return None
         *lines, self._rest = (self._rest + data).split(b"\n")
@@ -104,8 +104,8 @@ class Reader:
         return list(filter(None, map(decode_or_none, lines))) if data else None
 
 
-def messages_of(link: socket.socket) -> Iterator[Message]:
-    """Yields the messages until the link ends. Raises the errors of `Reader`."""
-    reader = Reader(link)
+def messages_of(connection: socket.socket) -> Iterator[Message]:
+    """Yields the messages until the connection ends. Raises the errors of `Reader`."""
+    reader = Reader(connection)
     while (messages := reader.read_or_none()) is not None:
         yield from messages

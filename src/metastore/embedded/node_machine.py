@@ -22,7 +22,7 @@ LINGER_S = 5.0
 class State(Enum):
     LOCKING = auto()  # waits for the folder's lock, and then listens
     REQUESTING = auto()  # checks its settings, and asks the running node for the lock and socket
-    SUCCEEDING = auto()  # has taken over the lock and socket; waits for the old node to exit
+    AWAITING_PREDECESSOR = auto()  # has the lock and socket; waits for the old node to exit
     STARTING = auto()  # reads the snapshot and the log, while clients wait on the socket
     REPLAYING = auto()  # applies the log entries, while clients still wait
     SERVING = auto()
@@ -44,8 +44,8 @@ class Event(Enum):
 
 TRANSITIONS = {
     State.LOCKING: {Event.DONE: State.STARTING, Event.NOT_NEEDED: State.EXITING},
-    State.REQUESTING: {Event.DONE: State.SUCCEEDING, Event.NOT_NEEDED: State.EXITING},
-    State.SUCCEEDING: {Event.DONE: State.STARTING},
+    State.REQUESTING: {Event.DONE: State.AWAITING_PREDECESSOR, Event.NOT_NEEDED: State.EXITING},
+    State.AWAITING_PREDECESSOR: {Event.DONE: State.STARTING},
     State.STARTING: {
         Event.OPENED: State.REPLAYING,
         Event.FALLBACK: State.STARTING,
@@ -63,7 +63,7 @@ TRANSITIONS = {
 }
 
 
-class HostMachine:
+class NodeStateMachine:
     """`start` and `replaces` come from the Launch message, and `version` is this process's."""
 
     def __init__(self, start: Start, version: str, *, replaces: bool) -> None:
@@ -95,15 +95,15 @@ class HostMachine:
         return Outdated(differs, ready.release) if isinstance(request, Attach) else Handover()
 
     def on_stop(self, successor: object = None) -> None:
-        """Records that the node begins to stop. `successor` is the link that has got Handover."""
+        """Records that the node begins to stop. `successor` is the connection that got Handover."""
         self.handle(Event.STOP if successor is None else Event.HANDOVER)
         self._successor = successor
 
-    def on_disconnect(self, link: object, now: float) -> bool:
-        """Returns whether the driver may close a link whose peer has left. A successor seems to
-        leave when it forks, but still waits for its link to end with this process."""
+    def on_disconnect(self, connection: object, now: float) -> bool:
+        """Returns whether the driver may close a connection whose peer has left. A successor seems
+        to leave when it forks, but still waits for its connection to end with this process."""
         self._needed_at = now
-        return link is not self._successor
+        return connection is not self._successor
 
     def on_tick(self, now: float, *, is_needed: bool, is_saving: bool = False) -> bool:
         """Returns whether the node must stop, because neither users nor other members need it.
