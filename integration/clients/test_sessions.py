@@ -1,6 +1,6 @@
 """A write whose reply is lost is applied only once, however often the client repeats it.
 
-Clients reach the nodes through links that can lose the nodes' replies, and nothing else.
+Clients reach the nodes through proxies that can lose the nodes' replies, and nothing else.
 """
 
 import asyncio
@@ -14,20 +14,20 @@ from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
 from integration.support.replicas import wait_for_same_hash, write_past_the_log
 from metastore import Client, aio, ops, version
 from metastore.client.results import KeyValue
-from metastore.testing.links import Link, links
+from metastore.testing.proxies import Proxy, proxies
 from metastore.testing.waiting import eventually
 
 
 @contextmanager
 def linked(
     make_cluster: Callable[..., NodeProcesses], *options: str
-) -> Iterator[tuple[NodeProcesses, dict[int, Link]]]:
-    """Yields a running cluster, and the link through which clients reach each node."""
+) -> Iterator[tuple[NodeProcesses, dict[int, Proxy]]]:
+    """Yields a running cluster, and the proxy through which clients reach each node."""
     cluster = make_cluster(3, options)
     targets = {(0, node_id): cluster.ports[node_id]["client"] for node_id in cluster.node_ids}
-    with links(targets) as made:
-        by_node = {node_id: link for (_, node_id), link in made.items()}
-        cluster.client_port_shown = {node_id: link.port for node_id, link in by_node.items()}
+    with proxies(targets) as made:
+        by_node = {node_id: proxy for (_, node_id), proxy in made.items()}
+        cluster.client_port_shown = {node_id: proxy.port for node_id, proxy in by_node.items()}
         cluster.start()
         cluster.leader()
         yield cluster, by_node
@@ -51,16 +51,16 @@ def increment(client: Client, before: int) -> bool:
 
 
 def write_with_lost_replies(
-    cluster: NodeProcesses, leader: int, link: Link, write: Callable[[], object]
+    cluster: NodeProcesses, leader: int, proxy: Proxy, write: Callable[[], object]
 ) -> threading.Thread:
     """Starts a write. Returns when it was applied and its reply was lost."""
     before = cluster.status(leader)["applied"]
-    link.lose_replies()
+    proxy.lose_replies()
     writer = threading.Thread(target=write, daemon=True)
     writer.start()
     eventually(
         "the write was carried out and its answer lost",
-        lambda: link.lost_bytes and cluster.status(leader).get("applied", 0) > before,
+        lambda: proxy.lost_bytes and cluster.status(leader).get("applied", 0) > before,
     )
     return writer
 
@@ -105,10 +105,10 @@ def test_a_session_survives_an_installed_snapshot_and_a_restart_of_all_nodes(
         leader = cluster.leader()
         behind, third = cluster.others(leader)
         cluster.kill(behind)
-        link = by_node[leader]
-        writer = write_with_lost_replies(cluster, leader, link, lambda: client.put("counter", "1"))
-        link.heal()
-        link.cut()  # the client must not reach the leader again yet
+        proxy = by_node[leader]
+        writer = write_with_lost_replies(cluster, leader, proxy, lambda: client.put("counter", "1"))
+        proxy.heal()
+        proxy.cut()  # the client must not reach the leader again yet
         by_node[third].cut()
         applied = cluster.status(leader)["applied"]
         direct = Client(cluster.endpoint(leader), is_pinned=True)

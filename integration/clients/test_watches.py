@@ -16,7 +16,7 @@ from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
 from integration.support.replicas import at_node, details, paused, wait_for_same_hash
 from integration.support.workloads.watch_readers import KEYS, KEYS_END, Reader, Written
 from metastore import Client, Compacted
-from metastore.testing.links import Link, links
+from metastore.testing.proxies import Proxy, proxies
 from metastore.testing.waiting import eventually
 
 WRITES = int(os.environ.get("METASTORE_WATCH_WRITES", "400"))
@@ -63,12 +63,12 @@ def write_past_the_log(cluster: NodeProcesses, written: Written, client: Client,
 @contextmanager
 def cuttable(
     make_cluster: Callable[..., NodeProcesses],
-) -> Iterator[tuple[NodeProcesses, dict[tuple[int, int], Link]]]:
+) -> Iterator[tuple[NodeProcesses, dict[tuple[int, int], Proxy]]]:
     """Yields a running cluster and the links between its nodes."""
     cluster = make_cluster(3, OPTIONS)
     peers = [(near, far) for near in cluster.node_ids for far in cluster.others(near)]
-    with links({(near, far): cluster.ports[far]["peer"] for near, far in peers}) as network:
-        cluster.peer_port_seen_by = {pair: link.port for pair, link in network.items()}
+    with proxies({(near, far): cluster.ports[far]["peer"] for near, far in peers}) as network:
+        cluster.peer_port_seen_by = {pair: proxy.port for pair, proxy in network.items()}
         cluster.start()
         cluster.leader()
         yield cluster, network
@@ -102,12 +102,12 @@ def test_every_watch_receives_each_revision_once_and_in_order_during_node_failur
         cluster.start(killed)
         cluster.leader()
 
-        around = [link for pair, link in network.items() if cut_off in pair]
-        for link in around:
-            link.cut()
+        around = [proxy for pair, proxy in network.items() if cut_off in pair]
+        for proxy in around:
+            proxy.cut()
         write_past_the_log(cluster, written, client, cut_off)
-        for link in around:
-            link.heal()
+        for proxy in around:
+            proxy.heal()
         eventually("it got a snapshot", lambda: "snapshot received" in cluster.log(cut_off))
         written.write(client, WRITES // 4)
         written.touch_everything(client)

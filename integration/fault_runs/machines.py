@@ -12,8 +12,8 @@ from pathlib import Path
 
 from integration.support.hardware.small_disks import DiskRefused, SmallDisk
 from integration.support.node_processes import NodeProcesses
-from metastore.testing.links import Link
 from metastore.testing.node_process import NodeFailed
+from metastore.testing.proxies import Proxy
 from metastore.testing.waiting import eventually
 
 __all__ = ["Machines", "NodeFailed", "heal_all"]
@@ -44,8 +44,8 @@ class Machines(NodeProcesses):
 
     def __init__(self, folder: Path, count: int, engine: str) -> None:
         super().__init__(folder, count, OPTIONS, engine)
-        self.peer_links: dict[tuple[int, int], Link] = {}
-        self.client_links: dict[int, Link] = {}
+        self.peer_links: dict[tuple[int, int], Proxy] = {}
+        self.client_links: dict[int, Proxy] = {}
         self.disk: SmallDisk | None = None
         self.small = count
         self.why_not: dict[str, str] = {}
@@ -77,9 +77,9 @@ class Machines(NodeProcesses):
         """Creates links for all connections between nodes and from clients to nodes."""
         for near in self.node_ids:
             for far in self.others(near):
-                link = self.peer_links[near, far] = Link(self.ports[far]["peer"])
+                link = self.peer_links[near, far] = Proxy(self.ports[far]["peer"])
                 self.peer_port_seen_by[near, far] = link.port
-            link = self.client_links[near] = Link(self.ports[near]["client"])
+            link = self.client_links[near] = Proxy(self.ports[near]["client"])
             self.client_port_shown[near] = link.port
 
     def heal_links(self) -> None:
@@ -159,7 +159,7 @@ class Machines(NodeProcesses):
             self.disk.close()
 
 
-def heal_all(some: Iterable[Link]) -> None:
+def heal_all(some: Iterable[Proxy]) -> None:
     for link in some:
         link.heal()
 

@@ -20,7 +20,7 @@ from xml.etree import ElementTree
 from integration.mutations.copies import Copy
 from integration.mutations.faults import Fault
 from metastore.base import system
-from metastore.testing.guardian import end_group
+from metastore.testing.reaper import end_group
 
 _GRACE_SECONDS = 20.0  # for pytest to start, and to exit after a test's time limit
 _OUTPUT_CHARACTERS_SHOWN = 2000

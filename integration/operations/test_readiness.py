@@ -15,7 +15,7 @@ import zmq
 from integration.support.node_processes import NodeProcesses
 from integration.support.service_notifications import notifications
 from metastore import RaftStatus
-from metastore.testing.links import links
+from metastore.testing.proxies import proxies
 from metastore.testing.waiting import eventually
 
 START_S_MAX = 60.0
@@ -41,7 +41,7 @@ def test_a_node_that_the_leader_does_not_hear_is_not_ready(tmp_path: Path) -> No
     """Otherwise, a rolling restart would stop the next node and lose the quorum."""
     cluster = ManagedProcesses(tmp_path, 3)
     to_others = {(3, other): cluster.ports[other]["peer"] for other in (1, 2)}
-    with notifications(tmp_path / "notify") as received, links(to_others) as from_node_3:
+    with notifications(tmp_path / "notify") as received, proxies(to_others) as from_node_3:
         cluster.socket_path = tmp_path / "unused"
         cluster.peer_port_seen_by = {pair: link.port for pair, link in from_node_3.items()}
         try:

@@ -1,6 +1,6 @@
 """A cluster of real node processes for the project's own tests.
 
-Processes, ports and links come from the testing kit. This module adds nodes with faulty disks,
+Processes, ports and proxies come from the testing kit. This module adds nodes with faulty disks,
 keys, other hosts or moved addresses, and nodes that refuse to start. Nodes listen on free loopback
 ports. Tests wait for conditions with a deadline, never for a fixed time.
 """
@@ -58,9 +58,9 @@ class NodeProcesses:
     """A cluster of node processes below one folder.
 
     `ports[node_id][socket name]` is the port that a node listens on. `peer_port_seen_by[node_id,
-    other_id]` is the port at which the first node reaches the second, through a link that tests can
-    cut. `faults` contains the arguments of faulty_node.py for the nodes that run on it. `around`
-    contains a command prefix for each node.
+    other_id]` is the port at which the first node reaches the second, through a proxy that tests
+    can cut. `faults` contains the arguments of faulty_node.py for the nodes that run on it.
+    `around` contains a command prefix for each node.
     """
 
     def __init__(
@@ -86,7 +86,7 @@ class NodeProcesses:
         self.ports: dict[int, dict[str, int]] = {}
         self.give_ports(*self.initial_members)
         self.peer_port_seen_by: dict[tuple[int, int], int] = {}
-        self.client_port_shown: dict[int, int] = {}  # by node id: port of the link for clients
+        self.client_port_shown: dict[int, int] = {}  # by node id: port of the proxy for clients
         self.pids: dict[int, int] = {}
         self.processes: dict[int, NodeProcess] = {}
 
@@ -129,12 +129,12 @@ class NodeProcesses:
         return [self.shown(node_id) for node_id in self.node_ids]
 
     def endpoint(self, node_id: int) -> str:
-        """Returns the address of the node itself, without a link."""
+        """Returns the address of the node itself, without a proxy."""
         return str(NodeAddress(*(self.address(node_id, name) for name in SOCKETS)))
 
     def shown(self, node_id: int) -> str:
         """Returns the address at which clients and other nodes find this node. Its client socket is
-        that of the link if clients connect through a link.
+        that of the proxy if clients connect through a proxy.
         """
         address = parse_node_address(self.endpoint(node_id))
         port = self.client_port_shown.get(node_id)
@@ -156,7 +156,7 @@ class NodeProcesses:
         return PROGRAM
 
     def settings(self, node_id: int) -> dict[str, object]:
-        links = self.peer_port_seen_by.items()
+        proxies = self.peer_port_seen_by.items()
         settings: dict[str, object] = {
             "node_id": node_id,
             "engine": self.engine,
@@ -164,7 +164,9 @@ class NodeProcesses:
             "cluster_id": self.folder.name,
             "address": self.shown(node_id),
             "listen": self.endpoint(node_id),
-            "dial": [f"{to}=tcp://{LOOPBACK}:{port}" for (at, to), port in links if at == node_id],
+            "dial": [
+                f"{to}=tcp://{LOOPBACK}:{port}" for (at, to), port in proxies if at == node_id
+            ],
         }
         if node_id in self.joining:
             return settings | {"join": ",".join(map(self.shown, self.others(node_id)))}

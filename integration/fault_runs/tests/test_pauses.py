@@ -14,7 +14,7 @@ from integration.support.node_processes import NodeProcesses
 from integration.support.replicas import at_node, paused, wait_for_same_hash
 from integration.support.workloads.load import Written, start_writers, terms
 from metastore import Client, MetastoreError, OutcomeUnknown
-from metastore.testing.links import Link, links
+from metastore.testing.proxies import Proxy, proxies
 from metastore.testing.waiting import eventually
 
 SEED = 1
@@ -76,9 +76,9 @@ def put_late(client: Client, outcomes: list[bool | None]) -> None:
 
 
 @contextmanager
-def cuttable(cluster: NodeProcesses) -> Iterator[dict[tuple[int, int], Link]]:
+def cuttable(cluster: NodeProcesses) -> Iterator[dict[tuple[int, int], Proxy]]:
     pairs = [(near, far) for near in cluster.node_ids for far in cluster.others(near)]
-    with links({(near, far): cluster.ports[far]["peer"] for near, far in pairs}) as network:
+    with proxies({(near, far): cluster.ports[far]["peer"] for near, far in pairs}) as network:
         cluster.peer_port_seen_by = {pair: link.port for pair, link in network.items()}
         yield network
 

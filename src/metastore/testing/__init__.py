@@ -5,10 +5,10 @@
     clock        Clock, which advances time for jobs and drains queues
     redirection  redirects `open` and `Client()` to a test cluster; sharing.py reuses clusters
                  across tests, and application.py cleans up each test's clients and jobs
-    links        network links that a test can cut
+    proxies      TCP proxies with which a test cuts network links
     settling     waits until the statuses of the nodes are up to date
     waiting      waits for conditions
-    guardian     a helper process that kills the nodes when the test process exits
+    reaper       a helper process that kills the nodes when the test process exits
 
 node_process.py starts one node, and ports.py allocates its ports. Classes are imported on first
 use, because pytest imports this package on every run.

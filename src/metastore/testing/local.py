@@ -21,10 +21,10 @@ from metastore.client.cluster.node_status import StatusReply, decode_status
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.client_keys import read_security
 from metastore.client.members import MemberRole
-from metastore.testing.links import Wiring
 from metastore.testing.node_process import NodeFailed
 from metastore.testing.nodes import ROLES, Engine, Nodes, allocate_ports, checked_settings
 from metastore.testing.ports import LOOPBACK
+from metastore.testing.proxies import Wiring
 from metastore.testing.settling import StatusPoller
 from metastore.testing.waiting import WAIT_S, eventually
 from metastore.transport.protocol.detailed_status import (
@@ -123,11 +123,11 @@ class LocalCluster(Nodes):
 
     @property
     def endpoints(self) -> list[str]:
-        """The addresses of all nodes, or of their links if partitions=True."""
+        """The addresses of all nodes, or of their proxies if partitions=True."""
         return self._client_addresses(())
 
     def endpoint(self, node_id: int) -> str:
-        """Returns the address of one node, or of its link.
+        """Returns the address of one node, or of its proxy.
 
         Raises:
             ValueError: The cluster has no such node.

@@ -10,7 +10,7 @@ from pathlib import Path
 import psutil
 
 from metastore.cli.local.processes import LoggedProcess
-from metastore.testing.guardian import GUARDIAN, end_group
+from metastore.testing.reaper import REAPER, end_group
 
 # In seconds. A process that waits for a blocked disk ends only when the system call returns.
 _KILL_S_MAX = 30.0
@@ -39,7 +39,7 @@ class NodeProcess:
             raise RuntimeError(f"the node is already running as process {self.pid}")
         self.end()  # a node that has exited may have left child processes
         self._child = self._last = LoggedProcess(command, self.log_path, env=environment)
-        GUARDIAN.take_group(self._child.pid)
+        REAPER.register_group(self._child.pid)
 
     @property
     def pid(self) -> int:
@@ -87,7 +87,7 @@ class NodeProcess:
                 ) from None
             self._child = None
             end_group(child.pid)
-            GUARDIAN.drop_group(child.pid)
+            REAPER.unregister_group(child.pid)
         if self._last is None:
             raise RuntimeError("the node has not been started")
         return self._last.returncode

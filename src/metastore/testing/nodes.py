@@ -17,10 +17,10 @@ from typing import Literal, TypeAlias, get_args
 from metastore import Client
 from metastore.base.private_files import DIRECTORY_MODE
 from metastore.node.command_line import node_command
-from metastore.testing.guardian import GUARDIAN
-from metastore.testing.links import Wiring
 from metastore.testing.node_process import NodeProcess
 from metastore.testing.ports import LOOPBACK, HeldPorts
+from metastore.testing.proxies import Wiring
+from metastore.testing.reaper import REAPER
 from metastore.testing.waiting import eventually
 from metastore.transport.addresses import NodeAddress
 from metastore.transport.encryption.secret import create_secret_file
@@ -68,7 +68,7 @@ class NodePorts:
         return address_of(self.ports[name])
 
     def node_address(self, shown: Mapping[str, int] | None = None) -> str:
-        """Returns the address of the node. `shown` replaces ports by those of links."""
+        """Returns the address of the node. `shown` replaces ports by those of proxies."""
         ports = {**self.ports, **(shown or {})}
         return str(NodeAddress.at(LOOPBACK, [ports[name] for name in SOCKETS]))
 
@@ -101,7 +101,7 @@ def address_settings(
     """Returns the settings with which a node listens and finds the other nodes.
 
     `all_ports` contains the ports of every node. `shown` maps node IDs to the ports that other
-    processes must use instead of the node's own ports. `dials` maps node IDs to the link ports
+    processes must use instead of the node's own ports. `dials` maps node IDs to the proxy ports
     through which this node reaches the other nodes' peer sockets.
     """
     addresses = {
@@ -186,7 +186,7 @@ class Nodes:
         self.folder = Path(folder or tempfile.mkdtemp(prefix="metastore-testing-")).absolute()
         self.secret_file = self.folder / "secret" if secret else None
         if self._is_temporary:
-            GUARDIAN.take_folder(str(self.folder))
+            REAPER.register_folder(str(self.folder))
         try:
             self._cluster_id = _cluster_id(self.folder)
             if self.secret_file is not None and not self.secret_file.exists():
@@ -246,7 +246,7 @@ class Nodes:
         return [node_id for node_id in self.node_ids if node_id not in node_ids]
 
     def address(self, node_id: int, name: str) -> str:
-        """Returns the address of a socket of the node itself, not of a link. `name` is "peer",
+        """Returns the address of a socket of the node itself, not of a proxy. `name` is "peer",
         "client", "status" or "snapshot"."""
         self._check([node_id])
         return self._ports[node_id].address(name)
@@ -371,7 +371,7 @@ class Nodes:
             self._wiring.close()
         if self._is_temporary:
             shutil.rmtree(self.folder, ignore_errors=True)
-            GUARDIAN.drop_folder(str(self.folder))
+            REAPER.unregister_folder(str(self.folder))
 
     def close_clients(self) -> None:
         """Closes the clients that `client` created."""

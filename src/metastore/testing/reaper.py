@@ -1,10 +1,10 @@
-"""The guardian: a helper process that removes nodes and folders when the test process exits.
+"""The reaper: a helper process that removes nodes and folders when the test process exits.
 
 It is a separate process, because a process that receives SIGKILL cannot clean up. The test process
-writes its process groups and temporary folders to the guardian's standard input. When that input
-closes, the guardian kills the groups, even paused ones, and removes the folders.
+writes its process groups and temporary folders to the reaper's standard input. When that input
+closes, the reaper kills the groups, even paused ones, and removes the folders.
 
-The guardian runs as a script and uses only the standard library. It is not tied to a thread,
+The reaper runs as a script and uses only the standard library. It is not tied to a thread,
 because the thread that starts a node may exit before the node does.
 """
 
@@ -19,14 +19,14 @@ import threading
 from collections.abc import Iterable
 from typing import IO
 
-# Seconds to wait for large folders. After that, the guardian continues in the background.
+# Seconds to wait for large folders. After that, the reaper continues in the background.
 _CLOSE_S_MAX = 30.0
 _END = "end"  # the line that has the same effect as closing the input
 _COMMAND = (sys.executable, "-I", "-S", os.path.abspath(__file__))
 
 
-class Guardian:
-    """A thread-safe connection to the guardian process, which starts on the first registration.
+class Reaper:
+    """A thread-safe connection to the reaper process, which starts on the first registration.
     There is one per process."""
 
     def __init__(self) -> None:
@@ -35,19 +35,19 @@ class Guardian:
         self._process: subprocess.Popen[bytes] | None = None
         self._owner_pid = 0
 
-    def take_group(self, group: int) -> None:
+    def register_group(self, group: int) -> None:
         """Registers a process group to kill when this process exits."""
         self._add(f"group {group}")
 
-    def drop_group(self, group: int) -> None:
+    def unregister_group(self, group: int) -> None:
         """Unregisters a process group that has exited, because the system may reuse its ID."""
         self._remove(f"group {group}")
 
-    def take_folder(self, path: str) -> None:
+    def register_folder(self, path: str) -> None:
         """Registers a folder to delete, with its contents, when this process exits."""
         self._add(f"folder {path}")
 
-    def drop_folder(self, path: str) -> None:
+    def unregister_folder(self, path: str) -> None:
         self._remove(f"folder {path}")
 
     def close(self) -> None:
@@ -79,7 +79,7 @@ class Guardian:
 
     def _forget_after_fork(self) -> None:
         """Clears the list in a forked child. The registered groups and folders belong to the parent
-        process, and so does the guardian."""
+        process, and so does the reaper."""
         if self._owner_pid != os.getpid():
             self._registered.clear()
             self._process = None
@@ -91,12 +91,12 @@ class Guardian:
             try:
                 _write(self._process, [line])
                 return
-            except OSError:  # the guardian was killed, so start a new one
+            except OSError:  # the reaper was killed, so start a new one
                 self._process.wait()
         self._process = subprocess.Popen(
             _COMMAND,
             stdin=subprocess.PIPE,
-            stdout=subprocess.DEVNULL,  # the guardian must not keep pipes of this process open
+            stdout=subprocess.DEVNULL,  # the reaper must not keep pipes of this process open
             stderr=subprocess.DEVNULL,
             start_new_session=True,
         )
@@ -116,7 +116,7 @@ def _write(process: "subprocess.Popen[bytes]", lines: Iterable[str]) -> None:
     pipe.flush()
 
 
-GUARDIAN = Guardian()
+REAPER = Reaper()
 
 
 def end_group(group: int) -> None:
@@ -127,7 +127,7 @@ def end_group(group: int) -> None:
         return  # the group has exited, or another user's processes have reused its ID
 
 
-def _guard() -> None:
+def _reap() -> None:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     registered: dict[str, None] = {}
@@ -149,4 +149,4 @@ def _guard() -> None:
 
 
 if __name__ == "__main__":
-    _guard()
+    _reap()

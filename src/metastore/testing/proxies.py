@@ -1,9 +1,9 @@
-"""A small TCP relay for one direction of a network link, so that a test can cut the link.
+"""A small TCP proxy for one direction of a network link, so that a test can cut the link.
 
-Tests put links between nodes, and between clients and a node. No root privileges are needed. `cut`
-closes the open connections and refuses new ones until `heal` is called.
+Tests put proxies between nodes, and between clients and a node. No root privileges are needed.
+`cut` closes the open connections and refuses new ones until `heal` is called.
 
-A link can also drop only the replies, while data for the target still arrives. The target's first
+A proxy can also drop only the replies, while data for the target still arrives. The target's first
 message on a new connection is let through, because it is the reply to the client's HELLO, without
 which the client sends no requests. If a reader stops reading, only its own connection stalls, as it
 would without the relay.
@@ -24,7 +24,7 @@ GREETING_BYTES = 64
 MORE, LONG, COMMAND = 1, 2, 4
 
 
-class Link:
+class Proxy:
     """A relay that listens on `port` and forwards to `target_port`. One thread serves all
     connections and sleeps while there is no data."""
 
@@ -44,12 +44,12 @@ class Link:
         self.lost_bytes = 0  # bytes of replies that were dropped
         self._selector = selectors.DefaultSelector()
         self._selector.register(self._listener, selectors.EVENT_READ)
-        # Wakes the thread when the link is closed.
+        # Wakes the thread when the proxy is closed.
         self._wake_reader, self._wake_writer = socket.socketpair()
         self._selector.register(self._wake_reader, selectors.EVENT_READ)
         self._is_closing = False
         self._lock = threading.Lock()
-        self._thread = threading.Thread(target=self._run, name=f"link-{self.port}", daemon=True)
+        self._thread = threading.Thread(target=self._run, name=f"proxy-{self.port}", daemon=True)
         self._thread.start()
 
     def cut(self) -> None:
@@ -208,40 +208,42 @@ def end_of_first_message(data: bytes) -> int | None:
 
 
 @contextlib.contextmanager
-def links(targets: Mapping[tuple[int, int], int]) -> Iterator[dict[tuple[int, int], Link]]:
-    """Creates a link to each target port, by pair (from, to). Closes all links at the end."""
-    created: dict[tuple[int, int], Link] = {}
+def proxies(targets: Mapping[tuple[int, int], int]) -> Iterator[dict[tuple[int, int], Proxy]]:
+    """Creates a proxy to each target port, by pair (from, to). Closes all proxies at the end."""
+    created: dict[tuple[int, int], Proxy] = {}
     try:
         for pair, port in targets.items():
-            created[pair] = Link(port)
+            created[pair] = Proxy(port)
         yield created
     finally:
-        for link in created.values():
-            link.close()
+        for proxy in created.values():
+            proxy.close()
 
 
 Direction = tuple[int, int]
 
 
 class Wiring:
-    """The links of a cluster. `ports` contains the ports of each node by socket name.
+    """The proxies of a cluster. `ports` contains the ports of each node by socket name.
 
-    Each direction between two nodes has a link, because a node sends only on connections that it
-    opened. All snapshots to a node use one link, which is cut when no other node may reach it."""
+    Each direction between two nodes has a proxy, because a node sends only on connections that it
+    opened. All snapshots to a node use one proxy, which is cut when no other node may reach it."""
 
     def __init__(self, ports: Mapping[int, Mapping[str, int]]) -> None:
         self.node_ids = tuple(ports)
         self._cut: set[Direction] = set()
-        self._links: list[Link] = []
+        self._proxies: list[Proxy] = []
         try:
             self._peers = {
-                (near, far): self._link(ports[far]["peer"])
+                (near, far): self._proxy(ports[far]["peer"])
                 for near in ports
                 for far in ports
                 if near != far
             }
-            self.clients = {node_id: self._link(ports[node_id]["client"]) for node_id in ports}
-            self._snapshots = {node_id: self._link(ports[node_id]["snapshot"]) for node_id in ports}
+            self.clients = {node_id: self._proxy(ports[node_id]["client"]) for node_id in ports}
+            self._snapshots = {
+                node_id: self._proxy(ports[node_id]["snapshot"]) for node_id in ports
+            }
         except BaseException:
             self.close()
             raise
@@ -255,7 +257,7 @@ class Wiring:
 
     def dials(self, node_id: int) -> dict[int, int]:
         """Returns, by node id, the ports on which this node reaches the other nodes."""
-        return {far: link.port for (near, far), link in self._peers.items() if near == node_id}
+        return {far: proxy.port for (near, far), proxy in self._peers.items() if near == node_id}
 
     @property
     def cut_directions(self) -> frozenset[Direction]:
@@ -266,10 +268,10 @@ class Wiring:
         for source, target in directions:
             self._cut.add((source, target))
             self._peers[source, target].cut()
-        for node_id, link in self._snapshots.items():
+        for node_id, proxy in self._snapshots.items():
             others = {(other, node_id) for other in self.node_ids if other != node_id}
             if others and others <= self._cut:
-                link.cut()
+                proxy.cut()
 
     def partition(self, sides: Sequence[Iterable[int]]) -> None:
         """Cuts every direction between two of the sides."""
@@ -284,15 +286,15 @@ class Wiring:
         )
 
     def heal(self) -> None:
-        """Restores all links, including the links to clients."""
+        """Restores all proxies, including those for clients."""
         self._cut.clear()
-        for link in self._links:
-            link.heal()
+        for proxy in self._proxies:
+            proxy.heal()
 
     def close(self) -> None:
-        for link in self._links:
-            link.close()
+        for proxy in self._proxies:
+            proxy.close()
 
-    def _link(self, target_port: int) -> Link:
-        self._links.append(Link(target_port))
-        return self._links[-1]
+    def _proxy(self, target_port: int) -> Proxy:
+        self._proxies.append(Proxy(target_port))
+        return self._proxies[-1]

@@ -1,4 +1,4 @@
-"""Links forward data, can be cut, can lose replies, and wait for slow readers."""
+"""Proxies forward data, can be cut, can lose replies, and wait for slow readers."""
 
 import select
 import socket
@@ -7,8 +7,8 @@ from contextlib import closing
 
 import pytest
 
-from metastore.testing.links import CHUNK_BYTES, Link, end_of_first_message
 from metastore.testing.ports import LOOPBACK
+from metastore.testing.proxies import CHUNK_BYTES, Proxy, end_of_first_message
 from metastore.testing.waiting import eventually
 
 Ends = tuple[socket.socket, socket.socket]
@@ -22,8 +22,8 @@ def target() -> Iterator[socket.socket]:
 
 
 @pytest.fixture
-def link(target: socket.socket) -> Iterator[Link]:
-    with closing(Link(target.getsockname()[1])) as one:
+def proxy(target: socket.socket) -> Iterator[Proxy]:
+    with closing(Proxy(target.getsockname()[1])) as one:
         yield one
 
 
@@ -35,8 +35,8 @@ def sockets() -> Iterator[list[socket.socket]]:
         one.close()
 
 
-def connect(link: Link, target: socket.socket, sockets: list[socket.socket]) -> Ends:
-    near = socket.create_connection((LOOPBACK, link.port), 10)
+def connect(proxy: Proxy, target: socket.socket, sockets: list[socket.socket]) -> Ends:
+    near = socket.create_connection((LOOPBACK, proxy.port), 10)
     far, _ = target.accept()
     far.settimeout(10)
     sockets += [near, far]
@@ -50,40 +50,40 @@ def is_over(one: socket.socket) -> bool:
         return True
 
 
-def test_a_cut_link_closes_its_connections_and_refuses_new_ones_until_restored(
-    link: Link, target: socket.socket, sockets: list[socket.socket]
+def test_a_cut_proxy_closes_its_connections_and_refuses_new_ones_until_restored(
+    proxy: Proxy, target: socket.socket, sockets: list[socket.socket]
 ) -> None:
-    near, far = connect(link, target, sockets)
-    link.cut()
-    assert link.is_cut
+    near, far = connect(proxy, target, sockets)
+    proxy.cut()
+    assert proxy.is_cut
     assert is_over(near)
     assert is_over(far)
-    with closing(socket.create_connection((LOOPBACK, link.port), 10)) as refused:
+    with closing(socket.create_connection((LOOPBACK, proxy.port), 10)) as refused:
         assert is_over(refused)
-    link.heal()
-    near, far = connect(link, target, sockets)
+    proxy.heal()
+    near, far = connect(proxy, target, sockets)
     near.sendall(b"again")
     assert far.recv(100) == b"again"
 
 
-def test_a_link_that_loses_replies_forwards_requests_and_closes_the_connection_when_restored(
-    link: Link, target: socket.socket, sockets: list[socket.socket]
+def test_a_proxy_that_loses_replies_forwards_requests_and_closes_the_connection_when_restored(
+    proxy: Proxy, target: socket.socket, sockets: list[socket.socket]
 ) -> None:
-    near, far = connect(link, target, sockets)
-    link.lose_replies()
+    near, far = connect(proxy, target, sockets)
+    proxy.lose_replies()
     near.sendall(b"question")
     assert far.recv(100) == b"question"
     far.sendall(b"answer")
-    eventually("the answer is lost", lambda: link.lost_bytes == len(b"answer"), 10)
-    link.heal()
+    eventually("the answer is lost", lambda: proxy.lost_bytes == len(b"answer"), 10)
+    proxy.heal()
     assert is_over(near), "a connection that has lost data must be closed"
 
 
-def test_a_new_connection_through_a_link_that_loses_replies_gets_the_first_message(
-    link: Link, target: socket.socket, sockets: list[socket.socket]
+def test_a_new_connection_through_a_proxy_that_loses_replies_gets_the_first_message(
+    proxy: Proxy, target: socket.socket, sockets: list[socket.socket]
 ) -> None:
-    link.lose_replies()
-    near, far = connect(link, target, sockets)
+    proxy.lose_replies()
+    near, far = connect(proxy, target, sockets)
     command, part, long_end = b"\x04\x02ab", b"\x01\x01c", b"\x02" + bytes(7) + b"\x03def"
     opening = bytes(64) + command + part + long_end
     for position in range(len(opening)):
@@ -94,24 +94,24 @@ def test_a_new_connection_through_a_link_that_loses_replies_gets_the_first_messa
     while len(received) < len(opening):
         received += near.recv(100)
     far.sendall(b"another")
-    eventually("the replies are lost", lambda: link.lost_bytes == len(b"replyanother"), 10)
+    eventually("the replies are lost", lambda: proxy.lost_bytes == len(b"replyanother"), 10)
     assert received == opening
 
 
-def test_a_link_closes_a_connection_if_no_process_listens_at_its_target() -> None:
+def test_a_proxy_closes_a_connection_if_no_process_listens_at_its_target() -> None:
     with closing(socket.create_server((LOOPBACK, 0))) as gone:
         port = gone.getsockname()[1]
     with (
-        closing(Link(port)) as link,
-        closing(socket.create_connection((LOOPBACK, link.port), 10)) as near,
+        closing(Proxy(port)) as proxy,
+        closing(socket.create_connection((LOOPBACK, proxy.port), 10)) as near,
     ):
         assert is_over(near)
 
 
 def test_a_reader_that_does_not_read_delays_only_its_own_connection_and_loses_no_data(
-    link: Link, target: socket.socket, sockets: list[socket.socket]
+    proxy: Proxy, target: socket.socket, sockets: list[socket.socket]
 ) -> None:
-    near, far = connect(link, target, sockets)
+    near, far = connect(proxy, target, sockets)
     near.setblocking(False)
     sent = 0
     chunk = bytes(range(256)) * (CHUNK_BYTES // 256)
@@ -125,7 +125,7 @@ def test_a_reader_that_does_not_read_delays_only_its_own_connection_and_loses_no
             return sent > 0 and not is_writable(near)
 
     eventually("the writer is held up", is_held_up, 20)
-    other_near, other_far = connect(link, target, sockets)
+    other_near, other_far = connect(proxy, target, sockets)
     other_near.sendall(b"meanwhile")
     assert other_far.recv(100) == b"meanwhile"
     received = bytearray()
@@ -143,12 +143,12 @@ def is_writable(one: socket.socket) -> bool:
     return bool(poller.poll(200))
 
 
-def test_closing_a_link_closes_its_connections_and_can_be_repeated(
-    link: Link, target: socket.socket, sockets: list[socket.socket]
+def test_closing_a_proxy_closes_its_connections_and_can_be_repeated(
+    proxy: Proxy, target: socket.socket, sockets: list[socket.socket]
 ) -> None:
-    near, _ = connect(link, target, sockets)
-    link.close()
+    near, _ = connect(proxy, target, sockets)
+    proxy.close()
     assert is_over(near)
     with pytest.raises(ConnectionRefusedError):
-        socket.create_connection((LOOPBACK, link.port), 10)
-    link.close()
+        socket.create_connection((LOOPBACK, proxy.port), 10)
+    proxy.close()
