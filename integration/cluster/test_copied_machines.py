@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from integration.support.node_processes import SOCKETS, NodeProcesses, ask_status
-from metastore.health.verdict import judge
+from metastore.health.verdict import evaluate
 from metastore.testing.node_process import NodeProcess
 from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually
@@ -30,7 +30,7 @@ def test_the_status_reports_a_copied_node_until_the_copy_stops(
         answers = {n: ask_status(cluster.address(n, "status"), "status") for n in (1, 2, 3)}
         return [
             found.text
-            for found in judge(parse_statuses(answers)).findings
+            for found in evaluate(parse_statuses(answers)).findings
             if found.severity != "note"
         ]
 

@@ -133,9 +133,9 @@ def test_a_watch_ends_with_its_reader_but_not_because_its_output_is_a_device(
             process.kill()
     program = """
 import os, threading
-from metastore.cli.terminal.interrupts import while_read
+from metastore.cli.terminal.interrupts import exit_on_closed_stdout
 os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
-with while_read():
+with exit_on_closed_stdout():
     for thread in threading.enumerate():
         if thread.name == "output":
             thread.join(1)"""

@@ -164,7 +164,7 @@ class _SlicedReader:
         start, step = whole.key, READ_KEYS
         wanted = whole.limit or 1  # a limit of 0 occurs only when a single key is read
         while True:
-            await self.pause()
+            await self.checkpoint()
             try:
                 part = self._read_part(
                     replace(whole, key=start, limit=min(step, wanted - len(items))),
@@ -194,7 +194,7 @@ class _SlicedReader:
             raise ValueError(f"their keys and values exceed {SURVEY_BYTES_MAX} bytes")
         return item
 
-    async def pause(self) -> None:
+    async def checkpoint(self) -> None:
         self._keys_count += STEP_KEYS
         if self._keys_count >= SLICE_KEYS or self._clock() >= self._slice_end_s:
             await _next_turn()

@@ -9,7 +9,7 @@ import pytest
 
 from metastore.client.cluster.node_status import decode_status
 from metastore.health.releases import judge_release
-from metastore.health.verdict import Health, judge
+from metastore.health.verdict import Health, evaluate
 from metastore.metrics.node_metrics import of_status
 from metastore.node.tests.driven_node import Runtime
 from metastore.transport.protocol.detailed_status import (
@@ -60,13 +60,13 @@ def test_a_missing_field_is_not_mistaken_for_zero() -> None:
     assert not names & {"metastore_missing_members", "metastore_info", "metastore_activity_partial"}
     # Links to a node that has just started are not reported, but its uptime is unknown here.
     source = status_with(symptoms={"unreached_peers": [[2, 9.0]]})
-    (finding,) = judge({1: source, 2: status_with(node_id=2, state="follower")}).findings
+    (finding,) = evaluate({1: source, 2: status_with(node_id=2, state="follower")}).findings
     assert finding.rule == "link_broken"
 
 
 @pytest.mark.parametrize("malformed", [{}, {"error": "text"}, RAFT_FIELDS | {"store": []}])
 def test_a_malformed_status_is_the_error_of_its_node_only(malformed: dict[str, Any]) -> None:
-    verdict = judge(parse_statuses({1: RAFT_FIELDS, 2: malformed}))
+    verdict = evaluate(parse_statuses({1: RAFT_FIELDS, 2: malformed}))
     (finding,) = verdict.findings
     assert (verdict.health, finding.nodes) == (Health.DEGRADED, (2,))
     assert "contains no status" in finding.advice

@@ -116,12 +116,12 @@ async def read_jobs(
     items, has_more = await read_prefix(reader, folder, keys_max)
     participants: dict[bytes, list[Item]] = defaultdict(list)
     for item in items:
-        await reader.pause()
+        await reader.checkpoint()
         if name := name_or_none(item.key, item.lease):
             participants[name].append(item)
     jobs = []
     for item in items:
-        await reader.pause()
+        await reader.checkpoint()
         # A job whose participant keys were cut off would seem to have no process.
         is_whole = not has_more or item.key + b"/g" <= items[-1].key
         if is_whole and not item.lease:
@@ -146,7 +146,7 @@ async def read_named_jobs(
     )
     jobs = []
     for record, participants in zip(pages[::2], pages[1::2], strict=True):
-        await reader.pause()
+        await reader.checkpoint()
         for item in record.items:
             ordered = participants_by_name(participants.items).get(item.key, ())
             if job := _info_or_none(namespace, kind, item, ordered):

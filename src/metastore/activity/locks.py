@@ -91,7 +91,7 @@ async def read_locks_below(
     locks = []
     for lock in _each_lock(items):
         locks.append(lock)
-        await reader.pause()
+        await reader.checkpoint()
     locks.sort(key=_order)
     if has_more and items:  # omit the last lock, because its holder's key may not have been read
         locks = [lock for lock in locks if not items[-1].key.startswith(lock.prefix)]

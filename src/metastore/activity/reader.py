@@ -33,7 +33,7 @@ class Reader(Protocol):
         """Returns one page for each range. Two pages can be of different revisions."""
         ...
 
-    async def pause(self) -> None:
+    async def checkpoint(self) -> None:
         """Lets a node do other work. Must be called before each stored value is parsed, and often
         during any other long computation."""
         ...
@@ -44,7 +44,7 @@ def first_keys(start: bytes, end: bytes, limit: int, *, keys_only: bool = False)
     return schema.range_(start, end, limit=limit, keys_only=keys_only, no_count=True)
 
 
-def first_below(prefix: bytes, limit: int, *, keys_only: bool = False) -> Range:
+def first_with_prefix(prefix: bytes, limit: int, *, keys_only: bool = False) -> Range:
     """Returns `first_keys` for the keys with a prefix."""
     return first_keys(prefix, prefix_end(prefix), limit, keys_only=keys_only)
 

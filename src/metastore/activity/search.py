@@ -60,7 +60,7 @@ async def find_namespaces(reader: Reader, prefix: bytes = b"") -> Namespaces:
             for part in chosen
         ]
         for part, page in zip(chosen, await reader.read(ranges), strict=True):
-            await reader.pause()
+            await reader.checkpoint()
             for item in page.items:
                 if span := _folder_span_or_none(item.key, len(prefix)):
                     found.add(item.key[: span[0]])

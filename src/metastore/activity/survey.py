@@ -68,10 +68,10 @@ async def survey(
             omissions.append("there are too many queues to read all of them")
     findings: list[ActivityFinding] = []
     for job in jobs:
-        await reader.pause()
+        await reader.checkpoint()
         findings += judge_job(job, now)
     for queue in queues:
-        await reader.pause()
+        await reader.checkpoint()
         findings += judge_queue(queue, now)
     if "lock" in subjects:
         findings += await _lock_findings(reader, sorted(namespaces.lock_folders), now, omissions)
@@ -90,7 +90,7 @@ async def _lock_findings(
         if has_more:
             omissions.append("there are too many locks to read all of them")
         for lock in locks:
-            await reader.pause()
+            await reader.checkpoint()
             findings += judge_lock(lock, now)
     return findings
 

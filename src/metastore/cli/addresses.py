@@ -124,7 +124,7 @@ def _find_secret_file(ctx: click.Context) -> str:
     if given and not _is_ignored(ctx, "secret_file"):
         return given
     if global_options(ctx).folder is not None:
-        reached = reach_folder(ctx)
+        reached = attach_or_start_node(ctx)
         try:
             if reached.is_running and reached.secret_file:
                 read_secret_file(reached.secret_file)
@@ -175,7 +175,7 @@ def find_endpoints(ctx: click.Context) -> list[str]:
     if given:
         return given
     if global_options(ctx).folder is not None:
-        return reach_folder(ctx).endpoints
+        return attach_or_start_node(ctx).endpoints
     if url := _url_or_none(ctx):
         return list(url.addresses)
     cluster = read_cluster_or_none(ctx)
@@ -212,7 +212,7 @@ def read_cluster_or_none(ctx: click.Context) -> ClusterFile | None:
     return found
 
 
-def reach_folder(ctx: click.Context) -> ReachedFolder:
+def attach_or_start_node(ctx: click.Context) -> ReachedFolder:
     """Returns how to reach the folder's node.
 
     A single-node store is started for the duration of the command. A stopped cluster member is not

@@ -14,7 +14,7 @@ import click
 
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import ExitCode, fail
-from metastore.cli.terminal.interrupts import until_interrupted, while_read
+from metastore.cli.terminal.interrupts import exit_on_closed_stdout, until_interrupted
 from metastore.cli.terminal.printing import (
     JSON,
     TABLE,
@@ -274,7 +274,7 @@ def watch(
     LOG.logger.addHandler(outages)
     ctx.call_on_close(lambda: LOG.logger.removeHandler(outages))
     start, end = range_of(ctx, key, is_prefix, range_end)
-    with until_interrupted(), while_read(), open_client(ctx) as client:
+    with until_interrupted(), exit_on_closed_stdout(), open_client(ctx) as client:
         events = client.watch(start, end, start_revision=revision, prev_kv=prev)
         for event in islice(events, count):
             if output == JSON:

@@ -10,7 +10,7 @@ import click
 
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import fail, warn
-from metastore.cli.terminal.interrupts import until_interrupted, while_read
+from metastore.cli.terminal.interrupts import exit_on_closed_stdout, until_interrupted
 from metastore.cli.terminal.json_lines import encode_field
 from metastore.cli.terminal.printing import (
     JSON,
@@ -100,7 +100,7 @@ def keep_alive(ctx: click.Context, lease_id: int, once: bool, output: str) -> No
     Exits with 1 if the lease has expired. If the cluster is unavailable, the command keeps
     retrying.
     """
-    with until_interrupted(), while_read(), open_client(ctx) as client:
+    with until_interrupted(), exit_on_closed_stdout(), open_client(ctx) as client:
         while True:
             try:
                 renewed = _perform(client, ops.lease_keep_alive(lease_id), KeepAlive)

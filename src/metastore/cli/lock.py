@@ -17,14 +17,14 @@ import psutil
 from metastore.base.private_files import inherited_umask
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import ExitCode, fail, warn
-from metastore.cli.process_tree import Orphans, guard, stop_tree, tree_of, wait_for_tree
+from metastore.cli.process_tree import Orphans, stop_tree, tree_of, wait_for_tree, watchdog
 from metastore.cli.terminal.interrupts import (
     POLL_INTERVAL_S_MAX,
+    exit_on_closed_stdout,
     hold,
     interrupted_by_sigterm,
     stop_signals,
     until_interrupted,
-    while_read,
 )
 from metastore.cli.terminal.printing import (
     JSON,
@@ -148,7 +148,7 @@ def _run(command: Sequence[str], held: Acquisition, key: bytes, ttl_s: int) -> i
         "METASTORE_FENCING_TOKEN": str(held.fencing_token),
     }
     stop_s = min(STOP_S_MAX, ttl_s / STOPS_PER_TTL)
-    with _passing_on_signals() as relay, guard(stop_s) as report, Orphans() as orphans:
+    with _passing_on_signals() as relay, watchdog(stop_s) as report, Orphans() as orphans:
         try:
             process = subprocess.Popen(
                 command, env=environment, umask=inherited_umask(), preexec_fn=report
@@ -270,7 +270,7 @@ def elect(
             etcd_compatible=etcd_compatible,
         )
         if value is None:
-            with until_interrupted(), while_read():
+            with until_interrupted(), exit_on_closed_stdout():
                 for found in election.observe():
                     leader = replace(found, key=os.fsencode(namespace) + found.key)
                     if output == JSON:

@@ -65,7 +65,8 @@ class GlobalOptions:
     folder: Path | None  # the value of --dir, as an absolute path
     secret_file: str | None
     timeout_s: float
-    reached: ReachedFolder | None = None  # how to connect to `folder`; cached by `reach_folder`
+    # How to connect to `folder`; cached by `attach_or_start_node`.
+    reached: ReachedFolder | None = None
 
 
 def global_options(ctx: click.Context) -> GlobalOptions:

@@ -5,7 +5,7 @@ therefore found by walking the process tree. On Linux, `metastore` adopts those 
 ended. An inherited descriptor, as in flock(1), would not do: many programs close it for their
 children, and it does not tell which processes to stop.
 
-When run as a script, this module is the *guard*. It reads a process ID from standard input, and
+When run as a script, this module is the *watchdog*. It reads a process ID from standard input, and
 stops that process when the input closes. The kernel closes it however `metastore` exits.
 """
 
@@ -28,23 +28,23 @@ Finder = Callable[[], list[psutil.Process]]
 
 
 @contextmanager
-def guard(stop_s: float) -> Iterator[Callable[[], None]]:
-    """Starts the guard, and yields the `preexec_fn` for the command. The command reports its id
-    itself, so that it never runs unguarded. `stop_s` is the argument of `stop_tree`."""
+def watchdog(stop_s: float) -> Iterator[Callable[[], None]]:
+    """Starts the watchdog, and yields the `preexec_fn` for the command. The command reports its id
+    itself, so that it never runs unwatched. `stop_s` is the argument of `stop_tree`."""
     reader, writer = os.pipe()
     try:
         process = subprocess.Popen(
             [sys.executable, "-P", "-m", __name__, str(stop_s)],
             stdin=reader,
             stdout=subprocess.DEVNULL,
-            start_new_session=True,  # the guard must survive signals sent to our process group
+            start_new_session=True,  # the watchdog must survive signals sent to our process group
         )
 
         def report() -> None:
             os.write(writer, b"%d\n" % os.getpid())
 
         yield report
-        # An exception skips this line, so the guard process survives and stops the command.
+        # An exception skips this line, so the watchdog process survives and stops the command.
         process.kill()
         process.wait()
     finally:

@@ -22,7 +22,7 @@ from metastore.base import clock
 from metastore.client.activity.locks import LockListing
 from metastore.client.activity.queue_lookup import Cursor, QueueLookup
 from metastore.client.activity.reading import RequestReader, readable_namespaces
-from metastore.dashboard.contents import UserCalls, text_of
+from metastore.dashboard.contents import UserCalls, to_base64
 from metastore.transport.protocol.operations import prefix_end
 
 ROWS_MAX = 50  # maximum number of rows in a top-level list
@@ -93,8 +93,8 @@ async def read_jobs(
         may_write = len(key) <= SHOWN_BYTES_MAX and (
             may_write_all or await calls.may_write(key, end)
         )
-        more = {"key": _plain(key), "rules": rules.get(key, []), "may_write": may_write}
-        return dict(_plain(info) | more)
+        more = {"key": _to_json(key), "rules": rules.get(key, []), "may_write": may_write}
+        return dict(_to_json(info) | more)
 
     async def list_of(shown: Sequence[Row], count: int, subject: str) -> dict[str, Any]:
         affected = {key for key, finding in found if finding.subject == subject}
@@ -108,7 +108,7 @@ async def read_jobs(
         "has_next_page": max(len(activity.jobs), len(activity.queues)) > (page + 1) * ROWS_MAX,
         "findings": {
             "count": len(found),
-            "rows": [_plain(one) | {"key": _plain(key)} for key, one in found[:ROWS_MAX]],
+            "rows": [_to_json(one) | {"key": _to_json(key)} for key, one in found[:ROWS_MAX]],
         },
         "omissions": activity.omissions,
     }
@@ -129,9 +129,9 @@ async def read_message(calls: UserCalls, prefix: bytes, message_id: str) -> dict
     message = await QueueLookup(calls, prefix).message(message_id)
     if message is None:
         return {"message": None}
-    # Convert the failures separately, because `_plain` truncates nested lists to INNER_ROWS_MAX.
-    failures = _plain(message.failures)
-    return {"message": _plain(message) | {"body": text_of(message.body), "failures": failures}}
+    # Convert the failures separately, because `_to_json` truncates nested lists to INNER_ROWS_MAX.
+    failures = _to_json(message.failures)
+    return {"message": _to_json(message) | {"body": to_base64(message.body), "failures": failures}}
 
 
 async def read_messages(calls: UserCalls, prefix: bytes, start: Cursor) -> dict[str, Any]:
@@ -141,7 +141,7 @@ async def read_messages(calls: UserCalls, prefix: bytes, start: Cursor) -> dict[
     for _ in range(PAGE_READS_MAX):
         messages, cursor = await lookup.page(start, INNER_ROWS_MAX - len(rows))
         rows += (
-            _plain(message) | {"is_truncated": message.size_bytes > SHOWN_BYTES_MAX}
+            _to_json(message) | {"is_truncated": message.size_bytes > SHOWN_BYTES_MAX}
             for message in messages
         )
         if cursor is None:
@@ -149,7 +149,7 @@ async def read_messages(calls: UserCalls, prefix: bytes, start: Cursor) -> dict[
         start = cursor
         if len(rows) == INNER_ROWS_MAX:
             break
-    return {"rows": rows, "next": text_of(start.start)}
+    return {"rows": rows, "next": to_base64(start.start)}
 
 
 async def read_locks(calls: UserCalls, prefix: bytes) -> dict[str, Any]:
@@ -161,28 +161,28 @@ async def read_locks(calls: UserCalls, prefix: bytes) -> dict[str, Any]:
     )
     now = datetime.now(UTC)
     return {
-        "findings": _plain([finding for lock in locks for finding in judge_lock(lock, now)]),
-        "locks": _plain([lock for lock in locks if lock.kind != "election"]),
-        "leaders": _plain([lock for lock in locks if lock.kind == "election"]),
-        "leases": _plain(leases),
+        "findings": _to_json([finding for lock in locks for finding in judge_lock(lock, now)]),
+        "locks": _to_json([lock for lock in locks if lock.kind != "election"]),
+        "leaders": _to_json([lock for lock in locks if lock.kind == "election"]),
+        "leases": _to_json(leases),
         "searched_keys": SEARCHED_KEYS_MAX if listing.is_partial else None,
     }
 
 
-def _plain(value: Any, name: str = "") -> Any:
+def _to_json(value: Any, name: str = "") -> Any:
     """Returns a record, or its field with this name, in a form that JSON can encode."""
     if is_dataclass(value):
-        return {one.name: _plain(getattr(value, one.name), one.name) for one in fields(value)}
+        return {one.name: _to_json(getattr(value, one.name), one.name) for one in fields(value)}
     if isinstance(value, list | tuple):
         if value and isinstance(value[0], AttemptInfo):
             value = value[::-1]  # newest first, like a job's runs
         rows = value[: INNER_ROWS_MAX if name else ROWS_MAX]
-        return {"count": len(value), "rows": list(map(_plain, rows))}
+        return {"count": len(value), "rows": list(map(_to_json, rows))}
     if isinstance(value, str) and name in ("namespace", "name"):
         # Send names losslessly as Base64, because the browser uses them in later requests.
         value = encode_name(value)
     if isinstance(value, bytes):
-        return text_of(value[:SHOWN_BYTES_MAX])
+        return to_base64(value[:SHOWN_BYTES_MAX])
     if isinstance(value, str):
         part = value[-TRACEBACK_CHARACTERS_MAX:] if name == "traceback" else value[:SHOWN_BYTES_MAX]
         # Strings decoded from JSON can contain lone surrogates.

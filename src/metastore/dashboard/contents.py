@@ -87,10 +87,9 @@ class UserCalls:
             self._level = ReadLevel.LOCAL
 
     async def perform(self, operations: Sequence[Operation]) -> list[BatchResult]:
+        level = self._level
         try:
-            results = await self._node_client.execute_all(
-                self.caller, operations, level=self._level
-            )
+            results = await self._node_client.execute_all(self.caller, operations, level=level)
         except ResultTooLarge as error:
             raise errors.ResponseTooLarge(error.message) from None
         except ApiError as error:
@@ -155,7 +154,7 @@ async def read_folder(reads: UserCalls, prefix: bytes, start: bytes) -> dict[str
     return {
         "count": count,
         "rows": await _rows(reads, rows),
-        "next": position and text_of(position),
+        "next": position and to_base64(position),
     }
 
 
@@ -165,7 +164,7 @@ async def _rows(reads: UserCalls, rows: Sequence[KeyValue | bytes]) -> list[dict
     results = await reads.perform(counting) if folders else []
     counts = (decode_only([result], RangeResult).count for result in results)
     return [
-        {"key": text_of(row), "count": next(counts)} if isinstance(row, bytes) else _item(row)
+        {"key": to_base64(row), "count": next(counts)} if isinstance(row, bytes) else _item(row)
         for row in rows
     ]
 
@@ -192,8 +191,8 @@ async def change_key(
 
 def _item(item: KeyValue) -> dict[str, Any]:
     return {
-        "key": text_of(item.key),
-        "value": text_of(item.value),
+        "key": to_base64(item.key),
+        "value": to_base64(item.value),
         "create_revision": str(item.create_revision),
         "mod_revision": str(item.mod_revision),
         "version": item.version,
@@ -201,5 +200,5 @@ def _item(item: KeyValue) -> dict[str, Any]:
     }
 
 
-def text_of(data: bytes) -> str:
+def to_base64(data: bytes) -> str:
     return b64encode(data).decode()

@@ -13,7 +13,7 @@ from metastore.base import clock
 from metastore.client.cluster.status_client import STATUS_TIMEOUT_S, replies_by_member
 from metastore.etcd.calls import ApiError
 from metastore.etcd.node_client import NodeClient
-from metastore.health.verdict import Verdict, judge
+from metastore.health.verdict import Verdict, evaluate
 from metastore.transport.addresses import IPC
 from metastore.transport.protocol.detailed_status import (
     DetailedStatus,
@@ -32,10 +32,10 @@ FRESH_S = 0.2  # how long the overview is cached
 class Overview:
     """The latest overview, for one event loop."""
 
-    def __init__(self, node_client: NodeClient, *, is_open: bool = False) -> None:
-        """`is_open` means that this gateway runs with `etcd_insecure_anonymous`. A node
+    def __init__(self, node_client: NodeClient, *, allows_anonymous: bool = False) -> None:
+        """`allows_anonymous` means that this gateway runs with `etcd_insecure_anonymous`. A node
         reports that only for a gateway that it started itself."""
-        self._is_open = is_open
+        self._allows_anonymous = allows_anonymous
         self._node_client = node_client
         self._addresses: dict[int, str] = {}  # the address of each node's status socket, by node id
         self._task: asyncio.Task[dict[str, Any]] | None = None
@@ -78,10 +78,10 @@ class Overview:
         self._addresses = self._with_local(_addresses_of(members) or self._addresses)
         nodes = {str(n): _node_as_json(status, replies[n]) for n, status in statuses.items()}
         own = statuses.get(self._node_client.node_id)
-        if self._is_open and isinstance(own, DetailedStatus):
+        if self._allows_anonymous and isinstance(own, DetailedStatus):
             own.open_gateway = True
             nodes[str(self._node_client.node_id)]["open_gateway"] = True
-        return _verdict_as_json(judge(statuses)) | {
+        return _verdict_as_json(evaluate(statuses)) | {
             "members": list(map(_member_as_json, members)),
             "nodes": nodes,
             "served_by": str(self._node_client.node_id),

@@ -122,13 +122,13 @@ class PageServer:
     """The handler for PATH and all paths below it."""
 
     def __init__(
-        self, node_client: NodeClient, rules: BrowserRules, *, is_open: bool = False
+        self, node_client: NodeClient, rules: BrowserRules, *, allows_anonymous: bool = False
     ) -> None:
-        """`is_open` is described in Overview."""
+        """`allows_anonymous` is described in Overview."""
         self._node_client = node_client
         self._rules = rules
         self._files = PageFiles()
-        self._overview = Overview(node_client, is_open=is_open)
+        self._overview = Overview(node_client, allows_anonymous=allows_anonymous)
         # The time of the last fetch, and its result.
         self._series: tuple[float, dict[str, Any]] = (-SERIES_FRESH_S, {})
         self._series_lock = asyncio.Lock()
@@ -282,7 +282,7 @@ class PageServer:
         prefixes = await UserCalls(self._node_client, caller, ReadLevel.LOCAL).readable_prefixes()
         return {
             "is_admin": await self._is_admin(caller),
-            "prefixes": list(map(contents.text_of, prefixes)),
+            "prefixes": list(map(contents.to_base64, prefixes)),
         }
 
     async def _transfer(self, caller: Caller, body: Any) -> dict[str, Any]:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from metastore.metrics.time_series import SPAN_S, STEP_S, Sample, Situation
+from metastore.metrics.time_series import SPAN_S, STEP_S, ClusterState, Sample
 from metastore.transport.protocol.operations import Alarm
 
 # A new leader needs a moment to notice that a node is still silent.
@@ -26,7 +26,7 @@ _JOINS: dict[str, Callable[[list[float]], float]] = {
 }
 
 Reply = Mapping[str, Any]
-_Record = TypeVar("_Record", Sample, Situation)
+_Record = TypeVar("_Record", Sample, ClusterState)
 # A cluster condition as (kind, subject, term), such as ("leader", "2", 7). The subject is a node
 # ID, an alarm name or "". The Raft term is 0 unless the kind is "leader".
 Condition = tuple[str, str, int]
@@ -91,17 +91,17 @@ def _joined(name: str, samples: Sequence[Sample]) -> float | None:
 
 def _periods(replies: Mapping[int, Reply]) -> list[_Period]:
     changes = [
-        (reply["uptime_s"] - fields[0], node_id, _decode(Situation, fields))
+        (reply["uptime_s"] - fields[0], node_id, _decode(ClusterState, fields))
         for node_id, reply in replies.items()
         for fields in reply["situations"]
     ]
-    situations: dict[int, Situation] = {}
+    states: dict[int, ClusterState] = {}
     periods: list[_Period] = []
     latest: dict[Condition, _Period] = {}
     holding: set[Condition] = set()
-    for age_s, node_id, situation in sorted(changes, key=lambda change: -change[0]):
-        situations[node_id] = situation
-        before, holding = holding, set(_conditions(situations, holding))
+    for age_s, node_id, state in sorted(changes, key=lambda change: -change[0]):
+        states[node_id] = state
+        before, holding = holding, set(_conditions(states, holding))
         for condition in before - holding:
             latest[condition].end_age_s = age_s
         for condition in sorted(holding - before):
@@ -118,17 +118,17 @@ def _periods(replies: Mapping[int, Reply]) -> list[_Period]:
     return periods
 
 
-def _conditions(situations: Mapping[int, Situation], before: set[Condition]) -> Iterator[Condition]:
+def _conditions(states: Mapping[int, ClusterState], before: set[Condition]) -> Iterator[Condition]:
     """Yields the state of the cluster. If the leader has a record, its view counts, because all
     other nodes are silent to a node that is cut off.
 
     Otherwise, the records of a minority prove no outage. The other voters may have served clients,
     and lost their records in a later restart. Nor do they prove that a silent node is
     back, so a silence in `before`, the previous state, continues."""
-    newest = max(situations.values(), key=lambda one: (one.term, one.leader_id))
+    newest = max(states.values(), key=lambda one: (one.term, one.leader_id))
     leader_id, voters = newest.leader_id, set(newest.voters)
-    views = {n: one for n, one in situations.items() if one.leader_id == leader_id}
-    views = {leader_id: situations[leader_id]} if leader_id in situations else views
+    views = {n: one for n, one in states.items() if one.leader_id == leader_id}
+    views = {leader_id: states[leader_id]} if leader_id in states else views
     is_conclusive = leader_id in views or 0 < len(voters) >= 2 * len(voters - views.keys())
     if leader_id:
         yield ("leader", str(leader_id), newest.term)

@@ -70,10 +70,13 @@ async def start_gateway(settings: GatewaySettings, stack: AsyncExitStack) -> Seq
         map(guard.guarded, methods(_services(node_client, authenticator, waiters, settings)))
     )
     rules = BrowserRules()
-    is_open = settings.etcd_insecure_anonymous
-    if is_open:
+    allows_anonymous = settings.etcd_insecure_anonymous
+    if allows_anonymous:
         _log.warning("anonymous callers are allowed while etcd auth is disabled")
-    dashboard = DASHBOARD_PATH, PageServer(node_client, rules, is_open=is_open).serve
+    dashboard = (
+        DASHBOARD_PATH,
+        PageServer(node_client, rules, allows_anonymous=allows_anonymous).serve,
+    )
     web = WebApp(table, node_client, metrics, rules=rules, dashboard=dashboard, admit=guard.admit)
     grpc = GrpcServer(
         table,

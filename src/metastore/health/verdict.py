@@ -29,13 +29,13 @@ class Verdict(NamedTuple):
     summary: str  # one line, such as "needs attention: ..."
 
     @classmethod
-    def of(cls, findings: Iterable[Finding], praise: str = "") -> "Verdict":
-        """Returns the verdict for these findings. `praise` is the summary if there are only
-        notes."""
+    def of(cls, findings: Iterable[Finding], healthy_summary: str = "") -> "Verdict":
+        """Returns the verdict for these findings. `healthy_summary` is the summary if there are
+        only notes."""
         found = tuple(sorted(findings, key=lambda one: list(Severity).index(one.severity)))
         worst = found[0].severity if found else NOTE
         health = {ERROR: Health.UNAVAILABLE, WARNING: Health.DEGRADED, NOTE: Health.HEALTHY}[worst]
-        texts = [one.text for one in found if one.severity is not NOTE] or [praise]
+        texts = [one.text for one in found if one.severity is not NOTE] or [healthy_summary]
         if len(texts) > SHOWN_MAX:
             texts[SHOWN_MAX:] = [f"{len(texts) - SHOWN_MAX} more"]
         return cls(health, found, f"{health.value}: {'; '.join(texts)}")
@@ -45,7 +45,7 @@ class Verdict(NamedTuple):
         return [*(f"* {finding}" for finding in self.findings), self.summary]
 
 
-def judge(
+def evaluate(
     statuses: Mapping[int, StatusOrError], now: datetime | None = None, more: Iterable[Finding] = ()
 ) -> Verdict:
     """Returns the verdict on the queried nodes, given their statuses by node id. `more` contains
@@ -64,7 +64,7 @@ def judge(
 
 def judge_node(status: DetailedStatus) -> Verdict:
     """Returns the verdict on one node. An error means that a write through this node fails."""
-    return judge({status.node_id: status})
+    return evaluate({status.node_id: status})
 
 
 def why_unhealthy(

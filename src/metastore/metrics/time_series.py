@@ -26,7 +26,7 @@ class Sample(NamedTuple):
     size_bytes: int
 
 
-class Situation(NamedTuple):
+class ClusterState(NamedTuple):
     """The cluster as one node saw it, from `uptime_s` until the next record. `silent` contains the
     members from which the node expected messages but received none. `is_stalled` means that
     entries have waited for too long, as in the rule `stalled` of health/rules.py. `leader_id` is 0

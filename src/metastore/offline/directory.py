@@ -119,7 +119,7 @@ def is_damage(error: BaseException) -> bool:
     return isinstance(error, StorageDamaged | DataDirectoryForeign | FileNotFoundError)
 
 
-def text_of(error: BaseException) -> str:
+def error_message(error: BaseException) -> str:
     """Returns what went wrong, with the name of the file."""
     if isinstance(error, OSError) and error.strerror and error.filename:
         return f"{error.filename}: {error.strerror}"

@@ -34,12 +34,12 @@ from metastore.offline.contents import (
 from metastore.offline.directory import (
     BAD,
     check_protobuf,
+    error_message,
     held,
     identity_of,
     is_damage,
     log_of,
     open_contents,
-    text_of,
 )
 from metastore.offline.etcd.bolt import check_hash, is_etcd_snapshot
 from metastore.offline.restore import check_backup, check_header
@@ -248,7 +248,7 @@ def _failure(part: str, error: BaseException) -> CheckedPart:
     if isinstance(error, FromLaterRelease):
         return CheckedPart(Integrity.NEWER, part, str(error))
     verdict = Integrity.DAMAGED if is_damage(error) else Integrity.UNREADABLE
-    return CheckedPart(verdict, part, text_of(error))
+    return CheckedPart(verdict, part, error_message(error))
 
 
 class _LogStandIn:

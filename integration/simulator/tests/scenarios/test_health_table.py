@@ -11,7 +11,7 @@ from integration.simulator.clients.environment import simulated_client
 from integration.simulator.cluster import SimulatedNodes
 from integration.simulator.simulation import Simulation
 from metastore import MetastoreError
-from metastore.health.verdict import Health, judge, why_not_alive, why_unhealthy
+from metastore.health.verdict import Health, evaluate, why_not_alive, why_unhealthy
 from metastore.metrics.node_metrics import of_status
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.detailed_status import DetailedStatus, StatusError
@@ -100,7 +100,7 @@ def test_the_indicators_agree_with_a_write(fault: Fault, role: str) -> None:
         for node_id, node in cluster.nodes.items()
         if node.is_running and not node.is_asleep
     }
-    verdict = judge(dict.fromkeys(cluster.nodes, MISSING) | statuses)
+    verdict = evaluate(dict.fromkeys(cluster.nodes, MISSING) | statuses)
     writes = can_write(cluster)
     assert writes == (role != "followers" or fault in (closed_port, quarantined, slow_link))
     if fault is slow_link:
@@ -138,7 +138,7 @@ def test_followers_that_cannot_reach_each_other_leave_no_fault_tolerance() -> No
     cluster.links.partition([first], [second])
     cluster.simulation.run_for(NOTICED_S)
     statuses = {n: node.real.status_board.status() for n, node in cluster.nodes.items()}
-    assert judge(statuses).findings[-1].text.startswith(f"if node {leader.node_id} fails, ")
+    assert evaluate(statuses).findings[-1].text.startswith(f"if node {leader.node_id} fails, ")
     assert not any(map(why_unhealthy, statuses.values()))
     leader.kill()
     assert not can_write(cluster)

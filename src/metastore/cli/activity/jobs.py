@@ -13,8 +13,8 @@ from metastore.cli.activity.listing import (
     find_all,
     list_all,
     name_of,
-    plain,
     report_findings,
+    to_json,
     when,
     who,
     write_facts,
@@ -114,7 +114,7 @@ def jobs(
     if output == TABLE:
         _show_one(job)
     else:
-        write_document(plain(job) | {"findings": plain(findings)}, output)
+        write_document(to_json(job) | {"findings": to_json(findings)}, output)
     report_findings(ctx, findings)
 
 
@@ -154,7 +154,7 @@ def _show_all(ctx: click.Context, client: Client, namespace: str, output: str) -
         if hidden:
             warn(f"{len(hidden)} older finished jobs are not shown; use -o json to list them")
     else:
-        document = plain(activity)
+        document = to_json(activity)
         del document["queues"]
         write_document(document, output)
     report_findings(ctx, activity.findings)

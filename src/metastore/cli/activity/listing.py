@@ -89,11 +89,11 @@ def write_section(title: str, text: str = "") -> None:
         click.echo(f"    {printable(line)}")
 
 
-def plain(value: Any, name: str = "") -> Any:
+def to_json(value: Any, name: str = "") -> Any:
     """Returns a record, or its field with this name, in a form that `write_document` takes."""
     if is_dataclass(value):
         record = {
-            field.name: plain(getattr(value, field.name), field.name) for field in fields(value)
+            field.name: to_json(getattr(value, field.name), field.name) for field in fields(value)
         }
         if isinstance(value, MessageInfo) and not value.is_truncated:
             record |= encode_field("body", record.pop("body"))
@@ -102,7 +102,7 @@ def plain(value: Any, name: str = "") -> Any:
         is_name = name in ("namespace", "name")
         return shown_name(value) if is_name else value.encode(errors="backslashreplace").decode()
     if isinstance(value, list | tuple):
-        return list(map(plain, value))
+        return list(map(to_json, value))
     if isinstance(value, datetime):
         return value.isoformat(timespec="milliseconds")
     return f"{value:x}" if name == "lease" else value
@@ -125,5 +125,5 @@ def name_of(listed: JobInfo | QueueInfo) -> str:
     return printable(shown_name(listed.namespace + listed.name))
 
 
-def text_of(name: bytes) -> str:
+def display_name(name: bytes) -> str:
     return printable(name.decode(errors="backslashreplace"))

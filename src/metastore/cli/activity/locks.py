@@ -6,7 +6,14 @@ from datetime import UTC, datetime
 import click
 
 from metastore.activity.findings import judge_lock
-from metastore.cli.activity.listing import plain, report_findings, text_of, when, who, write_rows
+from metastore.cli.activity.listing import (
+    display_name,
+    report_findings,
+    to_json,
+    when,
+    who,
+    write_rows,
+)
 from metastore.cli.addresses import open_client
 from metastore.cli.terminal.printing import TABLE, output_option, write_document
 from metastore.client.activity.locks import read_locks
@@ -36,12 +43,12 @@ def locks(ctx: click.Context, prefix: str, output: str) -> None:
         except PermissionDenied as error:
             raise PermissionDenied(f"{error}; specify a PREFIX that you can read") from None
     if output != TABLE:
-        write_document(plain(found), output)
+        write_document(to_json(found), output)
     else:
         rows = [
             (name, lock.kind, state, who(one), when(one.since), str(one.fencing_token))
             for lock in found
-            for name in [text_of(lock.namespace + lock.name)]
+            for name in [display_name(lock.namespace + lock.name)]
             for state, group in (("holds", lock.holders), ("waits", lock.waiters))
             for one in group
         ]

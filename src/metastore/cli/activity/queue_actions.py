@@ -16,9 +16,9 @@ from metastore.activity.queue_listing import (
 )
 from metastore.activity.queues import queue_prefix
 from metastore.cli.activity.listing import (
-    plain,
+    display_name,
     report_findings,
-    text_of,
+    to_json,
     when,
 )
 from metastore.cli.activity.queue_tables import show_message, show_queue, show_state
@@ -47,7 +47,7 @@ class QueueActions:
         self._namespace = namespace
         self._name = name
         self._output = output
-        self._title = f"the queue {text_of(namespace + name)}"
+        self._title = f"the queue {display_name(namespace + name)}"
         self._control = QueueControl(requests, queue_prefix(namespace, name))
         self._lookup = QueueLookup(requests, queue_prefix(namespace, name))
 
@@ -58,7 +58,7 @@ class QueueActions:
         if self._output == TABLE:
             show_queue(queue)
         else:
-            write_document(plain(queue) | {"findings": plain(findings)}, self._output)
+            write_document(to_json(queue) | {"findings": to_json(findings)}, self._output)
         report_findings(ctx, findings)
 
     def show_message(self, message_id: str) -> None:
@@ -68,7 +68,7 @@ class QueueActions:
         if self._output == TABLE:
             show_message(message)
         else:
-            write_document(plain(message), self._output)
+            write_document(to_json(message), self._output)
         if message.state in ("ready", "delayed"):
             self._warn_if_paused()
 
@@ -80,11 +80,11 @@ class QueueActions:
                 click.echo("and more; raise --limit, or export all of them with -o json")
         elif sys.stdout.isatty():  # no progress bar here, because it would overwrite the output
             for message in islice(messages, limit):
-                write_item(plain(message), self._output)
+                write_item(to_json(message), self._output)
         else:
             with progress_bar() as show:
                 for count, message in enumerate(islice(messages, limit), 1):
-                    write_item(plain(message), self._output)
+                    write_item(to_json(message), self._output)
                     show(f"exported {count} messages", count, 0)
 
     def pause(self) -> None:

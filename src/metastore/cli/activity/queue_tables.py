@@ -9,8 +9,8 @@ from metastore.activity.queue_listing import (
     QueueInfo,
 )
 from metastore.cli.activity.listing import (
+    display_name,
     name_of,
-    text_of,
     when,
     who,
     write_facts,
@@ -142,7 +142,7 @@ def _brief(reason: str) -> str:
 def _summary(message: MessageInfo) -> str:
     if message.task_id:  # never truncate the task ID, because `revoke` needs it
         return printable(f"{message.task_name[-CHARACTERS_SHOWN:]} {message.task_id}")
-    text = text_of(message.body[:BODY_BYTES_MAX])
+    text = display_name(message.body[:BODY_BYTES_MAX])
     if len(text) <= CHARACTERS_SHOWN:
         return text
     return f"{text[:CHARACTERS_SHOWN]}... (shortened from {message.size_bytes} bytes)"

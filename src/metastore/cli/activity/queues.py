@@ -14,11 +14,11 @@ from metastore.activity.queue_listing import is_in_use, read_queue_names
 from metastore.activity.queues import queue_prefix
 from metastore.activity.survey import QUEUES_MAX
 from metastore.cli.activity.listing import (
+    display_name,
     find_all,
     list_all,
-    plain,
     report_findings,
-    text_of,
+    to_json,
 )
 from metastore.cli.activity.queue_actions import ALL, MESSAGES_SHOWN, QueueActions
 from metastore.cli.activity.queue_tables import show_queues
@@ -166,8 +166,8 @@ def queues(
             _check_unused(reader, namespace, name, options, yes=yes)
             if options["pause"]:
                 warn(
-                    f"taking '{text_of(found.name)}' as the queue's name; if that is wrong, undo "
-                    "this with --resume, and pass the queue's namespace as --namespace"
+                    f"taking '{display_name(found.name)}' as the queue's name; if that is wrong, "
+                    "undo this with --resume, and pass the queue's namespace as --namespace"
                 )
         queue = QueueActions(requests, found.namespace, found.name, output)
         _act(ctx, queue, options, limit, yes=yes)
@@ -208,7 +208,7 @@ def _show_all(ctx: click.Context, requests: Requests, namespace: str, output: st
     if output == TABLE:
         show_queues(activity.queues)
     else:
-        document = plain(activity)
+        document = to_json(activity)
         del document["jobs"]
         write_document(document, output)
     report_findings(ctx, activity.findings)
@@ -225,7 +225,10 @@ def _find(ctx: click.Context, reader: RequestReader, namespace: str, name: str) 
     readable = list(find_all(namespace, name, read))
     used = [candidate for candidate in readable if candidate.is_used]
     if len(used) > 1:
-        choices = (f"--namespace '{text_of(prefix)}' '{text_of(rest)}'" for prefix, rest, _ in used)
+        choices = (
+            f"--namespace '{display_name(prefix)}' '{display_name(rest)}'"
+            for prefix, rest, _ in used
+        )
         ctx.fail(f"several queues have this name; use {' or '.join(choices)}")
     if used:
         return used[0]
@@ -248,11 +251,13 @@ def _check_unused(
         raise click.UsageError(str(error)) from None
     if options["pause"] and yes:
         return
-    whole = text_of(os.fsencode(namespace + name))
-    text = f"the queue '{text_of(os.fsencode(name))}' has no messages, no consumers and no pause"
+    whole = display_name(os.fsencode(namespace + name))
+    text = (
+        f"the queue '{display_name(os.fsencode(name))}' has no messages, no consumers and no pause"
+    )
     text += "; check its name"
     if namespace:
-        text += f" and that '{text_of(os.fsencode(namespace))}' is its whole namespace"
+        text += f" and that '{display_name(os.fsencode(namespace))}' is its whole namespace"
     if options["message"]:
         warn(text)
         return
@@ -274,6 +279,6 @@ async def _readable_names(reader: RequestReader, namespace: bytes, name: bytes) 
             names: list[str] = []
             for prefix in sorted(namespaces.prefixes):
                 found, _ = await read_queue_names(reader, prefix, QUEUES_MAX - len(names))
-                names += (text_of(prefix + queue) for queue in found)
+                names += (display_name(prefix + queue) for queue in found)
             return names
     return []

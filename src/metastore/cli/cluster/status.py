@@ -24,7 +24,7 @@ from metastore.cli.addresses import (
 from metastore.cli.exit_codes import ExitCode
 from metastore.cli.folder import folder_hint
 from metastore.cli.options import global_options
-from metastore.cli.terminal.interrupts import until_interrupted, while_read
+from metastore.cli.terminal.interrupts import exit_on_closed_stdout, until_interrupted
 from metastore.cli.terminal.printing import (
     TABLE,
     UNCUT_WIDTH,
@@ -44,7 +44,7 @@ from metastore.client.cluster.status_client import (
 from metastore.client.errors import Unavailable
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding
 from metastore.health.releases import judge_release
-from metastore.health.verdict import Health, Verdict, judge
+from metastore.health.verdict import Health, Verdict, evaluate
 from metastore.transport.addresses import FOLDER_STATUS, IPC, NodeAddress, address_for_client
 from metastore.transport.protocol.detailed_status import (
     DetailedStatus,
@@ -115,7 +115,7 @@ def judge_cluster(
         if finding := judge_release(f"node {node_id}", status.as_dict()):
             severity = NOTE if options.folder is None else finding.severity
             found.append(finding._replace(severity=severity, nodes=(node_id,)))
-    return judge(statuses, now, found)
+    return evaluate(statuses, now, found)
 
 
 def reply_timeout_s(ctx: click.Context) -> float:
@@ -227,7 +227,7 @@ def status(ctx: click.Context, output: str, is_live: bool, interval_s: float) ->
         ctx.exit(EXIT_CODES[view.verdict.health])
     if output == YAML:
         raise click.UsageError("--watch does not support -o yaml; use -o json", ctx)
-    with until_interrupted(), while_read():
+    with until_interrupted(), exit_on_closed_stdout():
         if output == TABLE and sys.stdout.isatty():
             _show_live(_views(ctx, interval_s))
         for view in _views(ctx, interval_s):

@@ -9,7 +9,7 @@ from collections.abc import Collection, Sequence
 import click
 import zmq
 
-from metastore.cli.addresses import find_endpoints, find_security, open_client, reach_folder
+from metastore.cli.addresses import attach_or_start_node, find_endpoints, find_security, open_client
 from metastore.cli.options import global_options
 from metastore.cli.terminal.printing import (
     TABLE,
@@ -90,7 +90,9 @@ def create(
     metastore token create web --read config/ --write _jobs/ --write _locks/
     """
     own_address = ""
-    if global_options(ctx).folder is not None and not (own_address := reach_folder(ctx).address):
+    if global_options(ctx).folder is not None and not (
+        own_address := attach_or_start_node(ctx).address
+    ):
         raise click.UsageError(NO_ADDRESS, ctx)
     security = find_security(ctx)
     if security is None:

@@ -20,8 +20,8 @@ from metastore.offline.directory import (
     BAD,
     ProtobufMissing,
     check_protobuf,
+    error_message,
     is_damage,
-    text_of,
 )
 
 
@@ -54,7 +54,7 @@ def convert(ctx: click.Context, backup: Path, target: Path) -> None:
             with progress_bar() as show:
                 made = export_snapshot(backup, file, show)
         except BAD as error:
-            click.echo(f"metastore: nothing was converted: {text_of(error)}", err=True)
+            click.echo(f"metastore: nothing was converted: {error_message(error)}", err=True)
             # BACKUP exists, so a missing file or folder is that of TARGET.
             is_damaged = is_damage(error) and not isinstance(error, OSError)
             ctx.exit(ExitCode.FAILED if is_damaged else ExitCode.UNAVAILABLE)

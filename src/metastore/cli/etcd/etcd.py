@@ -89,16 +89,16 @@ def etcd(ctx: click.Context, /, **given: tuple[str, ...]) -> None:
     directory = Path(data_dir(flags))
     layout = layout_of(flags, has_data=(directory / IDENTITY_FILE).exists())
     settings = node_settings(flags, layout, *_member_ids(layout, directory, secret_file))
-    flags.remarks += _replaced_variables(settings, os.environ)
+    flags.warnings += _replaced_variables(settings, os.environ)
     if secret_file and not flags["trusted-ca-file"]:
-        flags.remarks.append(_NEEDS_TOKENS)
-    for remark in flags.remarks:
-        click.echo(f"metastore etcd: {remark}", err=True)
+        flags.warnings.append(_NEEDS_TOKENS)
+    for warning in flags.warnings:
+        click.echo(f"metastore etcd: {warning}", err=True)
     ctx.exit(process.run(with_secret_file(ctx, settings)))
 
 
 def _replaced_variables(settings: Iterable[str], environ: Mapping[str, str]) -> Iterator[str]:
-    """Yields a remark for each METASTORE_* variable without an effect, because a flag of etcd
+    """Yields a warning for each METASTORE_* variable without an effect, because a flag of etcd
     determines the same setting."""
     for name in settings:
         variable = f"METASTORE_{name.upper()}"

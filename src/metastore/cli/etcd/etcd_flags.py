@@ -230,12 +230,12 @@ _EXPONENT = re.compile(r"[0-9]+(\.[0-9]*)?[eE]\+?[0-9]+")  # PyYAML parses 8e9 a
 
 @dataclass(slots=True)
 class EtcdFlags:
-    """The values by flag name, and remarks for the operator. `has_keys` means that the node has
+    """The values by flag name, and warnings for the operator. `has_keys` means that the node has
     MetaStore keys for the traffic between nodes."""
 
     values: dict[str, str] = field(default_factory=dict)
     given: set[str] = field(default_factory=set)
-    remarks: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
     has_keys: bool = False
 
     def __getitem__(self, name: str) -> str:
@@ -285,18 +285,18 @@ def read_flags(given: Mapping[str, Sequence[str]], environ: Mapping[str, str]) -
     pairs = [(name.replace("_", "-"), value) for name in given for value in given[name]]
     file = dict(pairs).get(CONFIG_FILE) or from_environment.get(CONFIG_FILE)
     if file:
-        flags.remarks.append(f"--config-file {file}: all other flags and variables are ignored")
+        flags.warnings.append(f"--config-file {file}: all other flags and variables are ignored")
         _take_file(flags, Path(os.path.expanduser(file)))
         return flags
     for variable, value in sorted(environ.items()):
         if not value:
             continue  # etcd also ignores empty variables
         if variable in names:
-            _take(flags, names[variable], value, variable)
+            _set_flag(flags, names[variable], value, variable)
         elif variable.startswith(ENVIRONMENT) and variable != "ETCD_UNSUPPORTED_ARCH":
-            flags.remarks.append(f"{variable} is not an etcd variable and has no effect")
+            flags.warnings.append(f"{variable} is not an etcd variable and has no effect")
     for name, value in pairs:
-        _take(flags, name, value, f"--{name}")
+        _set_flag(flags, name, value, f"--{name}")
     return flags
 
 
@@ -319,13 +319,13 @@ def _take_file(flags: EtcdFlags, path: Path) -> None:
         name = stable_name(str(key))
         if name.endswith("-transport-security"):
             for flag, inner, source in _section(name, value, f"{path}: {name}"):
-                _take(flags, flag, _to_text(flag, inner), source)
+                _set_flag(flags, flag, _to_text(flag, inner), source)
         elif name == "discovery-config" and value not in _EMPTY:
             _take_discovery(flags, value, f"{path}: {name}")
         elif name not in NAMES:
-            flags.remarks.append(f"{path}: {name} is not an etcd setting and has no effect")
+            flags.warnings.append(f"{path}: {name} is not an etcd setting and has no effect")
         elif value not in _EMPTY:
-            _take(flags, name, _to_text(name, value), f"{path}: {name}")
+            _set_flag(flags, name, _to_text(name, value), f"{path}: {name}")
 
 
 def _take_discovery(flags: EtcdFlags, section: object, source: str) -> None:
@@ -335,7 +335,7 @@ def _take_discovery(flags: EtcdFlags, section: object, source: str) -> None:
         value and str(key).lower() in ("token", "endpoints") for key, value in section.items()
     ):
         raise click.UsageError(f"{source}: {_NO_DISCOVERY.advice}")
-    flags.remarks.append(f"{source} has no effect here: there is no discovery service")
+    flags.warnings.append(f"{source} has no effect here: there is no discovery service")
 
 
 def _section(name: str, section: object, source: str) -> Iterator[tuple[str, object, str]]:
@@ -372,7 +372,7 @@ def _to_text(name: str, value: object) -> str:
     return f"{value}ns" if name in DURATIONS and isinstance(value, int) else str(value)
 
 
-def _take(flags: EtcdFlags, name: str, value: str, source: str) -> None:
+def _set_flag(flags: EtcdFlags, name: str, value: str, source: str) -> None:
     if name in SWITCHES:
         value = _to_switch(value, source)
     elif name == "initial-cluster" or name.endswith("-urls"):
@@ -387,7 +387,7 @@ def _take(flags: EtcdFlags, name: str, value: str, source: str) -> None:
         if value not in ("", REFUSED[name].default):
             raise click.UsageError(f"{source}: {REFUSED[name].advice}")
     elif name in WITHOUT_EFFECT:
-        flags.remarks.append(f"{source} has no effect here: {WITHOUT_EFFECT[name]}")
+        flags.warnings.append(f"{source} has no effect here: {WITHOUT_EFFECT[name]}")
 
 
 def _take_gates(flags: EtcdFlags, text: str, source: str) -> None:
@@ -399,9 +399,9 @@ def _take_gates(flags: EtcdFlags, text: str, source: str) -> None:
             raise click.UsageError(f"{source}: {gate!r} is not one of the feature gates {known}")
         switch = _to_switch(value, f"{source} {gate}")
         if FEATURE_GATES[gate]:
-            _take(flags, FEATURE_GATES[gate], switch, f"{source} {gate}")
+            _set_flag(flags, FEATURE_GATES[gate], switch, f"{source} {gate}")
         else:
-            flags.remarks.append(f"{source} {gate} has no effect here: it tunes etcd's internals")
+            flags.warnings.append(f"{source} {gate} has no effect here: it tunes etcd's internals")
 
 
 def _to_switch(value: str, source: str) -> str:

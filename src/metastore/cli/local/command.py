@@ -33,7 +33,9 @@ _ASK_SECONDS = 0.5
 _REPLY_SECONDS = 5.0
 
 
-def _lists(node: NodeLayout, urls: Collection[str], security: ClientSecurity | None) -> bool:
+def _gateway_is_ready(
+    node: NodeLayout, urls: Collection[str], security: ClientSecurity | None
+) -> bool:
     """Returns whether the gateway responds, and its node's member list contains all `urls`."""
     without_proxy = build_opener(ProxyHandler({}))  # urllib uses http_proxy even for loopback
     try:
@@ -93,7 +95,7 @@ class Launcher:
         deadline = time.monotonic() + seconds
         gateways = [node for node in map(self.layout.node, self.children) if node.etcd]
         for node in gateways:
-            while not _lists(node, [one.etcd for one in gateways], security):
+            while not _gateway_is_ready(node, [one.etcd for one in gateways], security):
                 if time.monotonic() >= deadline:
                     process = self.children[node.node_id].describe()
                     raise LaunchFailed(f"{node.etcd} is not responding; its node {process}")
@@ -192,10 +194,10 @@ def _table(nodes: Sequence[NodeLayout], replies: Sequence[dict[str, Any]]) -> st
 
 
 def start_command(directory: Path, node_id: int | str) -> str:
-    return f"{tool()} local --data-dir {shlex.quote(str(directory))} --start {node_id}"
+    return f"{executable()} local --data-dir {shlex.quote(str(directory))} --start {node_id}"
 
 
-def tool() -> str:
+def executable() -> str:
     """Returns the shortest text that starts this `metastore` in a shell."""
     command = Path(sys.executable).parent / "metastore"
     found = shutil.which("metastore")
@@ -309,7 +311,7 @@ def _launch(session: Launcher, *, keep: bool, detach: bool) -> None:
         if detach:
             click.echo(f"\nRestart a killed node: {start_command(directory, 'NODE_ID')}")
             quoted = shlex.quote(str(directory))
-            click.echo(f"Stop the cluster: {tool()} local --data-dir {quoted} --stop")
+            click.echo(f"Stop the cluster: {executable()} local --data-dir {quoted} --stop")
             return
         data = "keeps the data" if keep else "deletes the data; use --data-dir DIR to keep it"
         click.echo(f"\nCtrl-C stops everything and {data}.")
@@ -354,7 +356,7 @@ def _start_one(session: Launcher, node_id: int) -> None:
 
 
 def _next_steps(directory: Path, layout: ClusterLayout) -> str:
-    command = f"  {tool()} --cluster {shlex.quote(str(directory))}"
+    command = f"  {executable()} --cluster {shlex.quote(str(directory))}"
     secret_file = shlex.quote(layout.secret_file)
     urls = ",".join(node.etcd for node in layout.nodes if node.etcd)
     login = (

@@ -97,7 +97,7 @@ def _reuse(
     # On the same ports, the clients and nodes of a copy would reach the original.
     if base_port is None and not is_copy and all(map(is_free, layouts.ports_of(kept))):
         return fresh
-    moved = layouts.moved(fresh, _ports(len(kept.nodes), base_port))
+    moved = layouts.with_ports(fresh, _ports(len(kept.nodes), base_port))
     return _with_gateways(moved, base_port) if kept.nodes[0].etcd else moved
 
 

@@ -83,7 +83,7 @@ def _plan_node(directory: Path, node_id: int, ports: Sequence[int]) -> NodeLayou
     )
 
 
-def moved(layout: ClusterLayout, ports: Sequence[int]) -> ClusterLayout:
+def with_ports(layout: ClusterLayout, ports: Sequence[int]) -> ClusterLayout:
     """Returns the same cluster, with the same ids and folders, on other ports."""
     nodes = []
     for i, node in enumerate(layout.nodes):

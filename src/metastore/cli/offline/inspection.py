@@ -18,7 +18,7 @@ from metastore.cli.terminal.printing import (
     write_item,
 )
 from metastore.node.settings.schema import parse_cluster_id
-from metastore.offline.directory import BAD, NOT_READ, is_damage, text_of
+from metastore.offline.directory import BAD, NOT_READ, error_message, is_damage
 from metastore.offline.inspection import Selection, abbreviated, inspect_directory, literal
 from metastore.offline.verify import Integrity, verify_directory, verify_file
 
@@ -88,7 +88,7 @@ def _show(data_dir: Path, selection: Selection, output: str) -> None:
     except BrokenPipeError:
         raise
     except (*NOT_READ, *BAD) as error:
-        fail(text_of(error), ExitCode.FAILED if is_damage(error) else ExitCode.UNAVAILABLE)
+        fail(error_message(error), ExitCode.FAILED if is_damage(error) else ExitCode.UNAVAILABLE)
 
 
 def lines_of(kind: str, fields: dict[str, Any]) -> Iterator[str]:
@@ -132,7 +132,7 @@ def _verify(path: Path, cluster_id: str | None, node_id: int | None, output: str
     except BrokenPipeError:
         raise
     except (*NOT_READ, OSError) as error:
-        fail(f"not verified: {text_of(error)}", ExitCode.UNAVAILABLE)
+        fail(f"not verified: {error_message(error)}", ExitCode.UNAVAILABLE)
     if Integrity.DAMAGED in found:
         fail(f"{path} is damaged")
     if Integrity.NEWER in found:

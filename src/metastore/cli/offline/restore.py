@@ -29,7 +29,7 @@ from metastore.node.settings.schema import NodeSettingsInvalid, Settings, parse_
 from metastore.node.settings.sources import parse_sources, stored
 from metastore.node.settings.values import DEFAULT_CLUSTER
 from metastore.offline import liveness
-from metastore.offline.directory import BAD, NOT_READ, is_damage, text_of
+from metastore.offline.directory import BAD, NOT_READ, error_message, is_damage
 from metastore.offline.etcd.bolt import is_etcd_snapshot
 from metastore.offline.recover import (
     RecoveryPlan,
@@ -191,7 +191,7 @@ def restore(
         with progress_bar() as show:
             result = restore_backup(source, data_dir, identity, initial_members, show, **options)
     except (*NOT_READ, *BAD, RestoreRefused) as error:
-        warn(f"nothing was restored: {text_of(error).replace(str(source), str(file))}")
+        warn(f"nothing was restored: {error_message(error).replace(str(source), str(file))}")
         if folder is not None and (data_dir / "identity").exists():
             warn(
                 "stop the applications that use the folder, stop its node, move "

@@ -38,7 +38,7 @@ def until_interrupted() -> Iterator[None]:
 
 
 @contextmanager
-def while_read() -> Iterator[None]:
+def exit_on_closed_stdout() -> Iterator[None]:
     """Ends the block with BrokenPipeError when the reader of the standard output has gone, as in
     `metastore watch jobs/ | head -1`. Without this, the command would notice it only when it prints
     the next line. Use it inside `until_interrupted`, and only in the main thread."""

@@ -32,7 +32,7 @@ class RequestReader:
         results = (decode_only([one], RangeResult) for one in await self.perform_all(ranges))
         return [Page(list(map(item_of, one.items)), one.more, one.count) for one in results]
 
-    async def pause(self) -> None:
+    async def checkpoint(self) -> None:
         pass
 
     async def perform_all(self, operations: Sequence[Operation]) -> list[BatchResult]:

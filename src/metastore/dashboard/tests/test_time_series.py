@@ -8,9 +8,9 @@ from metastore.metrics.time_series import Sample
 VOTERS = [1, 2, 3]
 
 
-def node(uptime_s: float, *situations: tuple[float, int, int, list[int]]) -> dict[str, Any]:
-    """A situation is its age, the term, the leader, and the silent nodes."""
-    records = [(uptime_s - age_s, *facts, [], False, VOTERS) for age_s, *facts in situations]
+def node(uptime_s: float, *states: tuple[float, int, int, list[int]]) -> dict[str, Any]:
+    """A cluster state is its age, the term, the leader, and the silent nodes."""
+    records = [(uptime_s - age_s, *facts, [], False, VOTERS) for age_s, *facts in states]
     return {"uptime_s": uptime_s, "samples": [], "situations": records}
 
 

@@ -50,7 +50,7 @@ def test_environment_variables_apply_if_no_flag_is_given() -> None:
     flags = flags_of((), {"ETCD_NAME": "a", "ETCD_CLIENT_CERT_AUTH": "1", "ETCD_NAEM": "x"})
     assert flags["name"] == "a"
     assert flags.is_on("client-cert-auth")
-    assert flags.remarks == ["ETCD_NAEM is not an etcd variable and has no effect"]
+    assert flags.warnings == ["ETCD_NAEM is not an etcd variable and has no effect"]
 
 
 def test_a_boolean_flag_does_not_take_the_next_argument_as_its_value() -> None:
@@ -101,7 +101,7 @@ def test_invalid_and_unsupported_flags_are_refused_with_an_explanation(
 def test_a_harmless_flag_without_its_effect_starts_with_one_warning(flag: str) -> None:
     flags = flags_of(flag.split(), {})
     from_flags(node_settings(flags, layout_of(flags), 7, "c") | {"members": ()}, {})
-    assert [remark.split()[0] for remark in flags.remarks] == [flag.partition("=")[0]]
+    assert [warning.split()[0] for warning in flags.warnings] == [flag.partition("=")[0]]
 
 
 def test_auto_tls_does_not_start_without_encryption() -> None:
@@ -182,8 +182,8 @@ def test_a_node_listens_at_the_peer_url_that_serves_the_advertised_one(
     listen = f"--listen-peer-urls=http://{other},http://{serving}"
     flags = flags_of([listen, f"--initial-advertise-peer-urls=http://{host}:2380"], {})
     assert "{}:{}".format(*layout_of(flags).listen) == serving
-    (remark,) = flags.remarks
-    assert remark.startswith(f"--listen-peer-urls http://{other} has no effect")
+    (warning,) = flags.warnings
+    assert warning.startswith(f"--listen-peer-urls http://{other} has no effect")
 
 
 @pytest.mark.parametrize("name", ["a", "renamed"])
@@ -389,7 +389,7 @@ experimental-watch-progress-notify-interval: 5000000000
     assert flags["cert-file"] == "server.pem"
     assert flags.is_on("peer-auto-tls")
     assert flags["watch-progress-notify-interval"] == "5000000000ns"
-    assert [remark.partition(" here: ")[0] for remark in flags.remarks] == [
+    assert [warning.partition(" here: ")[0] for warning in flags.warnings] == [
         f"--config-file {file}: all other flags and variables are ignored",
         f"{file}: log-outputs has no effect",
         f"{file}: not-of-etcd is not an etcd setting and has no effect",
@@ -453,10 +453,10 @@ def test_https_peer_urls_need_a_secret(arguments: list[str]) -> None:
         layout_of(flags_of(["--peer-auto-tls", *arguments], {}))
     flags = flags_of(["--peer-auto-tls", *arguments], {"METASTORE_SECRET_FILE": "k"})
     layout_of(flags)
-    assert "nodes encrypt with METASTORE_SECRET_FILE" in flags.remarks[-1]
+    assert "nodes encrypt with METASTORE_SECRET_FILE" in flags.warnings[-1]
 
 
 def test_peer_auto_tls_does_not_encrypt_http_peer_urls() -> None:
     flags = flags_of(["--peer-auto-tls"], {})
     layout_of(flags)
-    assert "the peer URLs are http" in flags.remarks[0]
+    assert "the peer URLs are http" in flags.warnings[0]
