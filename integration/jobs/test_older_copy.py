@@ -19,7 +19,7 @@ def wait_until_idle(worker: Client, revision: int) -> None:
     """Waits until the worker watches for the changes after `revision`."""
 
     def is_watching() -> bool:
-        watches = list(worker._driver._router.watching.streams)
+        watches = list(worker._driver._router.watching.watches)
         return any(watch.is_current and watch.next_revision > revision for watch in watches)
 
     eventually("the worker waits for messages", is_watching, WAIT_S)

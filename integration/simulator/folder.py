@@ -133,7 +133,7 @@ class Process:
         for task in self.tasks:
             task.cancel()
         self.driver.close()
-        self.backend.turning.streams.clear()
+        self.backend.turning.watches.clear()
         self.backend.turning.turn()
 
 

@@ -1,4 +1,4 @@
-"""The base of all simulated clients of a load: a real driver that events run, and its calls.
+"""The base of all simulated clients of a load: a real driver that events run, and its requests.
 
 The driver contains discovery, connections, routing, sessions and watches of the
 real library. Raises Violation if a call ends too late (scenario G2).
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from integration.simulator.clients.environment import ClientEnvironment, DriverRunner, Network
 from integration.simulator.simulation import Simulation, Violation
-from metastore.client.client import TIMEOUT_S, make_call
+from metastore.client.client import TIMEOUT_S, make_request
 from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
@@ -67,7 +67,7 @@ class Agent:
         self._start_process()
 
     def close(self) -> None:
-        self.turning.streams.clear()
+        self.turning.watches.clear()
         self.driver.close()
         self.turning.turn()
 
@@ -83,27 +83,27 @@ class Agent:
         """Starts an operation. `then` is called from a later event, at the latest LATE_S seconds
         after the timeout."""
         deadline = self.driver.now() + timeout_s
-        call = make_call([operation], deadline, level, use_sessions=uses_session)
+        request = make_request([operation], deadline, level, use_sessions=uses_session)
         latest_s = self.simulation.now + timeout_s + LATE_S
         self.under_way += 1
-        self.turning.perform(call, lambda ended: self._end(ended, latest_s, then))
+        self.turning.perform(request, lambda ended: self._end(ended, latest_s, then))
 
     def _end(
-        self, call: PendingRequest, latest_s: float, then: Callable[[CallResult], None]
+        self, request: PendingRequest, latest_s: float, then: Callable[[CallResult], None]
     ) -> None:
         self.under_way -= 1
         late_s = self.simulation.now - latest_s
         if late_s > 0:
-            text = f"{call.operations} ended {LATE_S + late_s:.3f} s after its deadline"
+            text = f"{request.operations} ended {LATE_S + late_s:.3f} s after its deadline"
             raise Violation(f"{self.name}: {text}")
-        then(answer_of(call))
+        then(answer_of(request))
 
 
-def answer_of(call: PendingRequest) -> CallResult:
-    """Returns the result of a call with one operation."""
-    if isinstance(call.error, OutcomeUnknown):
-        return CallResult(UNKNOWN, error=call.error)
-    if call.error is not None:
-        return CallResult(FAILED, error=call.error)
-    result = decode_result(call.operations[0], call.results[0])
+def answer_of(request: PendingRequest) -> CallResult:
+    """Returns the result of a request with one operation."""
+    if isinstance(request.error, OutcomeUnknown):
+        return CallResult(UNKNOWN, error=request.error)
+    if request.error is not None:
+        return CallResult(FAILED, error=request.error)
+    result = decode_result(request.operations[0], request.results[0])
     return CallResult(FAILED if isinstance(result, ErrorResult) else OK, result)

@@ -40,32 +40,32 @@ class DriverRunner:
         self.simulation = simulation
         self.driver = driver
         # Open watches; the driver serves them until they are removed.
-        self.streams: set[WatchState] = set()
+        self.watches: set[WatchState] = set()
         self.on_turn: Callable[[], None] = _noop  # called after each turn, to read the watches
-        self._calls_count = 0  # calls that were submitted and have not ended
+        self._requests_count = 0  # requests that were submitted and have not ended
         self._ended: deque[tuple[Callable[[PendingRequest], None], PendingRequest]] = deque()
         self._next: Event | None = None
 
-    def perform(self, call: PendingRequest, on_end: Callable[[PendingRequest], None]) -> None:
-        """Submits a call. `on_end` is called exactly once, from a later event. Raises ClientMisused
-        if the client is closed."""
+    def perform(self, request: PendingRequest, on_end: Callable[[PendingRequest], None]) -> None:
+        """Submits a request. `on_end` is called exactly once, from a later event. Raises
+        ClientMisused if the client is closed."""
         # `on_done` is called under the driver's lock. `on_end` must run without this lock.
-        call.on_done = partial(self._ended.append, (on_end, call))
-        self.driver.submit([call])
-        self._calls_count += 1
+        request.on_done = partial(self._ended.append, (on_end, request))
+        self.driver.submit([request])
+        self._requests_count += 1
         self.turn()
 
     def turn(self) -> None:
-        """Lets the driver send and receive, and ends finished calls. Does nothing if the driver is
-        already active."""
-        with suppress(ClientMisused):  # the driver was closed, which has ended all running calls
+        """Lets the driver send and receive, and ends finished requests. Does nothing if the driver
+        is already active."""
+        with suppress(ClientMisused):  # the driver was closed, which has ended all running requests
             self.driver.pump()
         while self._ended:
-            on_end, call = self._ended.popleft()
-            self._calls_count -= 1
-            on_end(call)
+            on_end, request = self._ended.popleft()
+            self._requests_count -= 1
+            on_end(request)
         self.on_turn()
-        if self._next is None and (self._calls_count or self.streams):
+        if self._next is None and (self._requests_count or self.watches):
             pause_s = max(PAUSE_S_MIN, self.driver.poll_timeout_s)
             self._next = self.simulation.after(pause_s, self._due, "client's turn")
 
@@ -250,7 +250,7 @@ class ClientEnvironment:
 
         def on_news() -> None:
             earlier()
-            if background.calls_count:
+            if background.requests_count:
                 runner.wake()
 
         self.on_news = on_news
@@ -301,15 +301,15 @@ class BackgroundRunner:
         self._pump()
         pause_s = background.run_ready()
         self._pump()
-        if background.calls_count:
+        if background.requests_count:
             pause_s = 0.0 if background.has_ready() else min(pause_s, PAUSE_S_MIN)
         if pause_s != math.inf and not background.is_stopped:
             # The clock of the client has an offset, so a very short pause could be rounded away.
             self.wake(max(pause_s, 1e-6))
 
     def _pump(self) -> None:
-        if self._background.calls_count:
-            with suppress(ClientClosed):  # this has ended the calls
+        if self._background.requests_count:
+            with suppress(ClientClosed):  # this has ended the requests
                 self._background.driver.pump()
 
 

@@ -26,7 +26,7 @@ class Watcher(Agent):
     ) -> None:
         super().__init__(simulation, network, endpoints, name)
         self.records = [self._record_from(self.rng.choice((0, 1)))]
-        self._stream: WatchState | None = None
+        self._watch: WatchState | None = None
 
     @property
     def last(self) -> int:
@@ -50,10 +50,10 @@ class Watcher(Agent):
             record.progress_revision + 1 if record.progress_revision else record.start_revision
         )
         flags = WatchFlag.PROGRESS | WatchFlag.CURRENT
-        self._stream = stream = WatchState(start, end, next_revision, flags)
+        self._watch = watch = WatchState(start, end, next_revision, flags)
         self.turning.on_turn = self._take
-        self.turning.streams.add(stream)
-        self.driver.open_stream(stream)
+        self.turning.watches.add(watch)
+        self.driver.open_watch(watch)
         self.simulation.after(0.0, self.turning.turn, "watch begins")
 
     def _plan_change(self) -> None:
@@ -61,31 +61,31 @@ class Watcher(Agent):
         self.simulation.after(stay_s, self._change, "watcher changes the node")
 
     def _change(self) -> None:
-        if self._stream is not None and self.records[-1].start_revision:
-            self._stream = None  # changes that this watch has not delivered yet are sent again
+        if self._watch is not None and self.records[-1].start_revision:
+            self._watch = None  # changes that this watch has not delivered yet are sent again
             self.restart()
             self._open()
         self._plan_change()
 
     def _ask_progress(self) -> None:
-        if self._stream is not None:
-            self.driver.ask_progress(self._stream)
+        if self._watch is not None:
+            self.driver.ask_progress(self._watch)
         self.simulation.after(PROGRESS_S, self._ask_progress, "watcher asks how far it is")
 
     def _take(self) -> None:
-        stream = self._stream
-        if stream is None:
+        watch = self._watch
+        if watch is None:
             return
-        ((_, batches, error),) = self.driver.lend([stream])
+        ((_, batches, error),) = self.driver.drain([watch])
         record = self.records[-1]
-        if not record.start_revision and stream.is_created:
-            record.start_revision = stream.accepted_revision + 1
+        if not record.start_revision and watch.is_created:
+            record.start_revision = watch.accepted_revision + 1
         for batch in batches:
             self._take_in(batch)
         if with_events := sum(bool(batch.events) for batch in batches):
-            self.driver.acknowledge([(stream, with_events)])
+            self.driver.acknowledge([(watch, with_events)])
         if error is not None:
-            self._on_error(stream, error)
+            self._on_error(watch, error)
 
     def _take_in(self, batch: EventBatch) -> None:
         record = self.records[-1]
@@ -105,13 +105,13 @@ class Watcher(Agent):
             raise Violation(f"{self.name} went back to revision {batch.revision}")
         record.progress_revision = batch.revision
 
-    def _on_error(self, stream: WatchState, error: Exception) -> None:
+    def _on_error(self, watch: WatchState, error: Exception) -> None:
         """Handles the end of the watch. If the next revision was compacted, opens a new watch after
         the gap. Raises Violation for any other error."""
         if not isinstance(error, Compacted):
             raise Violation(f"{self.name} lost its watch: {error}") from error
-        self.turning.streams.discard(stream)
-        self._stream = None
+        self.turning.watches.discard(watch)
+        self._watch = None
         self.records[-1].compacted_revision = error.revision
         self.records.append(self._record_from(max(error.revision, self.last + 1)))
         self._open()

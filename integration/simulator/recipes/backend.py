@@ -9,8 +9,8 @@ from typing import Any
 
 from integration.simulator.clients.environment import DriverRunner
 from integration.simulator.simulation import Simulation
-from metastore.client.client import TIMEOUT_S, make_call
-from metastore.client.connections.connection import decode_call
+from metastore.client.client import TIMEOUT_S, make_request
+from metastore.client.connections.connection import results_of
 from metastore.client.connections.driver import FOREVER_S, Predicate
 from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import Unavailable
@@ -18,7 +18,7 @@ from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.namespace import WHOLE_STORE
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult
-from metastore.client.watch import BaseWatch, Event, Feed, make_stream
+from metastore.client.watch import BaseWatch, Event, Feed, make_watch_state
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.operations import Operation
 
@@ -67,12 +67,12 @@ class SimulatedBackend(Backend):
         level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> list[BatchResult]:
         deadline = self.now() + (TIMEOUT_S if timeout_s is None else timeout_s)
-        call = make_call(operations, deadline, level, use_sessions=True)
+        request = make_request(operations, deadline, level, use_sessions=True)
         ended = asyncio.Event()
-        self.turning.perform(call, lambda _: ended.set())
+        self.turning.perform(request, lambda _: ended.set())
         self._on_request()
         await ended.wait()
-        return decode_call(call)
+        return results_of(request)
 
     def caller(self) -> object:
         return asyncio.current_task()
@@ -100,17 +100,17 @@ class SimulatedBackend(Backend):
         return Feed(await self._open(key, range_end, start_revision))
 
     async def _open(self, key: bytes, range_end: bytes, start_revision: int) -> "SimulatedWatch":
-        stream = make_stream(key, range_end, start_revision=start_revision)
-        stream.known_revision = self.turning.driver.known_revision
-        self.turning.driver.open_stream(stream)
-        self.turning.streams.add(stream)
+        watch_state = make_watch_state(key, range_end, start_revision=start_revision)
+        watch_state.known_revision = self.turning.driver.known_revision
+        self.turning.driver.open_watch(watch_state)
+        self.turning.watches.add(watch_state)
         self.turning.turn()
-        watch = SimulatedWatch(self, stream)
+        watch = SimulatedWatch(self, watch_state)
         try:
-            await self.until(stream.is_ready, self.now() + TIMEOUT_S)
-            if not stream.is_created:
-                raise stream.error or Unavailable(
-                    f"no node is serving the watch; {stream.stale_reason}"
+            await self.until(watch_state.is_ready, self.now() + TIMEOUT_S)
+            if not watch_state.is_created:
+                raise watch_state.error or Unavailable(
+                    f"no node is serving the watch; {watch_state.stale_reason}"
                 )
         except BaseException:
             watch._close()
@@ -119,8 +119,8 @@ class SimulatedBackend(Backend):
 
 
 class SimulatedWatch(BaseWatch):
-    def __init__(self, backend: SimulatedBackend, stream: WatchState) -> None:
-        super().__init__(stream, backend.now)
+    def __init__(self, backend: SimulatedBackend, watch_state: WatchState) -> None:
+        super().__init__(watch_state, backend.now)
         self._backend = backend
         self._driver = backend.turning.driver
 
@@ -128,29 +128,29 @@ class SimulatedWatch(BaseWatch):
         return await self._next_event_or_none(timeout_s)
 
     def _take_batch(self) -> EventBatch | None:
-        if self._stream.is_closed or not self._stream.has_batch():
+        if self._watch_state.is_closed or not self._watch_state.has_batch():
             return None
-        return self._driver.take_batch(self._stream)
+        return self._driver.take_batch(self._watch_state)
 
     async def _wait(self, deadline: float, is_woken: Predicate = lambda: False) -> bool:
-        stream = self._stream
+        watch_state = self._watch_state
 
         def has_unread() -> bool:
-            return stream.has_batch() or bool(self._unread) or is_woken()
+            return watch_state.has_batch() or bool(self._unread) or is_woken()
 
         has_updates = await self._backend.until(
-            lambda: stream.has_updates() or has_unread(), deadline
+            lambda: watch_state.has_updates() or has_unread(), deadline
         )
-        if stream.error is not None and not (has_unread() or stream.is_closed):
-            raise stream.error.with_traceback(None)
-        return has_updates and not stream.is_closed
+        if watch_state.error is not None and not (has_unread() or watch_state.is_closed):
+            raise watch_state.error.with_traceback(None)
+        return has_updates and not watch_state.is_closed
 
     def _ask_progress(self) -> None:
-        self._driver.ask_progress(self._stream)
+        self._driver.ask_progress(self._watch_state)
 
     def _close(self) -> None:
-        self._backend.turning.streams.discard(self._stream)
-        self._driver.close_stream(self._stream)
+        self._backend.turning.watches.discard(self._watch_state)
+        self._driver.close_watch(self._watch_state)
 
 
 class SimulatedLoop(asyncio.AbstractEventLoop):

@@ -15,7 +15,7 @@ from typing import Any, Generic, TypeVar
 from metastore.client import ops
 from metastore.client.arguments import NOT_GIVEN, Level, to_level, to_operations, to_timeout
 from metastore.client.comparisons import Comparison
-from metastore.client.connections.connection import PendingRequest, decode_call
+from metastore.client.connections.connection import PendingRequest, results_of
 from metastore.client.connections.driver import Driver
 from metastore.client.errors import (
     BatchError,
@@ -47,7 +47,7 @@ REFUSAL_S = 1.0
 
 Value = TypeVar("Value")
 Decoder = Callable[[list[BatchResult]], Value]
-MakeCall = Callable[[Sequence[ops.Operation], ReadLevel], PendingRequest]
+MakeRequest = Callable[[Sequence[ops.Operation], ReadLevel], PendingRequest]
 
 
 class Future(ProcessBound, Generic[Value]):
@@ -57,33 +57,33 @@ class Future(ProcessBound, Generic[Value]):
     before the fork.
     """
 
-    __slots__ = ("_call", "_decode", "_driver", "_is_failure_received", "_process_id", "_request")
+    __slots__ = ("_decode", "_driver", "_is_failure_received", "_origin", "_process_id", "_request")
 
     def __init__(
         self,
         driver: Driver,
-        call: PendingRequest,
+        request: PendingRequest,
         decode: "Decoder[Value]",
-        request: tuple[int, Sequence[ops.Operation]],
+        origin: tuple[int, Sequence[ops.Operation]],
     ) -> None:
         # Its position in the pipeline, and the operations of the application.
-        self._request = request
+        self._origin = origin
         self._is_failure_received = False  # whether `result` has raised the error
         self._driver = driver
-        self._call = call
+        self._request = request
         self._decode = decode
         self._process_id = os.getpid()
 
     def __repr__(self) -> str:
-        call = self._call
-        state = "pending" if not call.is_done else "failed" if call.has_failure else "done"
+        request = self._request
+        state = "pending" if not request.is_done else "failed" if request.has_failure else "done"
         return f"<Future {state}>"
 
     def is_done(self) -> bool:
         """Returns whether the request has completed. Does not wait for or receive replies."""
-        if not self._call.is_done:
+        if not self._request.is_done:
             check_process(self._process_id)
-        return self._call.is_done
+        return self._request.is_done
 
     def result(self, timeout_s: float | timedelta | None = None) -> Value:
         """Waits for the request to complete, then returns its result or raises its error.
@@ -95,21 +95,21 @@ class Future(ProcessBound, Generic[Value]):
             TimeoutError: The request did not complete in time. It is still in flight.
         """
         timeout_s = to_timeout(timeout_s)
-        call, is_done = self._call, self.is_done()
-        if not (is_done or call.is_sent):
-            # The call's own error is more useful, because it says whether a write may have applied.
+        request, is_done = self._request, self.is_done()
+        if not (is_done or request.is_sent):
+            # The request's own error is more useful: it says whether a write may have applied.
             with suppress(ClientClosed):
                 # Send the request from this thread, because the polling thread may be blocked.
                 self._driver.push()
         try:
-            if not call.is_done:
+            if not request.is_done:
                 if timeout_s is None:
-                    self._driver.wait_for_end(call)
-                elif not self._driver.wait(lambda: call.is_done, self._driver.now() + timeout_s):
+                    self._driver.wait_for_end(request)
+                elif not self._driver.wait(lambda: request.is_done, self._driver.now() + timeout_s):
                     raise TimeoutError(
                         f"no result within {timeout_s} s; the request is still in flight"
                     )
-            return self._decode(decode_call(call))
+            return self._decode(results_of(request))
         except MetastoreError:
             self._is_failure_received = True
             raise
@@ -144,12 +144,12 @@ class Pipeline(ProcessBound):
     """
 
     def __init__(
-        self, driver: Driver, make_call: MakeCall, window: int, namespace: Namespace
+        self, driver: Driver, make_request: MakeRequest, window: int, namespace: Namespace
     ) -> None:
         if window < 1:
             raise InvalidRequest(f"window must be at least 1, not {window}")
         self._driver = driver
-        self._make_call = make_call
+        self._make_request = make_request
         self._window = window
         self._namespace = namespace
         self._process_id = os.getpid()
@@ -242,7 +242,7 @@ class Pipeline(ProcessBound):
             failed, self._failed = self._failed, []
         # Remove the tracebacks, which show only internal functions of this client.
         found = [
-            FailedItem(*future._request, error.with_traceback(None))
+            FailedItem(*future._origin, error.with_traceback(None))
             for future in failed
             if not future._is_failure_received and (error := future.exception())
         ]
@@ -270,7 +270,7 @@ class Pipeline(ProcessBound):
         with suppress(ClientMisused):  # for example, the client was closed in the block
             check_process(self._process_id)
             with self._lock:
-                self._driver.withdraw([future._call for future in self._under_way], error)
+                self._driver.withdraw([future._request for future in self._under_way], error)
 
     def _add(
         self,
@@ -285,26 +285,26 @@ class Pipeline(ProcessBound):
             decode = partial(_decode_short, self._namespace, decode)
         # Start the timeout only after taking the lock, which another thread may hold for long.
         with self._lock:
-            call = self._make_call(sent, level)
-            future = Future(self._driver, call, decode, (self._added_count, operations))
+            request = self._make_request(sent, level)
+            future = Future(self._driver, request, decode, (self._added_count, operations))
             return self._add_future(future)
 
     def _add_future(self, future: "Future[Value]") -> "Future[Value]":
-        call = future._call
+        request = future._request
         if self._has_block_ended:
             raise ClientMisused("this pipeline's `with` block has exited; create a new pipeline")
-        if call.is_done:  # an empty batch
+        if request.is_done:  # an empty batch
             self._added_count += 1
             return future
-        size = len(call.plain_request)
+        size = len(request.plain_encoded)
         if len(self._under_way) >= self._window or self._size_bytes + size > PIPELINE_BYTES_MAX:
-            self._wait_for_capacity(call)
+            self._wait_for_capacity(request)
         if self._driver.now() < self._refuses_until:
-            call.fail(Unavailable("request not sent because earlier requests timed out"))
+            request.fail(Unavailable("request not sent because earlier requests timed out"))
             self._failed.append(future)
             self._added_count += 1
             return future
-        self._driver.add(call)
+        self._driver.add(request)
         self._size_bytes += size
         self._added_count += 1
         self._under_way.append(future)
@@ -315,8 +315,8 @@ class Pipeline(ProcessBound):
             self.send()
         return future
 
-    def _wait_for_capacity(self, call: PendingRequest) -> None:
-        """Waits until the call can be sent. Its time limit starts after the wait.
+    def _wait_for_capacity(self, request: PendingRequest) -> None:
+        """Waits until the request can be sent. Its time limit starts after the wait.
 
         If the cluster serves nothing, each full window ends only by its time limit. So that the
         application does not wait for one window after the other, the pipeline then refuses requests
@@ -324,10 +324,10 @@ class Pipeline(ProcessBound):
         """
         self.send()
         started_at = self._driver.now()
-        limit_s = call.deadline - started_at
-        has_waited = self._wait_below(self._window, PIPELINE_BYTES_MAX - len(call.plain_request))
+        limit_s = request.deadline - started_at
+        has_waited = self._wait_below(self._window, PIPELINE_BYTES_MAX - len(request.plain_encoded))
         now = self._driver.now()
-        call.deadline += now - started_at
+        request.deadline += now - started_at
         # Half of the limit, because requests in flight are older than the last reply.
         if has_waited and now - self._progress_at > limit_s / 2:
             self._refuses_until = now + REFUSAL_S
@@ -342,12 +342,12 @@ class Pipeline(ProcessBound):
             )
 
         def is_below() -> bool:
-            while self._under_way and self._under_way[0]._call.is_done:
+            while self._under_way and self._under_way[0]._request.is_done:
                 self._note_end(self._under_way.popleft())
             if not has_capacity():
                 futures, self._under_way = self._under_way, deque()
                 for future in futures:
-                    if future._call.is_done:
+                    if future._request.is_done:
                         self._note_end(future)
                     else:
                         self._under_way.append(future)
@@ -356,18 +356,21 @@ class Pipeline(ProcessBound):
         has_waited = False
         while self._under_way and not is_below():
             has_waited = True
-            last = max((future._call for future in self._under_way), key=lambda call: call.deadline)
+            last = max(
+                (future._request for future in self._under_way),
+                key=lambda request: request.deadline,
+            )
             if not self._driver.wait(is_below, last.deadline):
                 self._driver.wait_for_end(last)
         return has_waited
 
     def _note_end(self, future: "Future[Any]") -> None:
-        call = future._call
-        self._size_bytes -= len(call.plain_request)
-        if call.has_failure:
+        request = future._request
+        self._size_bytes -= len(request.plain_encoded)
+        if request.has_failure:
             self._failed.append(future)
         now = self._driver.now()
-        if call.error is None or now < call.deadline:
+        if request.error is None or now < request.deadline:
             self._progress_at = now
 
 

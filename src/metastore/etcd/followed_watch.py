@@ -22,29 +22,31 @@ class FollowedWatch:
     batches arrive, and when the watch terminates without having been closed. It must not raise.
     """
 
-    def __init__(self, bridge: Bridge, stream: WatchState, on_update: Callable[[], None]) -> None:
+    def __init__(
+        self, bridge: Bridge, watch_state: WatchState, on_update: Callable[[], None]
+    ) -> None:
         self._bridge = bridge
-        self.stream = stream
+        self.watch_state = watch_state
         self._on_update = on_update
         self._batches: deque[EventBatch] = deque()
         self._error: errors.MetastoreError | None = None
         self._read_count = 0  # consumed batches whose flow-control credit has not been returned yet
-        bridge.follow(stream, self._take_in)
+        bridge.follow(watch_state, self._take_in)
 
     @property
     def is_accepted(self) -> bool:
         """Whether a node has ever accepted the watch."""
-        return self.stream.is_created
+        return self.watch_state.is_created
 
     @property
     def accepted_revision(self) -> int:
         """The serving node's latest revision at the time it accepted the watch."""
-        return self.stream.accepted_revision
+        return self.watch_state.accepted_revision
 
     @property
     def stale_reason(self) -> ApiError:
         """Why no node has accepted the watch: the nodes have too many watches, or none replies."""
-        if self.stream.is_node_full:
+        if self.watch_state.is_node_full:
             return ApiError(Status.RESOURCE_EXHAUSTED, TOO_MANY_WATCHES)
         return ApiError(Status.UNAVAILABLE, TIMED_OUT)
 
@@ -64,7 +66,7 @@ class FollowedWatch:
         batch = self._batches.popleft()
         self._read_count += bool(batch.events)
         if self._read_count * 2 >= CREDIT_FRAMES:
-            self._bridge.acknowledge((self.stream, self._read_count))
+            self._bridge.acknowledge((self.watch_state, self._read_count))
             self._read_count = 0
         return batch
 

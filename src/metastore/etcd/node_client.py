@@ -124,7 +124,7 @@ class NodeClient:
         while passed_s < timeout_s:
             wait_s = min(step_s, timeout_s - passed_s)
             try:
-                if await self._bridge.wait(lambda: node.is_reached, wait_s, asks=True):
+                if await self._bridge.wait(lambda: node.is_reached, wait_s, probe_nodes=True):
                     return
             except errors.MetastoreError as error:
                 raise translated(error) from None
@@ -309,8 +309,8 @@ class NodeClient:
         self, operation: Returning[Success], *, timeout_s: float | None = None
     ) -> Success:
         """Like `execute_unchecked`, but reads from the local node, even if it is lagging."""
-        call = await self._send(_alone(operation), ReadLevel.LOCAL, timeout_s)
-        return _checked(call.results[-1], operation.result_type)
+        request = await self._send(_alone(operation), ReadLevel.LOCAL, timeout_s)
+        return _checked(request.results[-1], operation.result_type)
 
     async def read_own_revision(self) -> None:
         """Updates `revision` and `term` from the local node, if it replies."""
@@ -403,9 +403,9 @@ class NodeClient:
         it. `flags` is a combination of WatchFlag values. Raises ApiError."""
         if len(key) + len(range_end) > self.limits.size_bytes:
             raise ApiError(Status.INVALID_ARGUMENT, TOO_LARGE)
-        stream = WatchState(key, range_end, start_revision, flags)
+        watch_state = WatchState(key, range_end, start_revision, flags)
         try:
-            return FollowedWatch(self._bridge, stream, on_update)
+            return FollowedWatch(self._bridge, watch_state, on_update)
         except errors.MetastoreError as error:
             raise translated(error) from None
 
@@ -413,11 +413,11 @@ class NodeClient:
         """Requests one progress report from each watch. The report arrives after all events that
         the node has already sent."""
         with suppress(errors.MetastoreError):  # each watch reports the failure to its own reader
-            self._bridge.ask_progress(*(watch.stream for watch in watches))
+            self._bridge.ask_progress(*(watch.watch_state for watch in watches))
 
     def close_watches(self, watches: Iterable[FollowedWatch]) -> None:
         """Closes all these watches at once. They do not call `on_update` again."""
-        self._bridge.close_stream(*(watch.stream for watch in watches))
+        self._bridge.close_watch(*(watch.watch_state for watch in watches))
 
     async def close(self) -> None:
         await self._bridge.close()
@@ -438,40 +438,40 @@ class NodeClient:
         limit_s = self._timeout_s if timeout_s is None else timeout_s
         may_take_long = timeout_s is None and _may_take_long(operations[-1])
         deadline = now + (LONG_TIMEOUT_S if may_take_long else limit_s)
-        call = PendingRequest(operations, level, deadline, use_sessions=True)
-        if len(call.request) > self.limits.encoded_bytes - HEADER_BYTES_MAX:
+        request = PendingRequest(operations, level, deadline, use_sessions=True)
+        if len(request.encoded) > self.limits.encoded_bytes - HEADER_BYTES_MAX:
             raise ApiError(Status.INVALID_ARGUMENT, TOO_LARGE)
         if not self._discovery.is_reached and now >= self._next_look_at:
             self._look_for_own_node(now)
         try:
-            await (self._perform_while_led if may_take_long else self._bridge.perform)(call)
+            await (self._perform_while_led if may_take_long else self._bridge.perform)(request)
         except errors.MetastoreError as error:
             raise translated(error) from None
-        if call.error is not None:
-            raise translated(call.error)
+        if request.error is not None:
+            raise translated(request.error)
         # A node that is behind may reply with an older term. The stored term never decreases.
         if self._discovery.store != self._last_store:
             # If the cluster was replaced or restored, its revisions and terms may be lower.
             if self._last_store[0]:
                 self._revision = self._compact_revision = self.term = self._local_reads.index = 0
             self._last_store = self._discovery.store
-        if call.term > self.term:
-            self.term = call.term
-        self._local_reads.on_reply(call)
-        if isinstance(last := operations[-1], Compact) and isinstance(call.results[-1], Ok):
+        if request.term > self.term:
+            self.term = request.term
+        self._local_reads.on_reply(request)
+        if isinstance(last := operations[-1], Compact) and isinstance(request.results[-1], Ok):
             self._compact_revision = max(self._compact_revision, last.revision)
         # Find the last success, because a batch of calls can end with an error.
-        for result in reversed(call.results):
+        for result in reversed(request.results):
             if isinstance(result, StoreOk):
                 self._revision = max(self._revision, result.revision)
                 break
-        return call
+        return request
 
-    async def _perform_while_led(self, call: PendingRequest) -> None:
+    async def _perform_while_led(self, request: PendingRequest) -> None:
         """Waits for a call that may take long. Without a leader, the usual time limit applies.
 
         A client that gets an error for a delete that is still running may send it again."""
-        performing = asyncio.ensure_future(self._bridge.perform(call))
+        performing = asyncio.ensure_future(self._bridge.perform(request))
         try:
             while not (await asyncio.wait((performing,), timeout=self._timeout_s))[0]:
                 replies = await self.statuses((self.status_address,), POLL_INTERVAL_S)

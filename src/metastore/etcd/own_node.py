@@ -79,25 +79,25 @@ class LocalReads:
         self._send = send
         self._leader_replies_count = 0
 
-    def on_reply(self, call: PendingRequest) -> None:
-        self.index = max(self.index, call.index)
-        self._leader_replies_count += call.level is not ReadLevel.LOCAL
+    def on_reply(self, request: PendingRequest) -> None:
+        self.index = max(self.index, request.index)
+        self._leader_replies_count += request.level is not ReadLevel.LOCAL
 
     async def read(
         self, operations: Sequence[Operation], timeout_s: float | None
     ) -> PendingRequest:
         """Returns the finished request. Raises ApiError."""
         needed = self.index
-        call = await self._send(operations, ReadLevel.LOCAL, timeout_s)
-        if call.index >= needed:
-            return call
+        request = await self._send(operations, ReadLevel.LOCAL, timeout_s)
+        if request.index >= needed:
+            return request
         # Shielded, so that clients with short deadlines also find out that there is no leader.
         if repeated := await asyncio.shield(self._from_leader_or_none(operations)):
             return repeated
-        call = await self._send(operations, ReadLevel.LOCAL, timeout_s)
-        if call.index < min(needed, self.index):
+        request = await self._send(operations, ReadLevel.LOCAL, timeout_s)
+        if request.index < min(needed, self.index):
             raise ApiError(Status.UNAVAILABLE, TIMED_OUT)
-        return call
+        return request
 
     async def _from_leader_or_none(self, operations: Sequence[Operation]) -> PendingRequest | None:
         replies_count = self._leader_replies_count

@@ -20,7 +20,7 @@ from metastore.cli.options import (
     with_secret_file,
 )
 from metastore.cli.terminal.printing import TABLE, output_option, printable, write_document
-from metastore.client.cluster.certificates import served_ends
+from metastore.client.cluster.certificates import certificate_expiries
 from metastore.client.errors import OperationalError
 from metastore.health import rules
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding
@@ -109,7 +109,7 @@ def _check_cluster(ctx: click.Context) -> tuple[str, list[Finding]]:
     for status in running.values():
         if "etcd_cert_file" not in status.process.certificates:
             urls = status.own_member().client_urls.split(",")
-            for url, end in served_ends(urls, reply_timeout_s(ctx)).items():
+            for url, end in certificate_expiries(urls, reply_timeout_s(ctx)).items():
                 status.process.certificates[url] = end.timestamp()
     verdict = judge_cluster(ctx, statuses, view.time) if statuses else view.verdict
     findings = list(verdict.findings)

@@ -1,7 +1,7 @@
 """Connects the event loop to the thread that drives the sockets. This code runs in the loop.
 
 The loop never waits for the thread, not even for a lock. The thread wakes the loop once for all
-results of a turn. When a coroutine is cancelled, both the loop and the thread drop its call.
+results of a turn. When a coroutine is cancelled, both the loop and the thread drop its request.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from functools import partial
 from typing import TypeAlias, TypeVar
 
 from metastore.base import clock
-from metastore.client.aio.driver_thread import Callback, DriverThread, Lent, Wait
+from metastore.client.aio.driver_thread import Callback, Drained, DriverThread, Wait
 from metastore.client.connections.connection import PendingRequest, unknown_write
 from metastore.client.connections.driver import Driver, Predicate
 from metastore.client.connections.sessions import UNANSWERED_MAX
@@ -29,7 +29,7 @@ STATUS_REQUESTS_MAX = 8  # maximum number of concurrent status requests to one n
 
 Value = TypeVar("Value")
 Waiting: TypeAlias = "asyncio.Future[None]"
-Follower: TypeAlias = Callable[[Sequence[EventBatch], MetastoreError | None], None]
+Subscriber: TypeAlias = Callable[[Sequence[EventBatch], MetastoreError | None], None]
 
 
 class WriteWindow:
@@ -45,17 +45,17 @@ class WriteWindow:
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._served_count = 0  # the number of writes that have completed without an error
 
-    async def acquire(self, call: PendingRequest) -> None:
-        """Waits until the call can be sent.
+    async def acquire(self, request: PendingRequest) -> None:
+        """Waits until the request can be sent.
 
-        If the cluster serves other writes during the wait, the timeout of the call starts when it
-        gets its slot. Raises Unavailable if the cluster serves no write for the length of the
+        If the cluster serves other writes during the wait, the timeout of the request starts when
+        it gets its slot. Raises Unavailable if the cluster serves no write for the length of the
         limit.
         """
         if self._free_count:
             self._free_count -= 1
             return
-        limit_s = call.deadline - clock.now()
+        limit_s = request.deadline - clock.now()
         slot = asyncio.get_running_loop().create_future()
         self._waiting.append(slot)
         served_before = self._served_count
@@ -68,13 +68,13 @@ class WriteWindow:
                 self._pass_on()
             raise
         if self._served_count != served_before:
-            call.deadline = clock.now() + limit_s
+            request.deadline = clock.now() + limit_s
 
     async def _wait(self, slot: "asyncio.Future[None]", limit_s: float) -> None:
         served_count, may_wait_again = self._served_count, True
         while not slot.done():
             began_s = clock.now()
-            # This wait does not cancel the slot, so the call keeps its position.
+            # This wait does not cancel the slot, so the request keeps its position.
             await asyncio.wait((slot,), timeout=limit_s)
             if may_wait_again and clock.now() - began_s > limit_s + BLOCKED_S:
                 # The application has blocked the loop, which has not seen the replies yet. On a
@@ -88,9 +88,9 @@ class WriteWindow:
                 )
             served_count, may_wait_again = self._served_count, True
 
-    def release(self, call: PendingRequest) -> None:
-        """Frees the slot of the call, so that the next write can be sent."""
-        if call.is_done and call.error is None:
+    def release(self, request: PendingRequest) -> None:
+        """Frees the slot of the request, so that the next write can be sent."""
+        if request.is_done and request.error is None:
             self._served_count += 1
         self._pass_on()
 
@@ -116,7 +116,7 @@ class Bridge(ForkAware):
     def _start(self) -> None:
         self._driving: DriverThread | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        # The futures that the loop waits for, each with its call if it has one.
+        # The futures that the loop waits for, each with its request if it has one.
         self._pending: dict[Waiting, PendingRequest | None] = {}
         # Each with the time of the call, in seconds of the driver's `now()`.
         self._unsent: list[tuple[PendingRequest, Waiting, float]] = []
@@ -125,8 +125,8 @@ class Bridge(ForkAware):
         self.status_slots: dict[str, asyncio.Semaphore] = defaultdict(
             partial(asyncio.Semaphore, STATUS_REQUESTS_MAX)
         )
-        self._followers: dict[WatchState, Follower] = {}
-        # Numbers the watches that a node must accept before later calls are sent.
+        self._subscribers: dict[WatchState, Subscriber] = {}
+        # Numbers the watches that a node must accept before later requests are sent.
         self._watches_count = 0
         self._ended: Waiting | None = None
         self._failure = ""  # why the driver thread failed; empty if it has not
@@ -136,45 +136,45 @@ class Bridge(ForkAware):
 
     def _restart(self) -> None:
         # The futures refer to tasks of the parent, whose `finally` blocks must not run here.
-        abandon(self._driving, self._loop, self._pending, self._window, self._followers)
+        abandon(self._driving, self._loop, self._pending, self._window, self._subscribers)
         self._start()
 
-    async def perform(self, call: PendingRequest) -> PendingRequest:
-        """Sends the call and returns it when it has ended. If the caller is cancelled before the
-        call was sent, the call is not sent."""
-        if not call.wants_session:
-            return await self._perform(call)
+    async def perform(self, request: PendingRequest) -> PendingRequest:
+        """Sends the request and returns it when it has ended. If the caller is cancelled before the
+        request was sent, the request is not sent."""
+        if not request.wants_session:
+            return await self._perform(request)
         self._thread()
         window = self._window
-        await window.acquire(call)
+        await window.acquire(request)
         try:
             if self._is_over:
                 raise self._end_error(None)
-            return await self._perform(call)
+            return await self._perform(request)
         finally:
-            window.release(call)
+            window.release(request)
 
-    async def _perform(self, call: PendingRequest) -> PendingRequest:
-        waiting = self.send(call)
+    async def _perform(self, request: PendingRequest) -> PendingRequest:
+        waiting = self.send(request)
         try:
             await waiting
         finally:
-            if not call.is_done:
-                call.deadline = 0.0  # makes the driver expire the abandoned call
-        return call
+            if not request.is_done:
+                request.deadline = 0.0  # makes the driver expire the abandoned request
+        return request
 
-    def send(self, call: PendingRequest) -> Waiting:
-        """Sends a call, together with all other calls of this turn of the loop. Returns a future
-        that is done when the call has ended."""
+    def send(self, request: PendingRequest) -> Waiting:
+        """Sends a request, together with all other requests of this turn of the loop. Returns a
+        future that is done when the request has ended."""
         self._thread()
         # Calls wait until earlier watches have started, except idempotent writes such as
         # keep-alives, which must never be delayed.
-        if call.is_read or not call.is_idempotent:
-            call.follows = self._watches_count
-        waiting = self._expect(call)
+        if request.is_read or not request.is_idempotent:
+            request.after_watch = self._watches_count
+        waiting = self._expect(request)
         if not self._unsent:
             waiting.get_loop().call_soon(self._submit)
-        self._unsent.append((call, waiting, self._driver.now()))
+        self._unsent.append((request, waiting, self._driver.now()))
         return waiting
 
     async def wait(
@@ -182,13 +182,13 @@ class Bridge(ForkAware):
         is_done: Predicate,
         timeout_s: float | None,
         *,
-        asks: bool = False,
+        probe_nodes: bool = False,
     ) -> bool:
         """Waits until `is_done` returns True; see driver_thread.Wait. Returns False after
         `timeout_s` seconds."""
         thread = self._thread()
         waiting = self._expect(None)
-        wait = Wait(is_done, partial(_complete, waiting), asks=asks)
+        wait = Wait(is_done, partial(_complete, waiting), probe_nodes=probe_nodes)
         thread.begin_wait(wait)
         try:
             async with asyncio.timeout(timeout_s):
@@ -206,51 +206,51 @@ class Bridge(ForkAware):
         """Raises the error that a new call would raise: ClientMisused or Unavailable."""
         self._thread()
 
-    def open_stream(self, stream: WatchState, follower: Follower) -> None:
+    def open_watch(self, watch: WatchState, subscriber: Subscriber) -> None:
         """Works like `follow`, but calls that are made after this one are sent when a node has
         accepted the watch, so that the watch delivers their changes."""
         self.check_usable()
-        stream.known_revision = self._driver.known_revision
+        watch.known_revision = self._driver.known_revision
         # Only a watch without a start revision could miss a later write.
-        if not stream.next_revision:
+        if not watch.next_revision:
             self._watches_count += 1
-            stream.number = self._watches_count
-        self.follow(stream, follower)
+            watch.number = self._watches_count
+        self.follow(watch, subscriber)
 
-    def follow(self, stream: WatchState, follower: Follower) -> None:
-        """Opens the stream and passes everything that arrives to the follower, and finally the
+    def follow(self, watch: WatchState, subscriber: Subscriber) -> None:
+        """Opens the watch and passes everything that arrives to the subscriber, and finally the
         error.
 
-        The follower must not raise. The follower must also call `acknowledge` for processed
-        batches, otherwise the node stops sending events. The follower is also called without
+        The subscriber must not raise. The subscriber must also call `acknowledge` for processed
+        batches, otherwise the node stops sending events. The subscriber is also called without
         batches when a node has accepted the watch.
         """
-        self._thread().follow(stream)
-        self._followers[stream] = follower
+        self._thread().follow(watch)
+        self._subscribers[watch] = subscriber
 
     def acknowledge(self, *counts: tuple[WatchState, int]) -> None:
-        """Reports how many batches with events of each stream were processed."""
+        """Reports how many batches with events of each watch were processed."""
         if self._driving is not None and not self._is_over:
             self._driving.acknowledge(counts)
 
-    def close_stream(self, *streams: WatchState) -> None:
+    def close_watch(self, *watches: WatchState) -> None:
         self._follow_fork()
-        for stream in streams:
-            self._followers.pop(stream, None)
+        for watch in watches:
+            self._subscribers.pop(watch, None)
         if self._driving is not None and not self._is_over:
-            self._driving.close_stream(*streams)
+            self._driving.close_watch(*watches)
 
-    def drop_stream(self, stream: WatchState) -> None:
-        """Closes the stream a little later. The garbage collector can call this method."""
-        self._followers.pop(stream, None)
+    def drop_watch(self, watch: WatchState) -> None:
+        """Closes the watch a little later. The garbage collector can call this method."""
+        self._subscribers.pop(watch, None)
         if self._driving is not None:
-            self._driving.drop_stream(stream)
+            self._driving.drop_watch(watch)
 
-    def ask_progress(self, *streams: WatchState) -> None:
-        self._thread().ask_progress(*streams)
+    def ask_progress(self, *watches: WatchState) -> None:
+        self._thread().ask_progress(*watches)
 
     async def close(self) -> None:
-        """Ends all running calls with an error. Returns when the sockets are closed."""
+        """Ends all running requests with an error. Returns when the sockets are closed."""
         self._follow_fork()
         if self._is_over:
             return
@@ -304,13 +304,13 @@ class Bridge(ForkAware):
             raise ClientMisused(
                 "the client belongs to another event loop; create one for each loop"
             )
-        # Drop the calls of the closed loop. No coroutine waits for them any more.
-        for call in self._pending.values():
-            if call is not None:
-                call.deadline = 0.0
+        # Drop the requests of the closed loop. No coroutine waits for them any more.
+        for request in self._pending.values():
+            if request is not None:
+                request.deadline = 0.0
         self._pending.clear()
         self._unsent.clear()
-        self._followers.clear()
+        self._subscribers.clear()
         self._callbacks.clear()
         self.status_slots.clear()
         self._window = WriteWindow()
@@ -318,9 +318,9 @@ class Bridge(ForkAware):
         self._loop = loop
         self._is_wake_up_due = False
 
-    def _expect(self, call: PendingRequest | None) -> Waiting:
+    def _expect(self, request: PendingRequest | None) -> Waiting:
         waiting: Waiting = asyncio.get_running_loop().create_future()
-        self._pending[waiting] = call
+        self._pending[waiting] = request
         waiting.add_done_callback(self._forget)
         return waiting
 
@@ -330,15 +330,17 @@ class Bridge(ForkAware):
             waiting.exception()  # marks the error as retrieved, otherwise asyncio would log it
 
     def _submit(self) -> None:
-        calls, self._unsent = self._unsent, []
-        # The application may have blocked the loop. Time limits begin when the calls can be sent.
+        requests, self._unsent = self._unsent, []
+        # The application may have blocked the loop. Time limits begin when requests can be sent.
         now = self._driver.now()
-        for call, _, called_at in calls:
-            call.deadline += now - called_at
+        for request, _, called_at in requests:
+            request.deadline += now - called_at
         if self._driving is not None and not self._is_over:
-            # Skip calls whose callers were cancelled meanwhile.
-            active = [(call, waiting) for call, waiting, _ in calls if not waiting.done()]
-            self._driving.submit([(call, partial(_complete, waiting)) for call, waiting in active])
+            # Skip requests whose callers were cancelled meanwhile.
+            active = [(request, waiting) for request, waiting, _ in requests if not waiting.done()]
+            self._driving.submit(
+                [(request, partial(_complete, waiting)) for request, waiting in active]
+            )
 
     # Called by the thread
 
@@ -364,30 +366,30 @@ class Bridge(ForkAware):
         while self._callbacks:
             self._callbacks.popleft()()
 
-    def _deliver(self, lent: Lent) -> None:
-        for stream, batches, error in lent:
-            follower = self._followers.get(stream)
-            if follower is not None:
-                follower(batches, error)
+    def _deliver(self, drained: Drained) -> None:
+        for watch, batches, error in drained:
+            subscriber = self._subscribers.get(watch)
+            if subscriber is not None:
+                subscriber(batches, error)
 
     def _end(self, failure: str) -> None:
         self._run_callbacks()
         self._failure = failure
-        for follower in list(self._followers.values()):
-            follower((), Unavailable(failure or "the client was closed"))
-        self._followers.clear()
-        for waiting, call in list(self._pending.items()):
+        for subscriber in list(self._subscribers.values()):
+            subscriber((), Unavailable(failure or "the client was closed"))
+        self._subscribers.clear()
+        for waiting, request in list(self._pending.items()):
             if not waiting.done():
-                waiting.set_exception(self._end_error(call))
+                waiting.set_exception(self._end_error(request))
         if failure:
             with suppress(Exception):  # the failure may have left the driver inconsistent
                 self._driver.close()
         if self._ended is not None and not self._ended.done():
             self._ended.set_result(None)
 
-    def _end_error(self, call: PendingRequest | None) -> MetastoreError:
+    def _end_error(self, request: PendingRequest | None) -> MetastoreError:
         text = self._failure or "the client was closed"
-        if call is not None and call.may_have_happened():
+        if request is not None and request.may_have_happened():
             return unknown_write(text)
         return Unavailable(text)
 

@@ -26,25 +26,25 @@ THREAD_NAME = "metastore-aio"
 
 Command: TypeAlias = Callable[[], None]  # sent by the event loop, run by the driver thread
 Callback: TypeAlias = Callable[[], None]  # sent by the driver thread, run by the event loop
-Lent: TypeAlias = Sequence[tuple[WatchState, Sequence[EventBatch], MetastoreError | None]]
+Drained: TypeAlias = Sequence[tuple[WatchState, Sequence[EventBatch], MetastoreError | None]]
 
 
 class Wait:
     """A condition that a coroutine of the event loop waits for. The thread checks `is_done()` after
     every turn, while the driver's lock is held. When the result is True, the loop calls `on_done`.
-    With `asks`, the driver repeatedly sends HELLO frames to the nodes during the wait."""
+    With `probe_nodes`, the driver repeatedly sends HELLO frames to the nodes during the wait."""
 
-    def __init__(self, is_done: Predicate, on_done: Callback, *, asks: bool = False) -> None:
+    def __init__(self, is_done: Predicate, on_done: Callback, *, probe_nodes: bool = False) -> None:
         self.is_done = is_done
         self.on_done = on_done
-        self.asks = asks
+        self.probe_nodes = probe_nodes
 
 
 class DriverThread:
     """Runs the thread and accepts the commands of the loop.
 
     post: called by the thread with each function that the loop must call.
-    deliver: called by the loop with the batches that have arrived for followed streams.
+    deliver: called by the loop with the batches that have arrived for followed watches.
     on_end: called by the thread when it ends, with the reason of a failure, or "".
     """
 
@@ -52,7 +52,7 @@ class DriverThread:
         self,
         driver: Driver,
         post: Callable[[Callback], None],
-        deliver: Callable[[Lent], None],
+        deliver: Callable[[Drained], None],
         on_end: Callable[[str], None],
     ) -> None:
         self._driver = driver
@@ -61,25 +61,25 @@ class DriverThread:
         self._on_end = on_end
         # Both threads use these queues. Appending to a deque and popping from it need no lock.
         self._commands: deque[Command] = deque()
-        self._finished: deque[Callback] = deque()  # completion callbacks of finished calls
+        self._finished: deque[Callback] = deque()  # completion callbacks of finished requests
         self._is_woken = False
         # A queue instead of an Event, because finalizers can use a SimpleQueue safely.
         self._wake_ups: SimpleQueue[None] = SimpleQueue()
         # Used only by the thread.
         self._is_stopping = False
-        self._calls_count = 0  # submitted calls whose completion callback is not posted yet
-        self._streams: set[WatchState] = set()
+        self._requests_count = 0  # submitted requests whose completion callback is not posted yet
+        self._watches: set[WatchState] = set()
         self._waits: dict[Wait, None] = {}
         # Watches with updates that have not been passed to the event loop yet.
-        self._updated_streams: dict[WatchState, None] = {}
+        self._updated_watches: dict[WatchState, None] = {}
         self._thread = threading.Thread(target=self._run, name=THREAD_NAME, daemon=True)
         self._thread.start()
 
     # Called by the loop
 
-    def submit(self, calls: Sequence[tuple[PendingRequest, Callback]]) -> None:
-        """Sends calls. Each call comes with the function that the loop must call after its end."""
-        self._enqueue(partial(self._submit, calls))
+    def submit(self, requests: Sequence[tuple[PendingRequest, Callback]]) -> None:
+        """Sends requests, each with the function that the loop must call after its end."""
+        self._enqueue(partial(self._submit, requests))
 
     def begin_wait(self, wait: Wait) -> None:
         self._enqueue(lambda: self._waits.update({wait: None}))
@@ -88,24 +88,24 @@ class DriverThread:
         """Removes a wait that `begin_wait` has added."""
         self._enqueue(lambda: self._waits.pop(wait, None))
 
-    def close_stream(self, *streams: WatchState) -> None:
-        self._enqueue(partial(self._close, *streams))
+    def close_watch(self, *watches: WatchState) -> None:
+        self._enqueue(partial(self._close, *watches))
 
-    def follow(self, stream: WatchState) -> None:
-        """Opens the stream and delivers all its updates to the loop. The loop does not need a
-        separate wait for each stream, so silent streams cost nothing."""
-        self._enqueue(partial(self._follow, stream))
+    def follow(self, watch: WatchState) -> None:
+        """Opens the watch and delivers all its updates to the loop. The loop does not need a
+        separate wait for each watch, so silent watches cost nothing."""
+        self._enqueue(partial(self._follow, watch))
 
     def acknowledge(self, counts: Sequence[tuple[WatchState, int]]) -> None:
         self._enqueue(partial(self._driver.acknowledge, counts))
 
-    def drop_stream(self, stream: WatchState) -> None:
-        """Closes the stream a little later. The garbage collector can call this method at any time,
+    def drop_watch(self, watch: WatchState) -> None:
+        """Closes the watch a little later. The garbage collector can call this method at any time,
         so it wakes no thread."""
-        self._commands.append(partial(self._close, stream))
+        self._commands.append(partial(self._close, watch))
 
-    def ask_progress(self, *streams: WatchState) -> None:
-        self._enqueue(partial(self._driver.ask_progress, *streams))
+    def ask_progress(self, *watches: WatchState) -> None:
+        self._enqueue(partial(self._driver.ask_progress, *watches))
 
     def stop(self) -> None:
         """Closes the driver and ends the thread. No command may follow this one."""
@@ -136,8 +136,8 @@ class DriverThread:
                 if self._is_idle():
                     self._wake_ups.get()
                 else:
-                    asks = any(wait.asks for wait in self._waits)
-                    self._driver.wait(self._must_return, math.inf, asks=asks)
+                    probe_nodes = any(wait.probe_nodes for wait in self._waits)
+                    self._driver.wait(self._must_return, math.inf, probe_nodes=probe_nodes)
             self._driver.close()
             self._post_callbacks()
         except BaseException as error:
@@ -146,12 +146,12 @@ class DriverThread:
         self._on_end("")
 
     def _is_idle(self) -> bool:
-        return not (self._calls_count or self._waits or self._streams)
+        return not (self._requests_count or self._waits or self._watches)
 
     def _must_return(self) -> bool:
         """Returns whether the thread must return from the driver, because there is a command, a
         result or a watch update. The driver calls this method while its lock is held."""
-        has_work = bool(self._commands or self._finished or self._updated_streams)
+        has_work = bool(self._commands or self._finished or self._updated_watches)
         return has_work or any(wait.is_done() for wait in self._waits)
 
     def _run_commands(self) -> None:
@@ -167,31 +167,31 @@ class DriverThread:
     def _post_callbacks(self) -> None:
         # Events go first, so that a caller finds those that had arrived before its reply.
         finished_count = len(self._finished)
-        if self._updated_streams:
-            streams, self._updated_streams = self._updated_streams, {}
-            self._post(partial(self._deliver, self._driver.lend(streams)))
+        if self._updated_watches:
+            watches, self._updated_watches = self._updated_watches, {}
+            self._post(partial(self._deliver, self._driver.drain(watches)))
         for _ in range(finished_count):
-            self._calls_count -= 1
+            self._requests_count -= 1
             self._post(self._finished.popleft())
         for wait in [wait for wait in self._waits if wait.is_done()]:
             del self._waits[wait]
             self._post(wait.on_done)
 
-    def _submit(self, calls: Sequence[tuple[PendingRequest, Callback]]) -> None:
-        self._calls_count += len(calls)
-        for call, callback in calls:
-            call.on_done = partial(self._finished.append, callback)
-        self._driver.submit([call for call, _ in calls])
+    def _submit(self, requests: Sequence[tuple[PendingRequest, Callback]]) -> None:
+        self._requests_count += len(requests)
+        for request, callback in requests:
+            request.on_done = partial(self._finished.append, callback)
+        self._driver.submit([request for request, _ in requests])
 
-    def _follow(self, stream: WatchState) -> None:
+    def _follow(self, watch: WatchState) -> None:
         self._driver.check_open()  # first, because a driver resets `on_update` after a fork
-        stream.on_update = lambda: self._updated_streams.update({stream: None})
-        self._streams.add(stream)
-        self._driver.open_stream(stream)
+        watch.on_update = lambda: self._updated_watches.update({watch: None})
+        self._watches.add(watch)
+        self._driver.open_watch(watch)
 
-    def _close(self, *streams: WatchState) -> None:
-        self._streams.difference_update(streams)
-        self._driver.close_stream(*streams)
+    def _close(self, *watches: WatchState) -> None:
+        self._watches.difference_update(watches)
+        self._driver.close_watch(*watches)
 
     def _stop(self) -> None:
         self._is_stopping = True

@@ -29,14 +29,14 @@ class _State(Enum):
 
 
 class _Inbox:
-    """Everything that the event loop has received for one stream.
+    """Everything that the event loop has received for one WatchState.
 
     The bridge refers to the inbox instead of the watch, so that an abandoned watch is garbage
     collected.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
-        self.loop = loop  # None until the stream is opened
+        self.loop = loop  # None until the WatchState is opened
         self.batches: deque[EventBatch] = deque()
         self.error: MetastoreError | None = None  # follows the batches
         self.read_count = 0  # batches that were read, and whose credit has not been returned yet
@@ -67,11 +67,11 @@ class Watch(BaseWatch, AsyncOnly):
     """
 
     def __init__(
-        self, bridge: Bridge, stream: WatchState, timeout_s: float, namespace: Namespace
+        self, bridge: Bridge, watch_state: WatchState, timeout_s: float, namespace: Namespace
     ) -> None:
         """`timeout_s` is the time in seconds in which a node must accept the watch. After this
         time, the first use of the watch raises Unavailable."""
-        super().__init__(stream, clock.now, namespace)
+        super().__init__(watch_state, clock.now, namespace)
         self._bridge = bridge
         self._timeout_s = timeout_s
         self._inbox = _Inbox()
@@ -131,11 +131,11 @@ class Watch(BaseWatch, AsyncOnly):
     def __del__(self) -> None:
         # After `async for ... break`, no code closes the watch.
         if getattr(self, "_state", None) in (_State.OPENING, _State.OPEN):
-            self._bridge.drop_stream(self._stream)
+            self._bridge.drop_watch(self._watch_state)
 
     def _begin(self) -> None:
         self._inbox = _Inbox(asyncio.get_running_loop())
-        self._bridge.open_stream(self._stream, self._inbox.receive)
+        self._bridge.open_watch(self._watch_state, self._inbox.receive)
         self._state = _State.OPENING
 
     async def _open(self) -> None:
@@ -146,38 +146,40 @@ class Watch(BaseWatch, AsyncOnly):
             self._begin()
         if self._state is not _State.OPENING:
             return
-        stream, inbox = self._stream, self._inbox
+        watch_state, inbox = self._watch_state, self._inbox
 
         def is_decided() -> bool:
-            return stream.is_created or inbox.error is not None or self._was_closed()
+            return watch_state.is_created or inbox.error is not None or self._was_closed()
 
         await self._wait_until(is_decided, clock.now() + self._timeout_s)
         if self._was_closed():
             return
-        is_replaced = stream is not self._stream  # by another coroutine that has given up
-        if stream.is_created and not is_replaced:
-            self.revision = max(self.revision, stream.first_revision - 1)
+        is_replaced = watch_state is not self._watch_state  # by another coroutine that has given up
+        if watch_state.is_created and not is_replaced:
+            self.revision = max(self.revision, watch_state.first_revision - 1)
             self._state = _State.OPEN
             return
-        error = inbox.error or Unavailable(f"no node is serving the watch; {stream.stale_reason}")
+        error = inbox.error or Unavailable(
+            f"no node is serving the watch; {watch_state.stale_reason}"
+        )
         if not is_replaced:
-            self._replace_stream(error)
+            self._replace_watch_state(error)
         raise error.with_traceback(None)
 
-    def _replace_stream(self, error: MetastoreError) -> None:
-        """Fails all readers of a stream that no node has accepted. The next use tries again."""
-        self._bridge.close_stream(self._stream)
+    def _replace_watch_state(self, error: MetastoreError) -> None:
+        """Fails all readers of a WatchState that no node has accepted. The next use tries again."""
+        self._bridge.close_watch(self._watch_state)
         self._inbox.receive((), error)
-        self._stream = self._stream.anew()
+        self._watch_state = self._watch_state.anew()
         self._state = _State.NEW
 
     def _ask_progress(self) -> None:
-        self._bridge.ask_progress(self._stream)
+        self._bridge.ask_progress(self._watch_state)
 
     def _close(self) -> None:
         self._follow_fork()
         self._state = _State.CLOSED
-        self._bridge.close_stream(self._stream)
+        self._bridge.close_watch(self._watch_state)
         self._inbox.wake_readers()
 
     def _restart(self) -> None:
@@ -185,12 +187,12 @@ class Watch(BaseWatch, AsyncOnly):
         abandon(self._inbox)  # it refers to the waiting tasks of the parent
         self._inbox = _Inbox()
         if self._state in (_State.OPENING, _State.OPEN):
-            # No thread uses the stream now, and the loop must not see its old state.
-            self._stream.rewind(self._untaken_revision)
+            # No thread uses the WatchState now, and the loop must not see its old state.
+            self._watch_state.rewind(self._untaken_revision)
             self._state = _State.NEW
 
     def _was_closed(self) -> bool:
-        return self._state is _State.CLOSED  # the driver's thread closes the stream later
+        return self._state is _State.CLOSED  # the driver's thread closes the WatchState later
 
     def _has_unread(self) -> bool:
         return bool(self._unread or self._inbox.batches)
@@ -205,7 +207,7 @@ class Watch(BaseWatch, AsyncOnly):
         batch = inbox.batches.popleft()
         inbox.read_count += bool(batch.events)
         if inbox.read_count * 2 >= CREDIT_FRAMES:
-            self._bridge.acknowledge((self._stream, inbox.read_count))
+            self._bridge.acknowledge((self._watch_state, inbox.read_count))
             inbox.read_count = 0
         return batch
 

@@ -105,10 +105,12 @@ def fetch_backup(
     """
     with closing(_connect(context, endpoint, security, silence_s, private_id)) as client:
         connection = _BackupRequests(client, endpoint, silence_s)
-        started_s, look = time.monotonic(), lambda: progress(0, 0)
+        started_s, on_wait = time.monotonic(), lambda: progress(0, 0)
         if is_current:
-            _wait_until_current(connection, started_s + min(catch_up_s, wait_s), look)
-        ready = connection.insist(lambda: connection.ask_backup(user), started_s + wait_s, look)
+            _wait_until_current(connection, started_s + min(catch_up_s, wait_s), on_wait)
+        ready = connection.retry_until(
+            lambda: connection.ask_backup(user), started_s + wait_s, on_wait
+        )
         if not isinstance(ready, BackupReady):
             raise Unavailable(f"{connection.address} sent an unexpected reply")
         with atomic_write(target, check) as file:
@@ -121,13 +123,13 @@ def fetch_backup(
 
 
 def _wait_until_current(
-    connection: "_BackupRequests", deadline: float, look: Callable[[], None]
+    connection: "_BackupRequests", deadline: float, on_wait: Callable[[], None]
 ) -> None:
     # A backup contains everything that its node had applied at the time of the request. A node that
     # has answered a linearizable read has applied all writes that were acknowledged before. This
     # includes leases, users and sessions, which do not change the revision.
     try:
-        connection.insist(connection.ask_question, deadline, look)
+        connection.retry_until(connection.ask_question, deadline, on_wait)
     except _TooLate as error:
         raise NotCurrent(str(error)) from None
 
@@ -276,22 +278,24 @@ class _BackupRequests:
             raise Unavailable(f"{self.address} is not responding; check the node's port")
         return reply
 
-    def insist(self, ask: Callable[[], int], deadline: float, look: Callable[[], None]) -> Reply:
+    def retry_until(
+        self, ask: Callable[[], int], deadline: float, on_wait: Callable[[], None]
+    ) -> Reply:
         """Returns the reply to the request that `ask` sends. If the node is behind, or busy with
         other backups, the request is repeated until the deadline."""
         while True:
             try:
-                return self._wait_alive(ask(), deadline, look)
+                return self._wait_alive(ask(), deadline, on_wait)
             except _RetryLater as reason:
                 if time.monotonic() + RETRY_S > deadline:
                     raise _TooLate(str(reason)) from None
             time.sleep(RETRY_S)
 
-    def _wait_alive(self, request_id: int, deadline: float, look: Callable[[], None]) -> Reply:
+    def _wait_alive(self, request_id: int, deadline: float, on_wait: Callable[[], None]) -> Reply:
         """Returns the reply of a busy node. During the wait, HELLO frames check that the node still
         runs. Raises Unavailable at the deadline."""
         while True:
-            look()
+            on_wait()
             if time.monotonic() > deadline:
                 raise _TooLate(f"{self.address} did not create the backup in time")
             self.wait(self._send(envelope.Hello))

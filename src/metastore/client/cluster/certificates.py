@@ -12,7 +12,7 @@ from metastore.transport.addresses import parse_url
 THREADS_MAX = 16
 
 
-def served_ends(urls: Iterable[str], timeout_s: float) -> dict[str, datetime]:
+def certificate_expiries(urls: Iterable[str], timeout_s: float) -> dict[str, datetime]:
     """Returns when the certificate of each URL ends. URLs without https are left out, and also URLs
     at which no certificate was received within `timeout_s` seconds."""
     secure = [url for url in dict.fromkeys(urls) if url.startswith("https://")]

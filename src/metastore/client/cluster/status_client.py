@@ -67,32 +67,32 @@ def ask_statuses(
     its value is {"error": …}. The wait ends after `refused_s` seconds if all remaining nodes refuse
     connections."""
     started_s, limit_s = clock.now(), timeout_s
-    questions = [
-        _Question(context, address, security, method) for address in dict.fromkeys(addresses)
+    requests = [
+        _StatusRequest(context, address, security, method) for address in dict.fromkeys(addresses)
     ]
     try:
-        for question in questions:
-            question.ask()
-        while unanswered := [question for question in questions if question.reply is None]:
-            are_closed = all(question.is_closed for question in unanswered)
-            limit_s = min(timeout_s, refused_s) if are_closed else timeout_s
+        for request in requests:
+            request.ask()
+        while unanswered := [request for request in requests if request.reply is None]:
+            all_refused = all(request.connection_refused for request in unanswered)
+            limit_s = min(timeout_s, refused_s) if all_refused else timeout_s
             remaining_s = started_s + limit_s - clock.now()
             if remaining_s <= 0:
                 break
-            sockets = [socket for question in unanswered for socket in question.sockets]
-            resolving = [question for question in unanswered if question.is_resolving()]
+            sockets = [socket for request in unanswered for socket in request.sockets]
+            resolving = [request for request in unanswered if request.is_resolving()]
             if resolving:
                 remaining_s = min(remaining_s, LOOKUP_POLL_S)
             CooperativePoller(map(PolledSocket, sockets)).wait(remaining_s)
-            for question in unanswered:
-                question.proceed()
+            for request in unanswered:
+                request.proceed()
     finally:
-        for question in questions:
-            question.close()
+        for request in requests:
+            request.close()
     return {
-        question.address: question.reply
-        or _error("no_reply", f"no reply within {round(limit_s, 2):g} s{question.failure_hint}")
-        for question in questions
+        request.address: request.reply
+        or _error("no_reply", f"no reply within {round(limit_s, 2):g} s{request.failure_hint}")
+        for request in requests
     }
 
 
@@ -136,19 +136,19 @@ async def ask_raft_status(
     Polls instead of blocking a thread, so that the request ends with the call, even if a coroutine
     is cancelled or its client is closed."""
     deadline, pause_s = clock.now() + timeout_s, POLL_S_MIN
-    with closing(_Question(context, address, security, "raft_status")) as question:
-        question.ask()
-        while question.reply is None:
-            if question.is_closed or clock.now() >= deadline:
-                return _error("no_reply", f"no reply{question.failure_hint}")
+    with closing(_StatusRequest(context, address, security, "raft_status")) as request:
+        request.ask()
+        while request.reply is None:
+            if request.connection_refused or clock.now() >= deadline:
+                return _error("no_reply", f"no reply{request.failure_hint}")
             await sleep(pause_s)
             pause_s = min(2 * pause_s, POLL_S_MAX)
-            if not question.is_resolving():
-                question.proceed()
-        return question.reply
+            if not request.is_resolving():
+                request.proceed()
+        return request.reply
 
 
-class _Question:
+class _StatusRequest:
     """A status request to one node. During a rotation of the secret, the keys are tried one after
     the other. `reply` is None until the request has ended."""
 
@@ -163,7 +163,7 @@ class _Question:
         self.address = address
         self.reply: dict[str, Any] | None = None
         self.failure_hint = ""  # the likely cause, reported if no reply arrives
-        self.is_closed = False  # whether the last attempt to connect has failed
+        self.connection_refused = False  # whether the last attempt to connect has failed
         self._connected_s = 0.0
         # The sockets to wait for: the REQ socket and its monitor.
         self.sockets: tuple[Any, ...] = ()
@@ -203,8 +203,8 @@ class _Question:
             failure = recv_monitor_message(monitor, zmq.NOBLOCK)
         except zmq.Again:
             return
-        self.is_closed = failure["event"] == zmq.EVENT_CLOSED
-        if self.is_closed:
+        self.connection_refused = failure["event"] == zmq.EVENT_CLOSED
+        if self.connection_refused:
             self._on_not_connected()
         elif failure["event"] == zmq.EVENT_CONNECTED:
             self._connected_s = clock.now()
@@ -227,7 +227,7 @@ class _Question:
         if not has_descriptors():
             self.reply = _error("no_descriptors", NO_DESCRIPTORS)
             return
-        self.is_closed, self._connected_s = False, clock.now()
+        self.connection_refused, self._connected_s = False, clock.now()
         try:
             with ExitStack() as undo:
                 request = undo.enter_context(self._context.socket(zmq.REQ))

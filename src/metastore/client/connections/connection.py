@@ -34,7 +34,7 @@ CONNECT_S_MAX = 2.0  # timeout for connecting to a node and receiving its reply 
 # Seconds without a message while replies are due. Then the client sends a HELLO.
 SILENCE_S_MAX = 1.0
 SLOW_S = 0.5  # if the leader is silent for this long, the client asks the other nodes who leads
-DOUBT_S_MAX = 0.5  # timeout for the HELLO that probes a silent node; a healthy node replies at once
+PING_TIMEOUT_S = 0.5  # timeout for the HELLO to a silent node; a healthy node replies at once
 FRAMES_MAX = 512  # the maximum number of frames in a multipart message
 # The maximum size of a multipart message in bytes, unless a single frame is larger.
 FRAMES_BYTES_MAX = 1 << 20
@@ -69,21 +69,20 @@ class PendingRequest:
     """One request: its operations, its progress and its result.
 
     is_sent: the request was sent on its current connection, and there is no reply yet.
-    is_lost: the request was sent before, and the client can no longer receive the reply. The
+    reply_lost: the request was sent before, and the client can no longer receive the reply. The
         cluster may have applied the request.
     is_forwarded: the node of the current connection forwards the request to the leader.
     """
 
     __slots__ = (
+        "after_watch",
         "deadline",
-        "doubted",
+        "encoded",
         "error",
-        "follows",
         "index",
         "is_done",
         "is_forwarded",
         "is_idempotent",
-        "is_lost",
         "is_of_members",
         "is_read",
         "is_repeatable",
@@ -93,15 +92,16 @@ class PendingRequest:
         "needs_barrier",
         "on_done",
         "operations",
-        "plain_request",
+        "plain_encoded",
         "reason",
-        "request",
+        "reply_lost",
         "results",
         "round",
         "sent_at",
         "sequence",
         "session",
         "term",
+        "too_large_for",
         "wants_session",
     )
 
@@ -114,7 +114,7 @@ class PendingRequest:
         use_sessions: bool = False,
     ) -> None:
         self.operations = operations
-        self.plain_request = self.request = schema.encode_request(operations)
+        self.plain_encoded = self.encoded = schema.encode_request(operations)
         self.is_read = is_read_only(operations)
         # For an idempotent request, it does not matter whether the cluster applied it twice, once
         # or not at all.
@@ -126,21 +126,21 @@ class PendingRequest:
         self.session: object | None = None
         self.sequence = 0
         self.level = level if self.is_read else ReadLevel.LINEARIZABLE
-        # The round that began after this call, and that must confirm a provisional result.
+        # The round that began after this request, and that must confirm a provisional result.
         self.round: Round | None = None
         # Whether the leader must collect the quorum, because this is a write or a round has failed.
         self.needs_barrier = not self.is_read
         self.deadline = deadline  # in seconds on the driver's `now()` clock
-        # The number of the last watch that a node must accept before this call is sent, or 0.
-        self.follows = 0
+        # The number of the last watch that a node must accept before this request is sent, or 0.
+        self.after_watch = 0
         self.sent_at = 0.0  # timestamp taken just before the request was last sent
         self.is_sent = False
         # The last connection for which the request was too large, or None. The client asks that
         # node for its current limit and leader before it fails the request.
-        self.doubted: object | None = None
+        self.too_large_for: object | None = None
         self.met_quarantine = False  # whether a quarantined replica has refused the request
         self.is_forwarded = False
-        self.is_lost = False
+        self.reply_lost = False
         self.is_done = False
         # Called when the request succeeds or fails. Must not block or raise.
         self.on_done: Callable[[], None] | None = None
@@ -164,7 +164,7 @@ class PendingRequest:
 
     @property
     def uses_keys(self) -> bool:
-        """Whether the call is about more than the members and the alarms."""
+        """Whether the request is about more than the members and the alarms."""
         return not isinstance(self.operations[-1], NodeOperation | ListAlarms)
 
     def may_be_sent_again(self) -> bool:
@@ -173,7 +173,7 @@ class PendingRequest:
 
     def may_have_happened(self) -> bool:
         """Returns whether the cluster may have applied the request."""
-        return (self.is_sent or self.is_lost) and not self.is_idempotent
+        return (self.is_sent or self.reply_lost) and not self.is_idempotent
 
     def revision_in(self, results: Sequence[Result]) -> int:
         """Returns the revision of the store in these results, or 0 if the results contain none."""
@@ -196,17 +196,17 @@ class PendingRequest:
             self.on_done()
 
 
-def decode_call(call: PendingRequest) -> list[BatchResult]:
-    """Returns the results of a finished call, in the order of its operations. Raises the error of
-    the call if it failed."""
-    if call.error is not None:
-        # Each caller gets a new traceback, because several calls can share one error.
-        raise call.error.with_traceback(None)
-    if len(call.results) != len(call.operations):
+def results_of(request: PendingRequest) -> list[BatchResult]:
+    """Returns the results of a finished request, in the order of its operations. Raises the error
+    of the request if it failed."""
+    if request.error is not None:
+        # Each caller gets a new traceback, because several requests can share one error.
+        raise request.error.with_traceback(None)
+    if len(request.results) != len(request.operations):
         raise WrongVersion(
-            f"the node sent {len(call.results)} results for {len(call.operations)} operations"
+            f"the node sent {len(request.results)} results for {len(request.operations)} operations"
         )
-    pairs = zip(call.operations, call.results, strict=True)
+    pairs = zip(request.operations, request.results, strict=True)
     return [decode_result(operation, result) for operation, result in pairs]
 
 
@@ -248,14 +248,14 @@ class Connection:
         self.is_ready = False
         self.is_broken = False
         self.is_closed = False
-        self.waiting: dict[int, PendingRequest] = {}
-        # Calls that were sent again because the node was silent. Its reply can still arrive.
-        self.late: dict[int, PendingRequest] = {}
-        self.streams: dict[int, WatchState] = {}  # request ID of the WATCH frame -> watch
+        self.in_flight: dict[int, PendingRequest] = {}
+        # Requests that were resent because the node was unresponsive. Its reply can still arrive.
+        self.superseded: dict[int, PendingRequest] = {}
+        self.watches: dict[int, WatchState] = {}  # request ID of the WATCH frame -> watch
         self.hello_ids: set[int] = set()  # request IDs of HELLO frames without a reply
         self.hello_cluster_id = 0  # the cluster ID that `send_hello` last sent to the node
         # The HELLO that waits for a new leader: its request ID (0: none), `other_than` and time.
-        self.question_id = 0
+        self.leader_poll_id = 0
         self.other_than = 0
         self.asked_at = -math.inf
         self.node_id = 0  # `node_id` and `voters` come from the node's last WELCOME frame
@@ -288,7 +288,7 @@ class Connection:
     def ask_for_leader(self, request_id: int, cluster_id: int, other_than: int) -> None:
         """Queues a HELLO that the node answers when it knows a leader other than this one. The
         reply is never overdue."""
-        self.question_id = request_id
+        self.leader_poll_id = request_id
         self.other_than = other_than
         self.asked_at = self._now()
         self.queue_notice(envelope.Hello(request_id, cluster_id, other_than).encode())
@@ -303,17 +303,19 @@ class Connection:
         asked.awaited_count += 1
         self.queue_notice(envelope.Confirm(request_id).encode())
 
-    def queue(self, request_id: int, call: PendingRequest, *, is_forwarded: bool = False) -> None:
-        """Queues a call. With `is_forwarded`, the node forwards the call to the leader if the node
-        itself does not lead."""
-        call.is_forwarded = is_forwarded
-        level = call.level if call.round is None else ReadLevel.PROVISIONAL
-        frame = envelope.Request(request_id, level, call.request, is_forwarded)
-        self.waiting[request_id] = call
+    def queue(
+        self, request_id: int, request: PendingRequest, *, is_forwarded: bool = False
+    ) -> None:
+        """Queues a request. With `is_forwarded`, the node forwards the request to the leader if the
+        node itself does not lead."""
+        request.is_forwarded = is_forwarded
+        level = request.level if request.round is None else ReadLevel.PROVISIONAL
+        frame = envelope.Request(request_id, level, request.encoded, is_forwarded)
+        self.in_flight[request_id] = request
         self._outbox.append((request_id, frame.encode()))
 
-    def queue_watch(self, request_id: int, stream: WatchState, frame: bytes) -> None:
-        self.streams[request_id] = stream
+    def queue_watch(self, request_id: int, watch: WatchState, frame: bytes) -> None:
+        self.watches[request_id] = watch
         self._outbox.append((request_id, frame))
 
     def queue_notice(self, frame: bytes) -> None:
@@ -331,16 +333,16 @@ class Connection:
             if not self.channel.send([frame for _, frame in batch]):
                 self._outbox.extendleft(reversed(batch))
                 return
-            # A HELLO must not restart the time of calls that already wait.
-            expected = self.waiting or self.hello_ids
-            expects_reply = any(key in expected or key in self.streams for key, _ in batch)
+            # A HELLO must not restart the time of requests that already wait.
+            expected = self.in_flight or self.hello_ids
+            expects_reply = any(key in expected or key in self.watches for key, _ in batch)
             if expects_reply and self._unanswered_since <= self.heard_at:
                 self._unanswered_since = now
             for request_id, _ in batch:
-                call = self.waiting.get(request_id)
-                if call is not None:
-                    call.is_sent = True
-                    call.sent_at = now
+                request = self.in_flight.get(request_id)
+                if request is not None:
+                    request.is_sent = True
+                    request.sent_at = now
 
     def _next_batch(self) -> list[tuple[int, bytes]]:
         batch: list[tuple[int, bytes]] = []
@@ -356,10 +358,13 @@ class Connection:
         return batch
 
     def _must_be_sent(self, request_id: int) -> bool:
-        """Returns whether a queued frame must still be sent. A call that timed out before sending
-        was reported as not applied, so it must not be sent. Closed watches are not sent either."""
+        """Returns whether a queued frame must still be sent. A request that timed out before
+        sending was reported as not applied, so it must not be sent. Closed watches are not sent
+        either."""
         return (
-            request_id in self.waiting or request_id in self.hello_ids or request_id in self.streams
+            request_id in self.in_flight
+            or request_id in self.hello_ids
+            or request_id in self.watches
         )
 
     def receive(self) -> Iterator[bytes]:
@@ -380,8 +385,8 @@ class Connection:
         return received_count >= BACKLOG_FRAMES_MIN or is_sending
 
     def has_forwarded(self) -> bool:
-        """Returns whether the node is forwarding calls to the leader."""
-        return any(call.is_forwarded for call in self.waiting.values())
+        """Returns whether the node is forwarding requests to the leader."""
+        return any(request.is_forwarded for request in self.in_flight.values())
 
     def check_broken(self) -> bool:
         """Returns whether the connection is broken. The caller must then still receive the messages
@@ -403,16 +408,16 @@ class Connection:
         # A node's address has its base port or none, but a firewall must allow the client port.
         return f"connection refused on client port {self.endpoint.rpartition(':')[2]}"
 
-    def is_doubtful(self, now: float) -> bool:
+    def needs_ping(self, now: float) -> bool:
         """Returns whether a reply is overdue, so that the client must send a HELLO. The node may be
         stopped, or busy with one long request (Hash). Only a working node replies to the HELLO."""
         return self._is_reply_overdue(now, SILENCE_S_MAX) and not self._is_hello_pending()
 
-    def is_silent(self, now: float) -> bool:
+    def is_unresponsive(self, now: float) -> bool:
         """Returns whether a reply is overdue and the node has not replied to a HELLO either. The
         node may have been stopped. Only a message from the node ends this state, not the time-out
-        of the calls."""
-        is_ignored = self._is_hello_pending() and now - self._hello_at > DOUBT_S_MAX
+        of the requests."""
+        is_ignored = self._is_hello_pending() and now - self._hello_at > PING_TIMEOUT_S
         return is_ignored and self._is_reply_overdue(now, SILENCE_S_MAX)
 
     def is_slow(self, now: float) -> bool:
@@ -420,14 +425,14 @@ class Connection:
         return self._is_reply_overdue(now, SLOW_S)
 
     def _is_reply_overdue(self, now: float, limit_s: float) -> bool:
-        is_expected = bool(self.waiting) or self._unanswered_since > self.heard_at
+        is_expected = bool(self.in_flight) or self._unanswered_since > self.heard_at
         return is_expected and now - max(self.heard_at, self._unanswered_since) > limit_s
 
     def _is_hello_pending(self) -> bool:
         """Returns whether a HELLO is in flight and no message has arrived since."""
         return self._hello_at > self.heard_at
 
-    def is_overdue(self, now: float) -> bool:
+    def connect_timed_out(self, now: float) -> bool:
         """Returns whether the node has not answered the first HELLO in time."""
         return not self.is_ready and now - self.made_at > CONNECT_S_MAX
 
@@ -436,9 +441,9 @@ class Connection:
         node would otherwise keep them until it fails to send a progress notification."""
         if self.is_broken:
             return
-        cancels = [envelope.Cancel(request_id).encode() for request_id in self.streams]
+        cancels = [envelope.Cancel(request_id).encode() for request_id in self.watches]
         for start in range(0, len(cancels), FRAMES_MAX):
-            # Bypass the outbox, whose calls must stay unsent.
+            # Bypass the outbox, whose requests must stay unsent.
             if self.channel.send(cancels[start : start + FRAMES_MAX]):
                 self._linger_ms_min = SESSION_CLOSE_MS_MAX
 
@@ -451,17 +456,17 @@ class Connection:
         self.channel.close(max(linger_ms, self._linger_ms_min))
 
 
-def end_call(call: PendingRequest, error: MetastoreError, reason: str) -> None:
-    """Ends a call with `error`. If the operations may have been applied, ends it with
+def end_request(request: PendingRequest, error: MetastoreError, reason: str) -> None:
+    """Ends a request with `error`. If the operations may have been applied, ends it with
     OutcomeUnknown and the text `reason` instead."""
-    call.fail(unknown_of(call, reason) if call.may_have_happened() else error)
+    request.fail(unknown_of(request, reason) if request.may_have_happened() else error)
 
 
-def unknown_of(call: PendingRequest, reason: str) -> OutcomeUnknown:
-    """Returns the error for a call whose outcome is not known."""
-    if not call.is_of_members:
+def unknown_of(request: PendingRequest, reason: str) -> OutcomeUnknown:
+    """Returns the error for a request whose outcome is not known."""
+    if not request.is_of_members:
         return unknown_write(reason)
-    if isinstance(call.operations[0], CheckReplicas):
+    if isinstance(request.operations[0], CheckReplicas):
         return OutcomeUnknown(f"{reason}; the check may still be running, and is safe to retry")
     return OutcomeUnknown(
         f"{reason}; the members or the leader may have changed, or may still change, so check the "

@@ -44,7 +44,7 @@ class Backoff:
         self.until = now + self._length_s
         self._length_s = min(self._length_s * 2, BACKOFF_S_MAX)
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         self._length_s = BACKOFF_S_MIN
         self.until = 0.0
 
@@ -91,7 +91,7 @@ class Discovery:
         # Endpoints that refused the last attempt -> when to warn, or infinity after the warning.
         self._refusing: dict[str, float] = {}
         self.last_refusal = ""
-        self._silent_leaders: set[str] = set()  # endpoints of leaders that stopped answering
+        self._unresponsive_leaders: set[str] = set()  # endpoints of leaders that stopped answering
 
     @property
     def addresses(self) -> str:
@@ -141,7 +141,7 @@ class Discovery:
         return [one.status for one in sorted(members, key=lambda one: one.node_id != first_id)]
 
     def explain(self, reason: str) -> str:
-        """Returns the text for a call that has timed out for this reason. If the node of the
+        """Returns the text for a request that has timed out for this reason. If the node of the
         client's folder is failing, the text begins with that failure."""
         failure = self.local_failure()
         if not failure or failure in reason:
@@ -167,7 +167,7 @@ class Discovery:
         self.cluster_id = cluster_id
         self._node_of[endpoint] = node_id
         self._answered.add(endpoint)
-        self._silent_leaders.discard(endpoint)
+        self._unresponsive_leaders.discard(endpoint)
         if (folder := folder_or_none(endpoint)) is not None:
             self._of_folder = MemberAddresses(node_id, endpoint, folder_status(folder))
         if (own := self._of_folder) is not None:
@@ -189,7 +189,7 @@ class Discovery:
             found = self.leader_endpoint_or_none()
             # A follower can still report a leader that has failed.
             if leader_id == node_id or not (
-                found in self._backoffs or found in self._silent_leaders
+                found in self._backoffs or found in self._unresponsive_leaders
             ):
                 self._logged_leader_id = self.leader_id
                 address = found and address_for_client(found)
@@ -238,7 +238,7 @@ class Discovery:
             self.backoff.extend(now)
 
     def on_unavailable(self, reason: str, now: float) -> None:
-        self.reason = reason  # reported by calls that time out during the backoff
+        self.reason = reason  # reported by requests that time out during the backoff
         self.backoff.extend(now)
 
     def on_quarantined(self, endpoint: str, reason: str, now: float) -> None:
@@ -251,7 +251,7 @@ class Discovery:
             self.backoff.extend(now)
 
     def on_served(self) -> None:
-        self.backoff.forget()
+        self.backoff.reset()
         self._redirects_count = 0
 
     def on_lost(
@@ -276,7 +276,7 @@ class Discovery:
             LOG.warning(text, address_for_client(endpoint), reason)
         # Keep the reason that an operator must fix: a refusal or a missing leader. The reason of a
         # node that is only down must not replace it.
-        self._silent_leaders.discard(endpoint)
+        self._unresponsive_leaders.discard(endpoint)
         lacks_leader = self.reason == self._no_leader and self._node_of.keys() - {endpoint}
         if is_refusal or not (self._refusing or lacks_leader):
             self.reason = f"{address_for_client(endpoint)}: {reason}"
@@ -296,7 +296,7 @@ class Discovery:
         self._lost_at.pop(endpoint, None)
         self._refusing.pop(endpoint, None)
 
-    def on_silent(self, endpoint: str, reason: str) -> None:
+    def on_unresponsive(self, endpoint: str, reason: str) -> None:
         """Processes the silence of a node. The node may be stopped, and another node may lead by
         now."""
         is_leader = endpoint == self.leader_endpoint_or_none()
@@ -305,9 +305,9 @@ class Discovery:
             self.reason = f"{address_for_client(endpoint)}: {reason}"
         if is_leader:
             # Log once, even if other nodes keep reporting this node as the leader.
-            if endpoint not in self._silent_leaders:
+            if endpoint not in self._unresponsive_leaders:
                 LOG.info("leader not responding: endpoint=%s", address_for_client(endpoint))
-                self._silent_leaders.add(endpoint)
+                self._unresponsive_leaders.add(endpoint)
             self.leader_id = self._logged_leader_id = 0
 
     def suspect_leader(self, endpoint: str, now: float) -> bool:

@@ -16,9 +16,9 @@ from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode
 
 # The minimum interval before `ask_for_leader` repeats a query that the node has answered.
-QUESTION_S_MIN = 0.05
+LEADER_POLL_S_MIN = 0.05
 REFRESH_S = 1.0  # seconds between two updates of the member list while there are no errors
-QUESTION_S_MAX = 3.0  # `ask_for_leader` repeats an unanswered query after this long
+LEADER_POLL_S_MAX = 3.0  # `ask_for_leader` repeats an unanswered query after this long
 NEXT_ENDPOINT_S = 0.1  # seconds for an endpoint to answer before the client tries the next one
 FORWARD_AFTER_S = 0.3  # if connecting to the leader takes longer, send requests via another node
 DIRECT_AGAIN_S = 5.0  # how often to try reconnecting to the leader while requests are forwarded
@@ -64,13 +64,13 @@ class ConnectionPool:
         """Asks every node that the client can reach for the members and a working leader."""
         other_than = self.discovery.failed_leader_id(now)
         for endpoint in self.discovery.endpoints():
-            connection = self.connection_or_none(endpoint, now)
+            connection = self.get_or_connect(endpoint, now)
             if connection is not None and connection.is_ready:
                 self.ask_for_leader(connection, other_than, now)
 
     def ask_for_leader(self, connection: Connection, other_than: int, now: float) -> None:
         """Asks the node to reply when it knows a leader with another ID than `other_than`."""
-        pause_s = QUESTION_S_MAX if connection.question_id else QUESTION_S_MIN
+        pause_s = LEADER_POLL_S_MAX if connection.leader_poll_id else LEADER_POLL_S_MIN
         if other_than != connection.other_than or now - connection.asked_at >= pause_s:
             connection.ask_for_leader(self.next_id(), self.discovery.cluster_id, other_than)
 
@@ -99,7 +99,7 @@ class ConnectionPool:
             return None
         endpoint = self.discovery.leader_endpoint_or_none()
         direct = None if endpoint is None else self._direct_or_none(endpoint, now)
-        if direct is not None and direct.is_ready and not direct.is_silent(now):
+        if direct is not None and direct.is_ready and not direct.is_unresponsive(now):
             # New requests must not overtake those that are still being forwarded.
             if self._forwarder is not None and self._forwarder.has_forwarded():
                 return None
@@ -107,7 +107,7 @@ class ConnectionPool:
             return direct
         if self._is_leader_out_of_reach(endpoint, direct, now):
             return self._forwarder_or_none(now)
-        if direct is None or direct.is_silent(now):
+        if direct is None or direct.is_unresponsive(now):
             self.discovery.leader_id = 0
             self.ask_everyone(now)
         return None
@@ -130,7 +130,7 @@ class ConnectionPool:
             if endpoint == self._unreached_leader and now < self._next_dial_at:
                 return None
             self._unreached_leader, self._next_dial_at = endpoint, now + DIRECT_AGAIN_S
-        return self.connection_or_none(endpoint, now)
+        return self.get_or_connect(endpoint, now)
 
     def _is_leader_out_of_reach(
         self, endpoint: str | None, direct: Connection | None, now: float
@@ -144,11 +144,11 @@ class ConnectionPool:
         if not direct.is_ready:
             return now - direct.made_at > FORWARD_AFTER_S
         # If the leader had crashed, a successor would have been elected by now.
-        return direct.is_silent(now - ELECTION_S)
+        return direct.is_unresponsive(now - ELECTION_S)
 
     def _forwarder_or_none(self, now: float) -> Connection | None:
         forwarder = self._forwarder
-        if forwarder is None or forwarder.is_silent(now):
+        if forwarder is None or forwarder.is_unresponsive(now):
             forwarder = self.any_or_none(now, [self._avoided])
         if forwarder is None:
             self.discovery.leader_id = 0
@@ -179,8 +179,8 @@ class ConnectionPool:
                 endpoints.remove(endpoint)
                 endpoints.append(endpoint)
         for endpoint in endpoints:
-            connection = self.connection_or_none(endpoint, now)
-            if connection is None or connection.is_silent(now):
+            connection = self.get_or_connect(endpoint, now)
+            if connection is None or connection.is_unresponsive(now):
                 continue
             if connection.is_ready:
                 if connection.not_serving:
@@ -198,10 +198,10 @@ class ConnectionPool:
         does not know."""
         self.ask_for_leader(connection, 0, now)
         for endpoint in self.discovery.endpoints():
-            self.connection_or_none(endpoint, now)
+            self.get_or_connect(endpoint, now)
         return f"{connection.address}: {connection.not_serving}"
 
-    def connection_or_none(self, endpoint: str, now: float) -> Connection | None:
+    def get_or_connect(self, endpoint: str, now: float) -> Connection | None:
         """Returns the connection to the endpoint, and creates it if necessary. Returns None during
         the backoff after a failure."""
         connection = self.connections.get(endpoint)
@@ -255,8 +255,8 @@ class ConnectionPool:
             return
         connection.is_ready = True
         self.discovery.on_reached(connection.endpoint)
-        if welcome.request_id == connection.question_id:
-            connection.question_id = 0
+        if welcome.request_id == connection.leader_poll_id:
+            connection.leader_poll_id = 0
             if welcome.leader_id not in (0, connection.other_than):
                 self.discovery.backoff.until = 0.0  # a new leader is known, so cancel the backoff
 
@@ -302,7 +302,7 @@ class ConnectionPool:
             connection.is_broken = True
 
     def on_refused(self, connection: Connection, error: MetastoreError) -> None:
-        """Handles a node's permanent refusal of this client. It ends all calls, unless it comes
+        """Handles a node's permanent refusal of this client. It ends all requests, unless it comes
         from a new connection while another node serves the client."""
         if connection.is_ready or not self._is_served_beside(connection):
             self.discovery.refusal = error
@@ -318,7 +318,7 @@ class ConnectionPool:
             self.send_hello(connection, now)
             return
         is_old_cluster_alive = any(
-            other.is_ready and not other.check_broken() and not other.is_silent(now)
+            other.is_ready and not other.check_broken() and not other.is_unresponsive(now)
             for other in self.connections.values()
             if other is not connection
         )
@@ -333,8 +333,8 @@ class ConnectionPool:
             connection.refusal = str(error)
             connection.is_broken = True
 
-    def forget(self, connection: Connection, reason: str, now: float) -> None:
-        """Closes a connection. The caller must handle the calls that were in flight on it."""
+    def disconnect(self, connection: Connection, reason: str, now: float) -> None:
+        """Closes a connection. The caller must handle the requests that were in flight on it."""
         if self.connections.get(connection.endpoint) is connection:
             del self.connections[connection.endpoint]
             self._hello_at.pop(connection.endpoint, None)

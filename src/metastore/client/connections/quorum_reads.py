@@ -34,8 +34,8 @@ DECLINED_S: Final = 0.25
 class QuorumReads:
     """The confirmation rounds of one client.
 
-    A call stays in `waiting` of the leader's connection until it is confirmed, so deadlines, broken
-    connections and `close` end it like any other call."""
+    A request stays in `in_flight` of the leader's connection until it is confirmed, so deadlines,
+    broken connections and `close` end it like any other request."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class QuorumReads:
         finish: Callable[[PendingRequest, envelope.ProvisionalResults], None],
         retry: Callable[[PendingRequest], None],
     ) -> None:
-        """`finish` ends a call with a confirmed result. `retry` sends a call again."""
+        """`finish` ends a request with a confirmed result. `retry` sends a request again."""
         self._nodes = nodes
         self._finish = finish
         self._retry = retry
@@ -51,8 +51,8 @@ class QuorumReads:
         self._declined_until = -math.inf
 
     def begin_or_none(self, leader: Connection, now: float) -> Round | None:
-        """Asks enough followers for a confirmation, which is valid only for calls that have already
-        begun. Returns None, and sends nothing, if too few followers are available."""
+        """Asks enough followers for a confirmation, which is valid only for requests that have
+        already begun. Returns None, and sends nothing, if too few followers are available."""
         count = len(leader.voters) // 2
         if not count or now < self._declined_until or self._nodes.is_forwarder(leader):
             return None
@@ -77,7 +77,7 @@ class QuorumReads:
         elif now >= self._dial_at:
             self._dial_at = now + DIRECT_AGAIN_S
             for endpoint in self._nodes.discovery.endpoints():
-                self._nodes.connection_or_none(endpoint, now)
+                self._nodes.get_or_connect(endpoint, now)
 
     def on_declined(self, now: float) -> None:
         """Handles a final result for a read that had a round."""
@@ -86,12 +86,12 @@ class QuorumReads:
     def on_results(
         self, leader: Connection, reply: envelope.ProvisionalResults, now: float
     ) -> None:
-        call = leader.waiting.get(reply.request_id)
-        if call is None or call.round is None:
-            leader.late.pop(reply.request_id, None)
+        request = leader.in_flight.get(reply.request_id)
+        if request is None or request.round is None:
+            leader.superseded.pop(reply.request_id, None)
             return
-        call.round.replied_at = call.round.replied_at or now
-        self._decide(call.round, reply, now)
+        request.round.replied_at = request.round.replied_at or now
+        self._decide(request.round, reply, now)
 
     def on_confirmation(
         self, follower: Connection, request_id: int, fingerprint: bytes, now: float
@@ -110,26 +110,26 @@ class QuorumReads:
             self._decide(asked, reply, now)
 
     def _decide(self, asked: Round, reply: envelope.ProvisionalResults, now: float) -> None:
-        """Accepts the result, holds it, or sends its call to the read barrier."""
+        """Accepts the result, holds it, or sends its request to the read barrier."""
         received = asked.received.keys()
         is_confirmed = all(len(received & one.fingerprints) >= one.size for one in reply.quorums)
         if not is_confirmed and asked.awaited_count:
             asked.held.append(reply)
             return
-        call = asked.leader.waiting.pop(reply.request_id, None)
-        if call is None:
+        request = asked.leader.in_flight.pop(reply.request_id, None)
+        if request is None:
             return
         if is_confirmed:
             for follower in asked.received.values():
                 if now >= follower.avoided_until:
                     follower.backoff_s = 0.0
-            self._finish(call, reply)
+            self._finish(request, reply)
             return
         for fingerprint, follower in asked.received.items():
             if not any(fingerprint in one.fingerprints for one in reply.quorums):
                 _back_off(follower, asked, now)
-        call.needs_barrier = True
-        self._retry(call)
+        request.needs_barrier = True
+        self._retry(request)
 
     def sweep(self, follower: Connection, now: float) -> None:
         """Stops waiting for the confirmations that are overdue on a connection."""

@@ -18,17 +18,17 @@ from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Flag, SessionClose, SessionHeader, SessionOpen
 from metastore.transport.protocol.results import Failure, Result
 
-# Seconds for one attempt to open a session; the waiting calls have their own limits.
+# Seconds for one attempt to open a session; the waiting requests have their own limits.
 OPEN_S_MAX = 5.0
 # The maximum number of numbered writes without a reply. A node stores 1024 replies of a session.
 # The client can request the reply to its oldest write again as long as this write is in flight.
 UNANSWERED_MAX = 1000
-# A call that has not ended so long after its deadline was lost in a turn that Ctrl-C has cut short.
+# A request that has not ended so long after its deadline was lost in a turn cut short by Ctrl-C.
 LOST_S = 2.0
 SESSION_ID_MAX = (1 << 63) - 1
 
 _REFUSALS = (Reason.SESSION_NOT_FOUND, Reason.SESSION_ANSWERED, Reason.REPLY_TOO_LARGE)
-# If opening a session fails with one of these errors, the waiting calls end with the same error.
+# If opening a session fails with one of these errors, the waiting requests end with the same error.
 _FINAL = (InvalidRequest, RequestRefused, NotRaftLeader, ReplicaCorrupt)
 
 # A SessionHeader, encoded as msgpack by hand, so that the operations are encoded only once.
@@ -43,31 +43,31 @@ _SMALL_ARRAY_MAX = 15
 HEADER_BYTES_MAX = _HEADER.size + 2
 
 
-def add_header(request: bytes, count: int, session: int, sequence: int, below: int) -> bytes:
+def add_header(encoded: bytes, count: int, session: int, sequence: int, below: int) -> bytes:
     """Returns the encoded request of `count` operations with a session header in front of them."""
     header = _HEADER.pack(
         _ARRAY_4, _SESSION_CODE, _UINT_64, session, _UINT_64, sequence, _UINT_64, below
     )
-    operations = request[1:] if count <= _SMALL_ARRAY_MAX else request[3:]
+    operations = encoded[1:] if count <= _SMALL_ARRAY_MAX else encoded[3:]
     if count < _SMALL_ARRAY_MAX:
         return bytes((_SMALL_ARRAY | (count + 1),)) + header + operations
     return struct.pack(">BH", _ARRAY_16, count + 1) + header + operations
 
 
 class Session:
-    """One session in the cluster. Each call gets the next sequence number."""
+    """One session in the cluster. Each request gets the next sequence number."""
 
     __slots__ = ("_next_sequence", "_unanswered", "session_id")
 
     def __init__(self, session_id: int) -> None:
         self.session_id = session_id
         self._next_sequence = 1
-        # The first call has no reply yet. Later calls may already have replies.
+        # The first request has no reply yet. Later requests may already have replies.
         self._unanswered: deque[PendingRequest] = deque()
 
-    def number(self, call: PendingRequest, now: float) -> bool:
-        """Gives the call the next number of the session. Returns False if too many calls are in
-        flight."""
+    def number(self, request: PendingRequest, now: float) -> bool:
+        """Gives the request the next number of the session. Returns False if too many requests are
+        in flight."""
         unanswered = self._unanswered
         while unanswered and (
             unanswered[0].is_done
@@ -78,22 +78,22 @@ class Session:
         below = unanswered[0].sequence if unanswered else self._next_sequence
         if self._next_sequence - below >= UNANSWERED_MAX:
             return False
-        call.session = self
-        call.sequence = self._next_sequence
-        call.request = add_header(
-            call.plain_request, len(call.operations), self.session_id, call.sequence, below
+        request.session = self
+        request.sequence = self._next_sequence
+        request.encoded = add_header(
+            request.plain_encoded, len(request.operations), self.session_id, request.sequence, below
         )
         self._next_sequence += 1
-        unanswered.append(call)
+        unanswered.append(request)
         return True
 
-    def repeat_as_new_work(self, call: PendingRequest) -> None:
-        """Prepares a call that was refused at the ceiling, but whose earlier attempt may have been
-        applied. New work is refused only in the log, after the session has deduplicated it, so the
-        next reply is definite."""
-        operations = [admitted_as(Flag.NEW_WORK, operation) for operation in call.operations]
-        request = schema.encode_request(operations)
-        call.request = add_header(request, len(operations), self.session_id, call.sequence, 0)
+    def repeat_as_new_work(self, request: PendingRequest) -> None:
+        """Prepares a request that was refused at the ceiling, but whose earlier attempt may have
+        been applied. New work is refused only in the log, after the session has deduplicated it, so
+        the next reply is definite."""
+        operations = [admitted_as(Flag.NEW_WORK, operation) for operation in request.operations]
+        encoded = schema.encode_request(operations)
+        request.encoded = add_header(encoded, len(operations), self.session_id, request.sequence, 0)
 
 
 class Sessions:
@@ -107,16 +107,16 @@ class Sessions:
         self._next: Session | None = None  # the session that is being opened
         self._opening: PendingRequest | None = None
 
-    def admit(self, call: PendingRequest, now: float) -> bool:
-        """Returns whether the call can be sent now. Gives the call a number if it has none. If the
-        session could not be opened, ends the call with the same error."""
-        if call.session is not None:
+    def admit(self, request: PendingRequest, now: float) -> bool:
+        """Returns whether the request can be sent now. Gives the request a number if it has none.
+        If the session could not be opened, ends the request with the same error."""
+        if request.session is not None:
             return True
         self._settle()
         if self._session is not None:
-            return self._session.number(call, now)
+            return self._session.number(request, now)
         if self._opening is not None and isinstance(self._opening.error, _FINAL):
-            call.fail(self._opening.error)
+            request.fail(self._opening.error)
         return False
 
     @property
@@ -129,14 +129,14 @@ class Sessions:
         )
 
     def forget_failure(self) -> None:
-        """Allows a new attempt after the cluster has refused to open a session. The calls that
+        """Allows a new attempt after the cluster has refused to open a session. The requests that
         waited for that session have ended."""
         if self._opening is not None and isinstance(self._opening.error, _FINAL):
             self._opening = None
 
     def opening_or_none(self, now: float) -> PendingRequest | None:
-        """Returns the call that opens a session. Returns None if a session is already open or being
-        opened.
+        """Returns the request that opens a session. Returns None if a session is already open or
+        being opened.
 
         Each attempt uses a new session ID. A delayed request with an old ID could open that session
         again after the cluster has deleted it. The session would then have no record of earlier
@@ -164,23 +164,23 @@ class Sessions:
                 ErrorResult(result.code, f"cannot open a session: {result.message}", result.name)
             )
 
-    def refusal_or_none(self, call: PendingRequest, results: Sequence[Result]) -> Reason | None:
+    def refusal_or_none(self, request: PendingRequest, results: Sequence[Result]) -> Reason | None:
         """Returns the reason for which the session refused the whole request. Returns None if the
         session did not refuse it."""
-        if call.session is None or len(results) != 1:
+        if request.session is None or len(results) != 1:
             return None
         (result,) = results
         return result.reason if isinstance(result, Failure) and result.reason in _REFUSALS else None
 
-    def renumber(self, call: PendingRequest, refusal: Reason) -> None:
-        """Prepares a refused call for a new number. The call was certainly not applied."""
-        if refusal is Reason.SESSION_NOT_FOUND and call.session is self._session:
+    def renumber(self, request: PendingRequest, refusal: Reason) -> None:
+        """Prepares a refused request for a new number. The request was certainly not applied."""
+        if refusal is Reason.SESSION_NOT_FOUND and request.session is self._session:
             self._session = None
-        call.session = None
-        call.request = call.plain_request
+        request.session = None
+        request.encoded = request.plain_encoded
 
     def closing_or_none(self) -> PendingRequest | None:
-        """Returns the call that closes the session, or None if there is no session."""
+        """Returns the request that closes the session, or None if there is no session."""
         self._settle()
         if self._session is None:
             return None

@@ -48,9 +48,9 @@ class WatchState:
         self.range_end = range_end
         self.next_revision = start_revision  # 0 means "start at the next change"
         self.first_revision = start_revision  # where the watch starts; 0 until that is known
-        # The position among the watches that later calls must not overtake, or 0.
+        # The position among the watches that later requests must not overtake, or 0.
         self.number = 0
-        # When a call first had to wait for this watch to be accepted; 0 if no call has waited.
+        # When a request first had to wait for this watch to be accepted; 0 if none has waited.
         self.delays_since = 0.0
         # The highest revision that the client had seen when it created the watch. A watch without a
         # start revision starts after this revision, even on a lagging node.
@@ -79,7 +79,7 @@ class WatchState:
         self._fragments: list[WatchEvent] = []  # events of a revision that is not complete yet
         self._credit_owed = 0
         # Batches passed to the reader whose flow-control credit has not been returned yet.
-        self._lent_count = 0
+        self._drained_count = 0
         self.wants_progress = False  # the reader has requested a progress notification
         self._missed_revision = 0  # the revision that the watch must catch up to after a reconnect
 
@@ -93,13 +93,13 @@ class WatchState:
         return self.next_revision <= self._missed_revision
 
     def anew(self) -> "WatchState":
-        """Returns a stream with the same start that has not been opened yet."""
+        """Returns a watch with the same start that has not been opened yet."""
         return WatchState(self.key, self.range_end, self.first_revision, self._flags)
 
     def rewind(self, revision: int) -> None:
         """Drops all that has arrived. The next node begins at `revision`."""
         self._batches.clear()
-        self._lent_count = 0
+        self._drained_count = 0
         self.next_revision, self.number, self.error = revision, 0, None
         self.endpoint, self.is_answered, self.retry_at = "", False, 0.0
         self.stale_reason = "the watch is being reopened"
@@ -112,7 +112,7 @@ class WatchState:
         self._fragments.clear()
         self._credit_owed = 0
         unread = sum(bool(batch.events) for batch in self._batches)
-        credit = CREDIT_FRAMES - unread - self._lent_count
+        credit = CREDIT_FRAMES - unread - self._drained_count
         return envelope.WatchRequest(
             request_id, self.key, self.range_end, self.next_revision, self._flags, credit
         ).encode()
@@ -204,16 +204,16 @@ class WatchState:
         credit, self._credit_owed = self._credit_owed, 0
         return batch, credit
 
-    def lend(self) -> Sequence[EventBatch]:
+    def drain(self) -> Sequence[EventBatch]:
         """Returns all batches that have arrived. The caller must report batches with events to
         `acknowledge` after processing them."""
-        lent = tuple(self._batches)
+        drained = tuple(self._batches)
         self._batches.clear()
-        self._lent_count += sum(bool(batch.events) for batch in lent)
-        return lent
+        self._drained_count += sum(bool(batch.events) for batch in drained)
+        return drained
 
     def acknowledge(self, count: int) -> int:
         """Processes the report that the caller has finished `count` batches. Returns the credit
         that must be sent back."""
-        self._lent_count -= count
+        self._drained_count -= count
         return count

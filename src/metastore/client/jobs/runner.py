@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from metastore.client.connections.connection import PendingRequest, decode_call
+from metastore.client.connections.connection import PendingRequest, results_of
 from metastore.client.errors import ClientClosed
 from metastore.client.jobs.calls import Threads
 from metastore.client.leases.background import Background, Work, pause
@@ -17,7 +17,7 @@ from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.namespace import WHOLE_STORE, Namespace
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult
-from metastore.client.watch import Event, Feed, Watch, make_stream
+from metastore.client.watch import Event, Feed, Watch, make_watch_state
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.operations import Operation
 
@@ -74,9 +74,9 @@ class RunnerBackend(Backend):
         level: ReadLevel = ReadLevel.LINEARIZABLE,
     ) -> list[BatchResult]:
         deadline = self.now() + (self.renewer.timeout_s if timeout_s is None else timeout_s)
-        call = PendingRequest(operations, level, deadline, use_sessions=True)
-        await self._background.complete([call], deadline)
-        return decode_call(call)
+        request = PendingRequest(operations, level, deadline, use_sessions=True)
+        await self._background.complete([request], deadline)
+        return results_of(request)
 
     async def sleep(self, seconds: float) -> None:
         deadline = self.now() + seconds
@@ -107,27 +107,29 @@ class RunnerWatch:
     ) -> None:
         self._background = background
         self._driver = background.driver
-        self._stream = make_stream(key, range_end, start_revision=start_revision)
-        self._reader = Watch(self._driver, self._stream, WHOLE_STORE)
+        self._watch_state = make_watch_state(key, range_end, start_revision=start_revision)
+        self._reader = Watch(self._driver, self._watch_state, WHOLE_STORE)
 
     async def __aenter__(self) -> "RunnerWatch":
-        self._stream.on_update = partial(self._background.wake_in_driver, self._background.running)
-        self._driver.open_stream(self._stream)
-        self._background.calls_count += 1
+        self._watch_state.on_update = partial(
+            self._background.wake_in_driver, self._background.running
+        )
+        self._driver.open_watch(self._watch_state)
+        self._background.requests_count += 1
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._background.calls_count -= 1
-        self._driver.drop_stream(self._stream)
+        self._background.requests_count -= 1
+        self._driver.drop_watch(self._watch_state)
 
     def end_on_reconnect(self) -> None:
         """Makes the watch raise Reconnected instead of resuming on a new connection."""
-        self._stream.ends_on_reconnect = True
+        self._watch_state.ends_on_reconnect = True
 
     def take(self) -> Event | None:
         """Returns the next event that has arrived. Raises the error that has ended the watch."""
         # Read the error before the events, so that all earlier events are delivered first.
-        error = self._stream.error
+        error = self._watch_state.error
         if (event := self._reader._take_event()) is None:
             if self._driver.is_closed:
                 raise ClientClosed("the client is closed; create a new one")

@@ -218,7 +218,7 @@ def test_the_error_suggests_a_wrong_port_if_the_endpoint_never_answers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(connection, "SILENCE_S_MAX", 0.02)
-    monkeypatch.setattr(connection, "DOUBT_S_MAX", 0.02)
+    monkeypatch.setattr(connection, "PING_TIMEOUT_S", 0.02)
     with zmq.Context() as context, context.socket(zmq.ROUTER) as peer:
         port = peer.bind_to_random_port("tcp://127.0.0.1")
         client = Client(f"127.0.0.1:{port - 1}", timeout_s=0.5)

@@ -107,7 +107,7 @@ def test_a_compacted_watch_delivers_earlier_events_before_it_raises_compacted(cl
     with client_of(node) as client, client.watch("a", start_revision=3) as watch:
         send_events(node, 4, put(b"a", 4))
         node.push(envelope.Canceled(watches(node)[-1].request_id, 9, "compacted").encode())
-        wait_until(client, lambda: watch._stream.error is not None)
+        wait_until(client, lambda: watch._watch_state.error is not None)
         assert keys(watch, 1) == [b"a"]
         for _ in range(2):
             with pytest.raises(Compacted, match="oldest revision is 9") as caught:
@@ -120,13 +120,13 @@ def test_an_event_that_arrives_together_with_a_compaction_is_read_first(
 ) -> None:
     node = cluster.leader
     with client_of(node) as client, client.watch("a", start_revision=3) as watch:
-        stream = watch._stream
+        watch_state = watch._watch_state
 
         def receive_both(*_: object) -> bool:
-            if stream.error is None:
+            if watch_state.error is None:
                 event = ((b"a", b"", 5, 5, 1, 0), None)
-                stream.on_events(envelope.Events(1, 5, b"x", is_fragment=False), [event])
-                stream.error = Compacted("compacted", 9)
+                watch_state.on_events(envelope.Events(1, 5, b"x", is_fragment=False), [event])
+                watch_state.error = Compacted("compacted", 9)
             return True
 
         monkeypatch.setattr(client._driver, "wait", receive_both)
@@ -283,7 +283,7 @@ def test_closing_a_client_cancels_its_watches_at_the_node(cluster: Any) -> None:
     node = cluster.leader
     with client_of(node) as client:
         watch = client.watch("a")
-    node.wait_for(lambda: envelope.Cancel(watch._stream.request_id) in node.watch_frames)
+    node.wait_for(lambda: envelope.Cancel(watch._watch_state.request_id) in node.watch_frames)
 
 
 def test_a_closed_watch_discards_the_rest_of_a_revision(cluster: Any) -> None:

@@ -23,13 +23,13 @@ def is_empty(bridge: Bridge) -> bool:
     """Returns whether no call is waiting in the event loop or in the thread."""
     thread = bridge._driving
     assert thread is not None
-    return not bridge._pending and not thread._calls_count and not thread._waits
+    return not bridge._pending and not thread._requests_count and not thread._waits
 
 
 def waiting_calls(client: aio.Client) -> int:
     router = client._bridge._driver._router
     connections = router.nodes.connections.values()
-    return len(router.parked) + sum(len(connection.waiting) for connection in connections)
+    return len(router.unrouted) + sum(len(connection.in_flight) for connection in connections)
 
 
 def test_cancelled_calls_are_removed_and_the_session_continues(cluster: Any) -> None:

@@ -95,7 +95,7 @@ def test_a_watch_that_no_node_accepts_fails_and_delays_calls_only_for_a_while(
         watch, *others = [client.watch("a") for _ in range(5)]
         await client.put("a", "1")
         # The call has waited for all watches at the same time, not for one after the other.
-        assert len({each._stream.delays_since for each in (watch, *others)}) == 1
+        assert len({each._watch_state.delays_since for each in (watch, *others)}) == 1
         await eventually(lambda: cancels_count(cluster.leader) == 5)
         with pytest.raises(Unavailable, match="no node accepted the watch"):
             await watch.get(0.0)
@@ -239,7 +239,7 @@ def test_a_garbage_collected_watch_is_cancelled_at_the_node(cluster: Any) -> Non
         send_events(node, 2, put(b"b", 2))
         await reader
         del reader
-        assert not client._bridge._followers
+        assert not client._bridge._subscribers
         await eventually(lambda: isinstance(node.watch_frames[-1], envelope.Cancel))
 
     run(cluster, body)

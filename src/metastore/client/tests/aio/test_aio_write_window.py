@@ -17,7 +17,7 @@ from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.operations import Put
 
 
-def call_until(deadline: float) -> PendingRequest:
+def request_until(deadline: float) -> PendingRequest:
     return PendingRequest([ops.put("a", "1")], ReadLevel.LINEARIZABLE, deadline, use_sessions=True)
 
 
@@ -52,7 +52,7 @@ def test_the_time_limit_of_a_queued_write_starts_when_the_write_can_be_sent(
 
     async def main() -> None:
         window = WriteWindow()
-        first, second = call_until(110.0), call_until(110.0)
+        first, second = request_until(110.0), request_until(110.0)
         await window.acquire(first)
         waiting = asyncio.create_task(window.acquire(second))
         await asyncio.sleep(0)  # until the second write waits
@@ -73,7 +73,7 @@ def test_a_queued_write_keeps_its_place_and_time_limit_if_the_write_before_it_fa
 
     async def main() -> None:
         window = WriteWindow()
-        first, second, third = (call_until(clock.now() + 9) for _ in range(3))
+        first, second, third = (request_until(clock.now() + 9) for _ in range(3))
         deadline = second.deadline
 
         async def wait_once(futures: Any, timeout: float) -> Any:
@@ -87,7 +87,7 @@ def test_a_queued_write_keeps_its_place_and_time_limit_if_the_write_before_it_fa
 
         monkeypatch.setattr(asyncio, "wait", wait_once)
         await window.acquire(first)
-        tasks = [asyncio.create_task(window.acquire(call)) for call in (second, third)]
+        tasks = [asyncio.create_task(window.acquire(request)) for request in (second, third)]
         while waits_count < 3:
             await asyncio.sleep(0)
         first.fail(OutcomeUnknown("no reply arrived in time"))
@@ -106,12 +106,12 @@ def test_a_cancelled_write_gives_its_turn_to_the_next(monkeypatch: pytest.Monkey
 
     async def main() -> None:
         window = WriteWindow()
-        calls = [call_until(clock.now() + 9) for _ in range(3)]
-        await window.acquire(calls[0])
-        tasks = [asyncio.create_task(window.acquire(call)) for call in calls[1:]]
+        requests = [request_until(clock.now() + 9) for _ in range(3)]
+        await window.acquire(requests[0])
+        tasks = [asyncio.create_task(window.acquire(request)) for request in requests[1:]]
         while len(window._waiting) < 2:
             await asyncio.sleep(0)
-        window.release(calls[0])
+        window.release(requests[0])
         tasks[0].cancel()  # its turn has come, but the task has not run since
         with pytest.raises(asyncio.CancelledError):
             await tasks[0]

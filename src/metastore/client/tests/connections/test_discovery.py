@@ -173,11 +173,11 @@ def test_a_leader_that_stops_answering_is_logged_once_although_followers_still_n
     caplog.set_level("INFO", "metastore.client")
     caplog.clear()
     for _ in range(3):
-        discovery.on_silent("tcp://n2:7002", "the node is not responding")
+        discovery.on_unresponsive("tcp://n2:7002", "the node is not responding")
         discovery.on_welcome("tcp://n3:7002", 5, 3, 2, MEMBERS)
     assert caplog.messages == ["leader not responding: endpoint=n2"]
     discovery.on_welcome("tcp://n2:7002", 5, 2, 2, MEMBERS)  # node 2 continues
-    discovery.on_silent("tcp://n2:7002", "the node is not responding")
+    discovery.on_unresponsive("tcp://n2:7002", "the node is not responding")
     assert [text.split(":")[0] for text in caplog.messages[1:]] == [
         "leader found",
         "leader not responding",
@@ -186,10 +186,10 @@ def test_a_leader_that_stops_answering_is_logged_once_although_followers_still_n
 
 def test_the_silence_of_a_follower_is_the_reason_only_if_a_leader_is_known() -> None:
     discovery = picture(leader_id=0)
-    discovery.on_silent("tcp://n2:7002", "the node is not responding")
+    discovery.on_unresponsive("tcp://n2:7002", "the node is not responding")
     assert "has no leader" in discovery.reason
     discovery.on_welcome("tcp://n3:7002", 5, 3, 3, MEMBERS)
-    discovery.on_silent("tcp://n2:7002", "the node is not responding")
+    discovery.on_unresponsive("tcp://n2:7002", "the node is not responding")
     assert discovery.reason == "n2: the node is not responding"
 
 

@@ -85,7 +85,7 @@ def test_a_watch_continues_in_both_processes_with_the_first_unread_event(cluster
         send_events(node, 3, put(b"a", 3), put(b"b", 3))
         assert keys(watch, 1) == [b"a"]
         send_events(node, 4, put(b"c", 4))
-        wait_until(client, watch._stream.has_updates)
+        wait_until(client, watch._watch_state.has_updates)
         in_child(read, serve)
         assert keys(watch, 2) == [b"b", b"c"]
 

@@ -102,7 +102,7 @@ def test_the_old_key_is_tried_after_the_new_one_without_a_pause(
     driver = Driver(SocketEnvironment(context), discovery, ClientSecurity(token(OLD, NEW)))
     try:
         deadline = time.monotonic() + 10
-        assert driver.wait(lambda: bool(discovery.members), deadline, asks=True)
+        assert driver.wait(lambda: bool(discovery.members), deadline, probe_nodes=True)
     finally:
         driver.close()
     assert discovery.reported == [{"is_refusal": True, "backs_off": False}]

@@ -43,12 +43,12 @@ def test_a_result_needs_every_quorum(
     reads = QuorumReads(
         UNUSED, lambda *_: outcomes.append("accepted"), lambda _: outcomes.append("retried")
     )
-    leader, call = connection(), PendingRequest([ops.get("key")], ReadLevel.LINEARIZABLE, 9.0)
-    call.round = Round(leader, 1.0)
-    leader.queue(1, call)
+    leader, request = connection(), PendingRequest([ops.get("key")], ReadLevel.LINEARIZABLE, 9.0)
+    request.round = Round(leader, 1.0)
+    leader.queue(1, request)
     followers = [connection() for _ in fingerprints]
     for follower in followers:
-        follower.ask_to_confirm(2, call.round)
+        follower.ask_to_confirm(2, request.round)
     result = ProvisionalResults(1, 1, 1, b"", quorums)
 
     if is_leader_first:
@@ -60,4 +60,4 @@ def test_a_result_needs_every_quorum(
         reads.on_results(leader, result, 1.0)
 
     assert outcomes == [outcome]
-    assert call.needs_barrier is (outcome == "retried")
+    assert request.needs_barrier is (outcome == "retried")

@@ -111,8 +111,8 @@ def test_a_follower_that_is_replaced_by_a_foreign_node_does_not_stop_the_client(
     with Client([node.address for node in cluster.nodes]) as client:
         client.put("a", "1")
         pool, endpoint = client._driver._router.nodes, cluster[2].client_address
-        pool.forget(pool.connections[endpoint], "replaced", 0.0)
-        connection = pool.connection_or_none(endpoint, client._driver.now())
+        pool.disconnect(pool.connections[endpoint], "replaced", 0.0)
+        connection = pool.get_or_connect(endpoint, client._driver.now())
         assert connection is not None
         pool.on_hello_failed(connection, Error(1, code, "go away"))
         client.put("a", "2")

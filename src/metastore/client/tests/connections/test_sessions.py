@@ -274,36 +274,36 @@ def test_the_user_header_follows_the_session_header_and_needs_no_session_itself(
     assert [one.is_read for one in named] == [True, False, False]
     assert [one.wants_session for one in named] == [False, False, True]
     assert sessions.Session(1).number(named[2], 0.0)
-    numbered = schema.decode_request(named[2].request)
+    numbered = schema.decode_request(named[2].encoded)
     assert [type(operation) for operation in numbered] == [SessionHeader, UserHeader, Put]
 
 
-def call() -> PendingRequest:
+def request() -> PendingRequest:
     return PendingRequest([schema.put(b"a", b"1")], ReadLevel.LINEARIZABLE, 0.0, use_sessions=True)
 
 
 def below(numbered: PendingRequest) -> int:
-    header = schema.decode_request(numbered.request)[0]
+    header = schema.decode_request(numbered.encoded)[0]
     return int(header.answered_below)
 
 
 def test_a_session_header_confirms_all_numbers_below_the_first_unanswered_one() -> None:
     session = Session(1)
-    first, second, third, fourth = (call() for _ in range(4))
+    first, second, third, fourth = (request() for _ in range(4))
     assert all(session.number(each, 0.0) for each in (first, second, third))
     assert [below(each) for each in (first, second, third)] == [1, 1, 1]
     second.finish(())
     session.number(fourth, 0.0)
     assert below(fourth) == 1
     first.finish(())
-    fifth = call()
+    fifth = request()
     session.number(fifth, 0.0)
     assert below(fifth) == 3
 
 
 def test_a_call_removed_from_the_session_does_not_count_as_unanswered() -> None:
     session = Session(1)
-    first, second = call(), call()
+    first, second = request(), request()
     session.number(first, 0.0)
     first.session = None
     session.number(second, 0.0)

@@ -10,8 +10,8 @@ import pytest
 from metastore import Client, PutResult
 from metastore.client.connections import connection, pool, routing
 from metastore.client.connections.connection import (
-    DOUBT_S_MAX,
     FRAMES_MAX,
+    PING_TIMEOUT_S,
     SILENCE_S_MAX,
     Connection,
     PendingRequest,
@@ -67,9 +67,9 @@ def hear(of: Connection) -> None:
 def test_an_unanswered_request_alone_makes_a_node_doubtful_but_not_silent(
     asked: Connection, clock: Clock
 ) -> None:
-    assert not asked.is_doubtful(clock.now + SILENCE_S_MAX)
-    assert asked.is_doubtful(clock.now + SILENCE_S_MAX + 0.1)
-    assert not asked.is_silent(clock.now + 100 * SILENCE_S_MAX)
+    assert not asked.needs_ping(clock.now + SILENCE_S_MAX)
+    assert asked.needs_ping(clock.now + SILENCE_S_MAX + 0.1)
+    assert not asked.is_unresponsive(clock.now + 100 * SILENCE_S_MAX)
 
 
 def test_a_node_that_does_not_answer_the_greeting_is_silent(
@@ -78,9 +78,9 @@ def test_a_node_that_does_not_answer_the_greeting_is_silent(
     clock.now += SILENCE_S_MAX + 0.1
     asked.send_hello(2, 0)
     asked.send_queued()
-    assert not asked.is_doubtful(clock.now + 0.1), "a pending HELLO must not cause another one"
-    assert not asked.is_silent(clock.now + DOUBT_S_MAX)
-    assert asked.is_silent(clock.now + DOUBT_S_MAX + 0.1)
+    assert not asked.needs_ping(clock.now + 0.1), "a pending HELLO must not cause another one"
+    assert not asked.is_unresponsive(clock.now + PING_TIMEOUT_S)
+    assert asked.is_unresponsive(clock.now + PING_TIMEOUT_S + 0.1)
 
 
 def test_an_answered_greeting_restarts_the_time_until_a_node_is_doubtful(
@@ -89,11 +89,11 @@ def test_an_answered_greeting_restarts_the_time_until_a_node_is_doubtful(
     clock.now += SILENCE_S_MAX + 0.1
     asked.send_hello(2, 0)
     asked.send_queued()
-    clock.now += DOUBT_S_MAX + 0.1
+    clock.now += PING_TIMEOUT_S + 0.1
     hear(asked)
-    assert not asked.is_silent(clock.now + 100 * SILENCE_S_MAX)
-    assert not asked.is_doubtful(clock.now + SILENCE_S_MAX)
-    assert asked.is_doubtful(clock.now + SILENCE_S_MAX + 0.1)
+    assert not asked.is_unresponsive(clock.now + 100 * SILENCE_S_MAX)
+    assert not asked.needs_ping(clock.now + SILENCE_S_MAX)
+    assert asked.needs_ping(clock.now + SILENCE_S_MAX + 0.1)
 
 
 def test_a_greeting_without_a_pending_request_has_the_time_limit_of_a_request(
@@ -104,9 +104,9 @@ def test_a_greeting_without_a_pending_request_has_the_time_limit_of_a_request(
     clock.now += 1.0
     made.send_hello(1, 0)
     made.send_queued()
-    assert DOUBT_S_MAX < SILENCE_S_MAX
-    assert not made.is_silent(clock.now + SILENCE_S_MAX)
-    assert made.is_silent(clock.now + SILENCE_S_MAX + 0.1)
+    assert PING_TIMEOUT_S < SILENCE_S_MAX
+    assert not made.is_unresponsive(clock.now + SILENCE_S_MAX)
+    assert made.is_unresponsive(clock.now + SILENCE_S_MAX + 0.1)
     made.close()
 
 
@@ -115,9 +115,9 @@ def test_a_second_greeting_does_not_extend_the_time_limit_of_the_first(
 ) -> None:
     clock.now += SILENCE_S_MAX
     asked.send_hello(2, 0)
-    clock.now += DOUBT_S_MAX
+    clock.now += PING_TIMEOUT_S
     asked.send_hello(3, 0)
-    assert asked.is_silent(clock.now + 0.1)
+    assert asked.is_unresponsive(clock.now + 0.1)
 
 
 def in_background(work: Any) -> threading.Thread:
@@ -142,7 +142,7 @@ def test_a_slow_request_is_not_sent_again_while_the_node_answers_greetings(
 ) -> None:
     monkeypatch.setattr(connection, "SILENCE_S_MAX", 0.05)
     monkeypatch.setattr(routing, "SILENCE_S_MAX", 0.05)
-    monkeypatch.setattr(connection, "DOUBT_S_MAX", WAIT_S)  # however slow the node's thread is
+    monkeypatch.setattr(connection, "PING_TIMEOUT_S", WAIT_S)  # however slow the node's thread is
     node = cluster.leader
     node.script.append("hold")
     with Client(node.address, timeout_s=WAIT_S) as client:
@@ -157,7 +157,7 @@ def test_a_slow_request_is_not_sent_again_while_the_node_answers_greetings(
 @pytest.fixture
 def short_silence_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "SILENCE_S_MAX", 0.05)
-    monkeypatch.setattr(connection, "DOUBT_S_MAX", 0.05)
+    monkeypatch.setattr(connection, "PING_TIMEOUT_S", 0.05)
     monkeypatch.setattr(routing, "SILENCE_S_MAX", 0.05)
 
 
@@ -202,7 +202,7 @@ def test_a_late_reply_ends_a_call_that_was_sent_again(cluster: Any) -> None:
         results: list[PutResult] = []
         writer = in_background(lambda: results.append(client.put("a", "2")))
         connections = client._driver._router.nodes.connections
-        while not any(connection.late for connection in list(connections.values())):
+        while not any(connection.superseded for connection in list(connections.values())):
             time.sleep(0.01)
         node.release()
         join(writer)
@@ -240,7 +240,7 @@ def test_a_call_removed_from_the_send_queue_is_not_sent(cluster: Any) -> None:
     connection = connect(cluster, Clock())
     for request_id in (1, 2):
         connection.queue(request_id, PendingRequest(READ, ReadLevel.LINEARIZABLE, 999))
-    given_up = connection.waiting.pop(1)
+    given_up = connection.in_flight.pop(1)
     connection.send_queued()
     node.wait_for(lambda: len(node.requests) > 0)
     connection.close()
@@ -267,5 +267,5 @@ def test_a_frame_that_needs_no_reply_does_not_make_the_node_count_as_silent(
     connection.queue_notice(envelope.Credit(1, 8).encode())
     connection.send_queued()
     node.wait_for(lambda: len(node.watch_frames) > 0)
-    assert not connection.is_silent(Clock().now + 2 * SILENCE_S_MAX)
+    assert not connection.is_unresponsive(Clock().now + 2 * SILENCE_S_MAX)
     connection.close()

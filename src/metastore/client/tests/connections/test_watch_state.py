@@ -61,20 +61,20 @@ def test_fragments_of_a_revision_are_joined_despite_a_progress_report_in_between
 
 
 def test_an_empty_list_of_events_ends_the_fragments_of_a_revision() -> None:
-    stream = watch_state.WatchState(b"a", b"z", 4, 0)
+    state = watch_state.WatchState(b"a", b"z", 4, 0)
     for revision, events in ((3, [put(b"b", 4)]), (4, [])):
         data = envelope.encode_event_list(events)
-        stream.on_events(envelope.Events(1, revision, data, bool(events)), events)
-    assert stream.take()[0] == watch_state.EventBatch(4, [put(b"b", 4)])
+        state.on_events(envelope.Events(1, revision, data, bool(events)), events)
+    assert state.take()[0] == watch_state.EventBatch(4, [put(b"b", 4)])
 
 
 def test_a_progress_report_between_fragments_does_not_skip_their_events() -> None:
-    stream = watch_state.WatchState(b"a", b"z", 4, 0)
+    state = watch_state.WatchState(b"a", b"z", 4, 0)
     events = [put(b"b", 4), put(b"c", 5)]
     frame = envelope.Events(1, 4, envelope.encode_event_list(events), True)
-    stream.on_events(frame, events)
-    stream.on_events(envelope.Events(1, 4, b"", False), ())
-    assert stream.next_revision == 4
+    state.on_events(frame, events)
+    state.on_events(envelope.Events(1, 4, b"", False), ())
+    assert state.next_revision == 4
 
 
 def test_events_of_an_incomplete_revision_are_not_duplicated_after_a_reconnect(
@@ -83,7 +83,7 @@ def test_events_of_an_incomplete_revision_are_not_duplicated_after_a_reconnect(
     node = cluster.leader
     with client_of(node) as client, client.watch("a", "z", start_revision=4) as watch:
         send_events(node, 4, put(b"b", 5), is_fragment=True)
-        wait_until(client, lambda: bool(watch._stream._fragments))
+        wait_until(client, lambda: bool(watch._watch_state._fragments))
         node.break_connections()
         wait_until(client, lambda: len(watches(node)) == 2)
         assert watches(node)[1].start_revision == 4
@@ -113,7 +113,7 @@ def test_credit_is_returned_only_for_events_that_were_read(cluster: Any) -> None
     with client_of(node) as client, client.watch("a", "z") as watch:
         for number in range(watch_state.CREDIT_FRAMES):
             send_events(node, 5 + number, put(b"b", 5 + number))
-        wait_until(client, lambda: len(watch._stream._batches) == watch_state.CREDIT_FRAMES)
+        wait_until(client, lambda: len(watch._watch_state._batches) == watch_state.CREDIT_FRAMES)
         assert credits() == []
         assert len(keys(watch, half)) == half
         node.wait_for(lambda: credits() == [half])
@@ -129,7 +129,7 @@ def test_a_watch_with_progress_yields_only_the_newest_progress_report(cluster: A
         node.wait_for(lambda: isinstance(node.watch_frames[-1], envelope.ProgressRequest))
         send_events(node, 8)
         send_events(node, 9)
-        wait_until(client, lambda: watch._stream.next_revision == 10)
+        wait_until(client, lambda: watch._watch_state.next_revision == 10)
         assert next(watch.revisions()) == Revision(9, ())
         assert watch.revision == 9
 
@@ -175,7 +175,7 @@ def test_a_watch_resumes_on_a_new_connection_after_malformed_events(cluster: Any
 
 
 def test_a_restarted_watch_repeats_the_events_that_arrived_while_it_was_given_up() -> None:
-    stream = watch_state.WatchState(b"a", b"", 3, 0)
-    stream.on_events(envelope.Events(1, 5, b"x"), [put(b"a", 5)])
-    stream.lend()
-    assert stream.anew().next_revision == 3
+    state = watch_state.WatchState(b"a", b"", 3, 0)
+    state.on_events(envelope.Events(1, 5, b"x"), [put(b"a", 5)])
+    state.drain()
+    assert state.anew().next_revision == 3
