@@ -14,7 +14,7 @@ from integration.frameworks.test_celery import WAIT_S, application
 from integration.support.opened_folders import Programs
 from integration.support.tenants import add_token, client_of
 from metastore import Client, InvalidRequest, ops
-from metastore.client.queues.taking import Taker
+from metastore.client.queues.taking import Receiver
 from metastore.integrations import expiry
 from metastore.integrations.celery import sending
 from metastore.integrations.celery.routing import Exchange, Listener
@@ -112,7 +112,7 @@ def test_the_failure_of_the_prefetcher_is_logged_and_cannot_be_ignored(
     def refuse(*_: Any, **__: Any) -> None:
         raise InvalidRequest("the claim is refused")
 
-    monkeypatch.setattr(Taker, "take_from", refuse)
+    monkeypatch.setattr(Receiver, "take_from", refuse)
     with idle.connection() as connection:
         kombu.Consumer(connection, [kombu.Queue("celery")], on_message=print).consume()
         for timeout_s in (WAIT_S, 0):

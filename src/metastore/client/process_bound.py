@@ -24,7 +24,7 @@ def check_process(process_id: int) -> None:
         )
 
 
-def abandon(*objects: object) -> None:
+def leak(*objects: object) -> None:
     """Keeps objects of the parent process in memory, so that their finalizers do not run here."""
     _inherited.extend(objects)
 

@@ -25,7 +25,7 @@ from metastore.base import file_locks
 from metastore.client.errors import MetastoreError, NodeStopped, SettingsInvalid
 from metastore.client.leases.lease_state import LeaseState
 from metastore.client.log import LOG
-from metastore.client.process_bound import ForkAware, abandon
+from metastore.client.process_bound import ForkAware, leak
 from metastore.embedded import control_socket, files, messages, permissions, progress
 from metastore.embedded.client_machine import (
     CONNECTED,
@@ -105,7 +105,7 @@ class Attachment(ForkAware):
                 self._step(self._process_id, is_opening=True)
                 if os.getpid() != self._process_id:
                     # The process forked during the step, and this greenlet continues in the child.
-                    abandon(self._connection)
+                    leak(self._connection)
                     self._process_id = os.getpid()
                     self._reset(settings, {})
         except BaseException:
@@ -134,7 +134,7 @@ class Attachment(ForkAware):
 
     def _restart(self) -> None:
         if self._reset_in != os.getpid():  # reset once per fork, even if `_restart` is retried
-            abandon(self._connection)
+            leak(self._connection)
             self._reset({}, self.machine.start.known)
         self._keep_attached()
 

@@ -102,9 +102,9 @@ class Redirection:
         inherited = self._main, self._clusters, self._probe
         self._main = self._clusters = self._probe = None
         if self._application is not None and inherited[0] is not None:
-            from metastore.client.process_bound import abandon
+            from metastore.client.process_bound import leak
 
-            abandon(inherited)
+            leak(inherited)
             self._application.move_to(self._main_cluster())
             self.url()
 

@@ -22,7 +22,7 @@ from metastore.client.connections.driver import Driver, Predicate
 from metastore.client.connections.sessions import UNANSWERED_MAX
 from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError, Unavailable
-from metastore.client.process_bound import ForkAware, abandon
+from metastore.client.process_bound import ForkAware, leak
 
 BLOCKED_S = 0.1  # a timer that is this late means that the application blocked the event loop
 STATUS_REQUESTS_MAX = 8  # maximum number of concurrent status requests to one node
@@ -136,7 +136,7 @@ class Bridge(ForkAware):
 
     def _restart(self) -> None:
         # The futures refer to tasks of the parent, whose `finally` blocks must not run here.
-        abandon(self._driving, self._loop, self._pending, self._window, self._subscribers)
+        leak(self._driving, self._loop, self._pending, self._window, self._subscribers)
         self._start()
 
     async def perform(self, request: PendingRequest) -> PendingRequest:

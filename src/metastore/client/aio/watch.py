@@ -17,7 +17,7 @@ from metastore.client.connections.driver import FOREVER_S, Predicate
 from metastore.client.connections.watch_state import CREDIT_FRAMES, EventBatch, WatchState
 from metastore.client.errors import ClientMisused, MetastoreError, Unavailable
 from metastore.client.namespace import Namespace
-from metastore.client.process_bound import AsyncOnly, abandon
+from metastore.client.process_bound import AsyncOnly, leak
 from metastore.client.watch import BaseWatch, Event, Revision
 
 
@@ -184,7 +184,7 @@ class Watch(BaseWatch, AsyncOnly):
 
     def _restart(self) -> None:
         super()._restart()
-        abandon(self._inbox)  # it refers to the waiting tasks of the parent
+        leak(self._inbox)  # it refers to the waiting tasks of the parent
         self._inbox = _Inbox()
         if self._state in (_State.OPENING, _State.OPEN):
             # No thread uses the WatchState now, and the loop must not see its old state.

@@ -16,6 +16,7 @@ from datetime import timedelta
 from typing import TypeVar
 
 from metastore.client.arguments import to_seconds, to_ttl
+from metastore.client.callbacks import noop
 from metastore.client.errors import (
     ClientClosed,
     ClientMisused,
@@ -86,8 +87,9 @@ class Dispatcher(ABC):
             raise InvalidRequest(
                 f"time_limit_s must be a positive number of seconds or None, not {time_limit_s!r}"
             )
-        self._program = client._make_backend()  # keeps the client from being garbage collected
-        self.renewer, self.namespace = self._program.renewer, self._program.namespace
+        # Keeps the client from being garbage collected.
+        self._client_backend = client._make_backend()
+        self.renewer, self.namespace = self._client_backend.renewer, self._client_backend.namespace
         self.renewer.check_open()
         if not self.renewer.environment.has_threads:
             raise ClientMisused("a simulated cluster does not support threads; use a LocalCluster")
@@ -103,7 +105,7 @@ class Dispatcher(ABC):
         # True from just before claiming work until its result is stored; `close` waits meanwhile.
         self.is_busy = False
         self.awaited_until = math.inf  # a shutdown waits for running calls until this time
-        self._on_end: Callable[[], object] = bool
+        self._on_end: Callable[[], object] = noop
         self.refreshes = 0  # how many times `refresh` was called
         # The value of `refreshes` before the last check that found no work.
         self.idle_after: float = -1
@@ -240,8 +242,8 @@ class Dispatcher(ABC):
         while self.renewer.now() < deadline and not self.is_stopped:
             await pause(deadline)
 
-    async def persist(
-        self, request: Callable[[], Awaitable[T]], check: Callable[[], object] = bool
+    async def retry(
+        self, request: Callable[[], Awaitable[T]], check: Callable[[], object] = noop
     ) -> T:
         """Repeats a request during an outage, until `check` raises an error."""
         has_warned = False
@@ -308,7 +310,7 @@ class Dispatcher(ABC):
                     "blocked"
                 )
             elif call.has_begun and now - call.started_at >= self.time_limit_s:
-                ended.append((call, self._abandon(call)))
+                ended.append((call, self._time_out(call)))
             elif now >= late_at:
                 self._calls[call] = math.inf
                 late = TimedOut(f"still running after {age_s:.0f} s; the traceback shows where")
@@ -325,7 +327,7 @@ class Dispatcher(ABC):
         """Names a running call in the log."""
         return f"name={self.name!r}"
 
-    def _abandon(self, call: Call) -> TimedOut:
+    def _time_out(self, call: Call) -> TimedOut:
         error = TimedOut(
             f"the run did not finish within its time_limit_s of {self.time_limit_s:g} s"
         )

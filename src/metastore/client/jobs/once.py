@@ -56,7 +56,7 @@ class Once:
 
     async def ensure(self) -> bool:
         """Returns when the job is done: True if this call has done it."""
-        await self._persist(self._load)
+        await self._retry(self._load)
         while not self._stored.record.is_done:
             try:
                 with suppress(_Replaced):
@@ -70,7 +70,7 @@ class Once:
         await self._stored.load(min(left_s, self._renewer.timeout_s))
 
     async def _win(self) -> LeasedKey:
-        leased = await self._persist(partial(self._election.win, b"", self._deadline))
+        leased = await self._retry(partial(self._election.win, b"", self._deadline))
         if leased is None:
             text = f"{self._name!r} did not complete within {self._timeout_s:g} s"
             raise TimedOut(f"{text}; another caller is running it")
@@ -80,7 +80,7 @@ class Once:
 
     async def _work(self, leased: LeasedKey) -> None:
         """Calls the function, unless the job is done. Raises the exception of the function."""
-        await self._persist(self._load)  # the previous leader may have completed the job
+        await self._retry(self._load)  # the previous leader may have completed the job
         if (run := await self._claim(leased)) is None:
             return
         argument = partial(make_tick, to_datetime(run.tick_ms), self._stored.revision, run.attempt)
@@ -96,7 +96,7 @@ class Once:
         result = result_of(run, call, failure)
         if failure is None and cancellation is None:
             self._run = run
-            await self._persist(partial(self._store, result), leased)
+            await self._retry(partial(self._store, result), leased)
             return
         is_replaced = not call.has_begun or (result.outcome == INTERRUPTED and leased.is_lost)
         if call.has_begun:
@@ -127,7 +127,7 @@ class Once:
             return replace(record, current=run, runs_count=run.number, **own)
 
         # An application can make any number of these records, so the quota applies to them.
-        await self._persist(partial(self._stored.update, claim, leader=leased, is_exempt=False))
+        await self._retry(partial(self._stored.update, claim, leader=leased, is_exempt=False))
         return run if run.is_same(self._stored.record.current) else None
 
     async def _make(self, call: Call) -> BaseException | None:
@@ -138,7 +138,7 @@ class Once:
     async def _store(self, result: Run) -> None:
         await self._stored.update(partial(_with_result, result), ended=result)
 
-    async def _persist(
+    async def _retry(
         self, request: Callable[[], Awaitable[T]], succeeded: LeasedKey | None = None
     ) -> T:
         """Repeats a request during an outage, until the time limit. The result of a function that

@@ -79,7 +79,7 @@ class Scheduler(Dispatcher):
         self._stored = StoredRecord(self.backend, EVERY, self._short_name)
         try:
             win = partial(election.win, self.function.origin.encode(errors="replace"))
-            if leased := await self.persist(win, self._check_running):
+            if leased := await self.retry(win, self._check_running):
                 leased.protects_work, self.idle_after = False, -1
                 while self.can_begin:
                     with suppress(Compacted):
@@ -116,7 +116,7 @@ class Scheduler(Dispatcher):
     async def _lead(self, election: Election, leased: LeasedKey) -> None:
         """Runs ticks until this process must stop leading."""
         stored, check = self._stored, partial(self._check_running, leased)
-        loaded_at = await self.persist(stored.load, check)
+        loaded_at = await self.retry(stored.load, check)
         refreshes = -1
         async with self.backend.watch(stored.key, b"", loaded_at + 1) as watch:
             while self.can_begin:
@@ -125,7 +125,7 @@ class Scheduler(Dispatcher):
                     0 <= refreshes < self.refreshes
                 ):
                     refreshes = self.refreshes
-                    loaded_at = await self.persist(stored.load, check)
+                    loaded_at = await self.retry(stored.load, check)
                     continue
                 refreshes = self.refreshes
                 if pause_s := await self._step(election, leased):
@@ -217,7 +217,7 @@ class Scheduler(Dispatcher):
         update = partial(self._stored.update, change, leader=leased)
         # After a stop, a claim must still get its reply, or its tick counts as interrupted.
         check = leased.check if self.is_busy else partial(self._check_running, leased)
-        return await self.persist(update, check)
+        return await self.retry(update, check)
 
     async def _tick(
         self, election: Election, leased: LeasedKey, tick_ms: int, attempt: int, **changes: Any
@@ -308,7 +308,7 @@ class Scheduler(Dispatcher):
             if self.is_stopped:
                 leased.check()
 
-        return await self.persist(partial(self._stored.update, change, ended=ended), check)
+        return await self.retry(partial(self._stored.update, change, ended=ended), check)
 
 
 def _newest_revision(watch: RunnerWatch) -> int:

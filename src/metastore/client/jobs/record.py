@@ -28,6 +28,7 @@ from metastore.activity.jobs import (
 from metastore.client import ops
 from metastore.client.admission import exempt
 from metastore.client.arguments import INT64_MAX, to_name
+from metastore.client.callbacks import noop
 from metastore.client.comparisons import mod_revision
 from metastore.client.errors import MetastoreError, RequestRefused
 from metastore.client.jobs.calls import Call, reason_of, traceback_of
@@ -53,9 +54,9 @@ class Election(Contender):
         # This prefix covers all the keys that a job writes.
         self._needed_prefix = self._backend.namespace.whole_key(JOBS)
         # Called by the lease renewer when leadership is lost; must not block.
-        self.on_loss: Callable[[], object] = bool
+        self.on_loss: Callable[[], object] = noop
         # Called while `win` waits, and raises an error to abort the wait.
-        self.check_running: Callable[[], object] = bool
+        self.check_running: Callable[[], object] = noop
         # Gets the leader's participant key before this process waits.
         self.before_waiting: Callable[[bytes], Awaitable[None]] | None = None
 

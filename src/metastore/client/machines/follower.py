@@ -33,7 +33,7 @@ class Outcome:
     rejection: Exception | None = None
 
 
-class Follower:
+class MachineFollower:
     """Only one thread or task may use it at a time. After an exception other than Unavailable or a
     cancellation, the caller must call `forget`."""
 

@@ -26,7 +26,7 @@ from metastore.client.errors import (
     OutcomeUnknown,
     Unavailable,
 )
-from metastore.client.machines.follower import Follower
+from metastore.client.machines.follower import MachineFollower
 from metastore.client.machines.machine import Applying, SomeMachine, encode
 from metastore.client.process_bound import AsyncOnly, ForkAware, ProcessBound
 from metastore.client.recipes.backend import HasBackend
@@ -60,14 +60,14 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
     def __init__(self, client: HasBackend, name: str | bytes, machine: object) -> None:
         super().__init__()
         self._backend = client._make_backend()
-        self._follower = Follower(
+        self._follower = MachineFollower(
             self._backend, self._backend.namespace.whole_key(name, "name"), machine
         )
         self._name = name
         # The state includes every command acknowledged before this time.
         self._current_s = -math.inf
         # False while the follower works, so that an exception or a fork leaves it False.
-        self._is_whole = True
+        self._is_consistent = True
         self._failure: MetastoreError | None = None  # the last error from following the log
         self._is_closed = False
         with self._backend.renewer.lock:
@@ -175,20 +175,20 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
             # If each waiting call tried again, the last one would wait for the sum of all limits.
             if failure is not None and failure is not failure_before and self._current_s <= since_s:
                 raise copy.copy(failure) from failure.__cause__
-            if not self._is_whole:
+            if not self._is_consistent:
                 self._current_s = -math.inf
                 self._follower.forget()
-            self._is_whole = False
+            self._is_consistent = False
             try:
                 await self._follow(since_s, revision)
             except BaseException as error:
-                self._is_whole = isinstance(error, Unavailable | asyncio.CancelledError)
-                if not self._is_whole:
+                self._is_consistent = isinstance(error, Unavailable | asyncio.CancelledError)
+                if not self._is_consistent:
                     self._current_s = -math.inf
                 if isinstance(error, MetastoreError):
                     self._failure = error
                 raise
-            self._is_whole, self._failure = True, None
+            self._is_consistent, self._failure = True, None
             return then(self._follower.machine)
 
         return await self._locked(work)
@@ -381,7 +381,7 @@ class AsyncReplicatedMachine(BaseReplicatedMachine, AsyncOnly, Generic[Machine])
         # The old lock and watch were bound to the closed loop.
         if self._loop is None or self._loop.is_closed():
             self._loop, self._lock = loop, asyncio.Lock()
-            self._is_whole, self._current_s = False, -math.inf
+            self._is_consistent, self._current_s = False, -math.inf
         elif self._loop is not loop:
             raise ClientMisused(
                 "the machine belongs to another event loop; create one for each loop"

@@ -24,9 +24,9 @@ class BaseConsumedMessage(HasValue, Generic[Stop]):
         """The content of the message."""
         self.attempts = message.attempts
         """The number of attempts so far, including this one."""
-        self.postponements = message.past.postponements
+        self.postponements = message.attempt_history.postponements
         """How often RetryAfter has postponed the message. These calls do not count as attempts."""
-        self.failures = message.past.failures
+        self.failures = message.attempt_history.failures
         """The last 50 failures of earlier attempts, oldest first."""
         self.fencing_token = message.fencing_token
         """A number greater than the token of every earlier attempt at this message."""

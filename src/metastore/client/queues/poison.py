@@ -15,7 +15,7 @@ from weakref import WeakSet
 
 from metastore.activity.queues import NO_RESULT, AttemptRecord
 from metastore.client.jobs.dispatcher import LOG
-from metastore.client.queues.message import ClaimedMessage, Ended
+from metastore.client.queues.message import ClaimedMessage, Settlement
 from metastore.transport.protocol.operations import Ending
 
 # Most crashes are not caused by a message, so one interruption does not mark it as poison.
@@ -49,37 +49,37 @@ class Isolation:
         taken: list[ClaimedMessage],
         running: Collection[ClaimedMessage],
         running_elsewhere: Callable[[], Iterable[ClaimedMessage]] = tuple,
-    ) -> list[Ended]:
+    ) -> list[Settlement]:
         """Ends the claims of the messages that must not start now, and removes them from `taken`.
-        Send the endings before the others start, because one of them can kill the process."""
+        Send the settlements before the others start, because one of them can kill the process."""
         is_alone = len(taken) == 1 and (not running or self.alone_until is not None)
         self.alone_until = None
-        ended = []
+        settlements = []
         for message in taken:
-            if not message.past.failures:
+            if not message.attempt_history.failures:
                 continue
-            attempts = message.past.attempts
+            attempts = message.attempt_history.attempts
             if message.was_interrupted:
                 text = "message interrupted: queue=%r id=%s attempt=%d reason=%s"
                 LOG.warning(text, message.queue, message.id, attempts, NO_RESULT)
             if message.was_interrupted or message.rules.is_last(attempts):
-                ended.append(self._after_last_failure(message))
+                settlements.append(self._after_last_failure(message))
             elif not _is_poison(message):
                 continue
             elif any(map(_is_poison, running_elsewhere())):
-                ended.append(message.end_unstarted(POISON_RETRY_S))
+                settlements.append(message.end_unstarted(POISON_RETRY_S))
             elif self._endangers_last_attempt(message, running, is_alone=is_alone):
-                ended.append(message.end_unstarted(ALONE_S_MAX))
+                settlements.append(message.end_unstarted(ALONE_S_MAX))
             else:
                 self.alone_until = self._now() + ALONE_S_MAX
                 if not is_alone:
-                    ended.append(message.end(Ending.RELEASE))
-        for ended_claim in ended:
-            taken.remove(ended_claim.message)
-        return ended
+                    settlements.append(message.end(Ending.RELEASE))
+        for settlement in settlements:
+            taken.remove(settlement.message)
+        return settlements
 
-    def _after_last_failure(self, message: ClaimedMessage) -> Ended:
-        """Returns the ending that records the failure, for a retry or a dead letter."""
+    def _after_last_failure(self, message: ClaimedMessage) -> Settlement:
+        """Returns the settlement that records the failure, for a retry or a dead letter."""
         return message.end_unstarted()
 
     def _endangers_last_attempt(
@@ -100,14 +100,16 @@ class StrictIsolation(Isolation):
         self._interruptions_max = interruptions_max
 
     def capacity(self, free: int, running: Collection[ClaimedMessage]) -> int:
-        if self.alone_until is not None and any(self._is_last(message.past) for message in running):
+        if self.alone_until is not None and any(
+            self._is_last(message.attempt_history) for message in running
+        ):
             return 0
         return super().capacity(free, running)
 
-    def _after_last_failure(self, message: ClaimedMessage) -> Ended:
+    def _after_last_failure(self, message: ClaimedMessage) -> Settlement:
         # The stored record tells how the interrupted attempt ran. The new one can also count the
         # interruptions of workers that isolate nothing.
-        stored = message.stored_past
+        stored = message.stored_history
         delay_s = POISON_RETRY_S if stored.interruptions >= POISON_INTERRUPTIONS else 0
         return message.end_unstarted(delay_s, is_final=self._is_last(stored))
 
@@ -115,15 +117,15 @@ class StrictIsolation(Isolation):
         self, message: ClaimedMessage, running: Collection[ClaimedMessage], *, is_alone: bool
     ) -> bool:
         # With running messages, `is_alone` means that the worker has waited for them in vain.
-        return is_alone and bool(running) and self._is_last(message.past)
+        return is_alone and bool(running) and self._is_last(message.attempt_history)
 
-    def _is_last(self, past: AttemptRecord) -> bool:
+    def _is_last(self, history: AttemptRecord) -> bool:
         """Returns whether the attempt that follows these is the last one."""
-        return past.no_result and past.interruptions + 1 >= self._interruptions_max
+        return history.no_result and history.interruptions + 1 >= self._interruptions_max
 
 
 def _is_poison(message: ClaimedMessage) -> bool:
-    past = message.past
-    return past.no_result and (
-        past.interruptions >= POISON_INTERRUPTIONS or message.rules.is_last(message.attempts)
+    history = message.attempt_history
+    return history.no_result and (
+        history.interruptions >= POISON_INTERRUPTIONS or message.rules.is_last(message.attempts)
     )

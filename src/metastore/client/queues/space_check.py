@@ -14,7 +14,7 @@ from metastore.client.coroutine_runner import run
 from metastore.client.errors import RequestRefused
 from metastore.client.jobs.dispatcher import LOG
 from metastore.client.queues.message import ClaimedMessage
-from metastore.client.queues.taking import Taker
+from metastore.client.queues.taking import Receiver
 from metastore.transport.protocol.operations import Flag
 
 WARNING_INTERVAL_S = 30.0
@@ -41,14 +41,14 @@ class SpaceCheck:
         if self._state is SpaceState.DISABLED:
             self._state = SpaceState.TAKING
 
-    def admits(self, taken: Sequence[ClaimedMessage], queue: Taker) -> bool:
+    def admits(self, taken: Sequence[ClaimedMessage], queue: Receiver) -> bool:
         """Returns whether the messages of a claim may run. The check follows the claim, because the
         store can fill up while a worker waits for messages."""
         if self._state is SpaceState.TAKING and taken[0].is_store_full:
             self.probe(queue)
         return not self.is_paused
 
-    def probe(self, queue: Taker) -> None:
+    def probe(self, queue: Receiver) -> None:
         """Asks the leader whether a task may start, with a write in a branch that never runs."""
         probe = ops.txn([], [], [ops.put(queue.rules.prefix, "")])
         try:

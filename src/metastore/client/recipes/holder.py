@@ -11,7 +11,7 @@ from typing import Generic, TypeVar
 
 from metastore.client import ops
 from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost, Unavailable
-from metastore.client.leases.lease_state import LeasedKey, LeaseState, Standing
+from metastore.client.leases.lease_state import LeasedKey, LeaseState, Validity
 from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult, raise_if_refused
@@ -30,7 +30,7 @@ class Holder(ProcessBound):
     _not_held = ""  # the error message for using the object while it holds no key
     _protects_work = True  # True if an early release could make two processes do the same work
     # Whether a folder's node keeps the lease alive while the key is held (leases/protection.py).
-    _is_work = False
+    _survives_stall = False
     _is_pinned = True  # whether the key stays held after the application drops the object
 
     def __init__(self, backend: Backend, on_lost: Callable[[], object] | None = None) -> None:
@@ -64,14 +64,14 @@ class Holder(ProcessBound):
         return leased is not None and leased.is_held and leased.is_valid()
 
     @property
-    def _standing(self) -> Standing:
+    def _validity(self) -> Validity:
         """LOST if the object holds nothing. Never waits."""
         leased = self._leased
-        return leased.standing if leased is not None and leased.is_held else Standing.LOST
+        return leased.validity if leased is not None and leased.is_held else Validity.LOST
 
     @property
-    def _is_kept(self) -> bool:
-        return self._standing is not Standing.LOST
+    def _is_not_lost(self) -> bool:
+        return self._validity is not Validity.LOST
 
     @property
     def _state_text(self) -> str:
@@ -79,7 +79,7 @@ class Holder(ProcessBound):
         leased = self._own(self._leased)
         if leased is None:
             return "not held"
-        return leased.standing.value if leased.is_held or leased.is_lost else "waiting"
+        return leased.validity.value if leased.is_held or leased.is_lost else "waiting"
 
     def _detach(self) -> LeasedKey:
         """Gives up the LeasedKey and returns it. Of several threads, only one succeeds."""
@@ -110,7 +110,7 @@ class Holder(ProcessBound):
             if self._on_lost is not None:
                 self._report = self._backend.callback(self._on_lost)
             if await acquire(leased):
-                if self._is_work:
+                if self._survives_stall:
                     leased.protect()
                 else:
                     # The key is no longer waiting, so a folder's node must not evict it.
@@ -131,23 +131,23 @@ class Holder(ProcessBound):
             if not is_taken:
                 if self._leased is leased:
                     self._leased = None
-                leased.abandon()
+                leased.release_later()
                 self._renewer.unpin(leased)
         return is_taken
 
     async def _end(
-        self, leased: LeasedKey, ending: Operation, timeout_s: float | None = None
+        self, leased: LeasedKey, release_op: Operation, timeout_s: float | None = None
     ) -> BatchResult:
         """Releases a LeasedKey that the object has given up. If the request fails, the renewer
         repeats it."""
-        leased.ending = ending
+        leased.release_op = release_op
         try:
-            (result,) = await self._backend.perform([ending], timeout_s)
+            (result,) = await self._backend.perform([release_op], timeout_s)
             raise_if_refused(result)
             leased.forget()
             return result
         finally:
-            leased.abandon()
+            leased.release_later()
             self._renewer.unpin(leased)
 
     def _on_loss(self, leased: LeasedKey) -> None:

@@ -117,7 +117,7 @@ class BaseLease(Holder):
 
     def _begin_block(self) -> None:
         """From now on, the renewer revokes the lease if the end of the block is interrupted."""
-        self._own_leased.ending = ops.lease_revoke(self.id)
+        self._own_leased.release_op = ops.lease_revoke(self.id)
         self._own_leased.is_in_block = True
         self._state.kept_object = None
 

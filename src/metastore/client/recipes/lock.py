@@ -99,7 +99,7 @@ class BaseLock(ProcessBound, Generic[Held]):
             await acquisition._begin_block(b"")
             self._blocks.append(block)
         except BaseException:  # KeyboardInterrupt can also arrive after the lock was acquired
-            acquisition._abandon()
+            acquisition._release_later()
             if block in self._blocks:
                 self._blocks.remove(block)
             raise
@@ -111,7 +111,7 @@ class BaseLock(ProcessBound, Generic[Held]):
             self._blocks.remove(block)
             await block.acquisition._leave_block(error)
         except BaseException:  # KeyboardInterrupt can also arrive before the release has begun
-            block.acquisition._abandon()
+            block.acquisition._release_later()
             raise
 
     def _block_of(self, frame: FrameType) -> _Block:

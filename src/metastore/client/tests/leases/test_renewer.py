@@ -113,7 +113,7 @@ def test_a_dropped_registration_that_its_client_has_replaced_does_not_return(
 
 def test_a_delayed_deletion_spares_a_later_key_with_the_same_lease(client: Client) -> None:
     with RECIPES["registration"](client) as first:
-        delayed = first._leased.ending
+        delayed = first._leased.release_op
     with RECIPES["registration"](client):
         client.batch([delayed])
         assert len(held(client)) == 1

@@ -1,0 +1,5 @@
+"""The default for optional callbacks."""
+
+
+def noop() -> None:
+    """Does nothing."""
