@@ -150,7 +150,7 @@ def _peer_protocol(_: Path) -> Examples:
     for kind in get_args(codec.Notice):
         yield _of_class(kind, codec.encode_notice)
     meta = {"message_term": 3, "index": 9, "term": 2, "configuration": _members().encode()}
-    codec.unpack_snapshot_facts(meta, 1, 2)
+    codec.unpack_snapshot_metadata(meta, 1, 2)
     yield Example("snapshot OFFER", snapshot_frames.encode_offer(1, 2, bytes(32), meta))
     for kind, shape in snapshot_frames._SHAPES.items():
         names = [field.__name__ for field in shape]

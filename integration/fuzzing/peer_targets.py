@@ -96,11 +96,11 @@ HEADERS = tuple(
     for directory, incarnation, to in ((2, 1, 0), (2, 3, SELF), (9, 1, 0))
     for bootstrap in (NO_BOOTSTRAP, BootstrapId(7, 8))
 )
-_FACTS = {
+_METADATA = {
     **{"message_term": 3, "index": 9, "term": 2},
     "configuration": MEMBERSHIP.encode(),
 }
-OFFER = snapshot_frames.encode_offer(7, 1 << 20, b"\x22" * 32, _FACTS)
+OFFER = snapshot_frames.encode_offer(7, 1 << 20, b"\x22" * 32, _METADATA)
 CHUNK = (snapshot_frames.encode_body(FrameKind.CHUNK, 7, 0, 12345), b"data" * 100)
 RECEIVER_FRAMES = (
     snapshot_frames.encode_body(FrameKind.ACKNOWLEDGED, 7, 100, False),
@@ -149,9 +149,9 @@ def _header(data: bytes) -> Header:
     return header
 
 
-def _facts(data: bytes) -> m.InstallSnapshot:
-    facts = unpack(data, codec.MalformedMessage)
-    return codec.unpack_snapshot_facts(facts, SENDER, SELF)
+def _metadata(data: bytes) -> m.InstallSnapshot:
+    metadata = unpack(data, codec.MalformedMessage)
+    return codec.unpack_snapshot_metadata(metadata, SENDER, SELF)
 
 
 def _sender_frame(frame: snapshot_frames.SenderFrame) -> Parts:
@@ -188,7 +188,7 @@ def targets() -> Sequence[Target]:
             message,
             lambda frame: (codec.encode_notice(frame),),
         ),
-        Target("snapshot facts", each(msgpack.packb(_FACTS)), one(_facts), message),
+        Target("snapshot metadata", each(msgpack.packb(_METADATA)), one(_metadata), message),
         Target(
             "snapshot sender",
             ((OFFER,), CHUNK),

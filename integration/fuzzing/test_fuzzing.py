@@ -74,7 +74,7 @@ FROM_SOCKETS = {
     "join answer": b"",
     "members": b"",
     "member edits": b"",
-    "snapshot facts": b"",
+    "snapshot metadata": b"",
     "snapshot sender": b"",
     "snapshot receiver": b"",
     "raft messages": b"\x01",

@@ -1,6 +1,6 @@
 """The interface through which the core reads the durable log, and an in-memory implementation.
 
-A node keeps a `MemoryStorage` as a mirror of its durable log. The core only reads the storage, and
+A node keeps a `MemoryStorage` as a copy of its durable log. The core only reads the storage, and
 the owner of the storage writes to it.
 """
 

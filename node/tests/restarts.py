@@ -56,5 +56,5 @@ def entries(low: int, high: int, term: int = 1) -> list[Entry]:
 
 
 def indexes(found: Recovered) -> list[int]:
-    mirror = found.mirror
-    return list(range(mirror.first_index(), mirror.last_index() + 1))
+    in_memory_log = found.in_memory_log
+    return list(range(in_memory_log.first_index(), in_memory_log.last_index() + 1))

@@ -1,4 +1,4 @@
-"""A SnapshotManager with a real store and log mirror, and a sender that only records transfers."""
+"""A SnapshotManager with a real store and in-memory log, and a sender that sends nothing."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -14,7 +14,7 @@ from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.raft.model import Entry
 from metastore.node.services.capacity import LOG_BYTES_MAX, Capacity
 from metastore.node.settings.sources import load
-from metastore.node.storage.recovery import LogMirror
+from metastore.node.storage.recovery import InMemoryLog
 from metastore.node.storage.snapshot_policy import SnapshotPolicy
 from metastore.node.storage.snapshots import (
     Saved,
@@ -51,15 +51,15 @@ class CountingStore(MemoryStore):
 
 
 class Node:
-    """A SnapshotManager with a real store and log mirror. `apply` does the work of the loop."""
+    """A SnapshotManager with a real store and in-memory log. `apply` does the work of the loop."""
 
     def __init__(self, folder: Path, supported_bytes: int | None = 0, **limits: int | None) -> None:
         self.reports: Queue[Saved | Sent | SnapshotReceived | Unusable] = Queue()
         self.store = CountingStore(folder, node_id=1)
         self.store.asked = []
         self.store.skip(1, 1, BOOTSTRAPPED.encode())
-        self.mirror = LogMirror(FIRST)
-        self.mirror.apply_snapshot(FIRST)
+        self.in_memory_log = InMemoryLog(FIRST)
+        self.in_memory_log.apply_snapshot(FIRST)
         sizes = {"entries": 10, "bytes": 1 << 20, "trailing_entries": 3} | limits
         settings = load(["--node-id=2", f"--data-dir={folder}"], {})
         limited = replace(settings, **{f"snapshot_{name}": size for name, size in sizes.items()})
@@ -69,7 +69,7 @@ class Node:
             limited,
             policy,
             self.store,
-            self.mirror,
+            self.in_memory_log,
             self.reports.put,
             Files(),
             capacity.has_room_for,
@@ -80,7 +80,7 @@ class Node:
             index = self.store.last_applied + 1
             request = schema.encode_request([schema.put(b"%d" % index, value)])
             entry = Entry(1, index, data=schema.encode_batch([request]))
-            self.mirror.append([entry])
+            self.in_memory_log.append([entry])
             self.store.apply([entry])
             self.manager.note_applied(len(entry.data))
             self.manager.maybe_save()
@@ -101,7 +101,7 @@ class Node:
 class Started(NamedTuple):
     to: int
     address: str
-    facts: dict[str, Any]
+    metadata: dict[str, Any]
     find_path: Callable[[], Path]
     on_done: Callable[[bool, str], None]
 
@@ -138,4 +138,4 @@ def received_from(sender_node: Node, folder: Path, **changes: object) -> Snapsho
     folder.mkdir()
     copy = folder / "file"
     copy.write_bytes(started.find_path().read_bytes())
-    return SnapshotReceived(1, started.facts | changes, copy)
+    return SnapshotReceived(1, started.metadata | changes, copy)

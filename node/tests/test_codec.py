@@ -13,7 +13,7 @@ from metastore.node.codec import (
     MalformedMessage,
     decode_messages,
     encode_messages,
-    unpack_snapshot_facts,
+    unpack_snapshot_metadata,
 )
 from metastore.node.member_record import Membership
 from metastore.node.raft import messages as m
@@ -203,11 +203,11 @@ def test_the_data_of_an_entry_is_encoded_unchanged() -> None:
     ("index", "term", "voters"),
     [(0, 2, (1,)), (5, 0, (1,)), (5, 4, (1,)), (5, 2, ()), (5, 2, (2, 1))],
 )
-def test_impossible_facts_of_a_snapshot_are_malformed(index: int, term: int, voters: Any) -> None:
+def test_impossible_metadata_of_a_snapshot_is_malformed(index: int, term: int, voters: Any) -> None:
     record = Membership(ConfigurationState(voters), ()).encode()
-    facts = {"message_term": 3, "index": index, "term": term, "configuration": record}
+    metadata = {"message_term": 3, "index": index, "term": term, "configuration": record}
     with pytest.raises(MalformedMessage):
-        codec.unpack_snapshot_facts(facts, SENDER, 1)
+        codec.unpack_snapshot_metadata(metadata, SENDER, 1)
 
 
 def test_the_kind_byte_separates_raft_messages_from_notices() -> None:
@@ -312,10 +312,10 @@ def test_a_map_anywhere_in_a_message_is_malformed(message: m.Message) -> None:
 
 @pytest.mark.parametrize("name", ["message_term", "index", "term", "configuration"])
 def test_wrong_or_missing_snapshot_metadata_raises_only_malformed_message(name: str) -> None:
-    facts = {"message_term": TERM, "index": 7, "term": 5, "configuration": b"\x80"}
+    metadata = {"message_term": TERM, "index": 7, "term": 5, "configuration": b"\x80"}
     for value in (*VALUES, {}, {"a": 1}):
         with contextlib.suppress(MalformedMessage):
-            unpack_snapshot_facts({**facts, name: value}, SENDER, OWN)
-    del facts[name]
+            unpack_snapshot_metadata({**metadata, name: value}, SENDER, OWN)
+    del metadata[name]
     with pytest.raises(MalformedMessage):
-        unpack_snapshot_facts(facts, SENDER, OWN)
+        unpack_snapshot_metadata(metadata, SENDER, OWN)

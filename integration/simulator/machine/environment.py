@@ -453,8 +453,8 @@ class SimulatedEnvironment:
             networks.snapshots,
             process,
             prepare=prepare,
-            on_received=lambda sender, facts, path: inbox.put(
-                SnapshotReceived(sender, facts, path)
+            on_received=lambda sender, metadata, path: inbox.put(
+                SnapshotReceived(sender, metadata, path)
             ),
         )
         sender = SimulatedSender(ids, self._node_id, disk, networks.snapshots, process)

@@ -74,8 +74,8 @@ def test_a_joining_node_starts_without_data_even_after_a_restart(
     for _ in range(2):
         with opened() as (store, log):
             found = recover(log, store, None)
-            assert found.mirror.newest == Snapshot()
-            assert found.mirror.initial_state() == (HardState(), ConfigurationState())
+            assert found.in_memory_log.newest == Snapshot()
+            assert found.in_memory_log.initial_state() == (HardState(), ConfigurationState())
             assert (found.last_applied, indexes(found)) == (0, [])
             assert found.membership == Membership()
 
@@ -88,7 +88,7 @@ def test_a_joining_node_keeps_its_term_and_vote_from_before_the_first_snapshot(
         log.append((), (5, 2, 0), None)
         log.sync()
     with opened() as (store, log):
-        assert recover(log, store, None).mirror.initial_state()[0] == HardState(5, 2, 0)
+        assert recover(log, store, None).in_memory_log.initial_state()[0] == HardState(5, 2, 0)
 
 
 def test_the_leaders_snapshot_becomes_the_beginning_of_an_empty_log(
@@ -107,7 +107,7 @@ def test_the_leaders_snapshot_becomes_the_beginning_of_an_empty_log(
         found = recover(log, store, None)
         assert found.membership == LEADERS
         assert (found.last_applied, indexes(found)) == (9, [10, 11])
-        assert found.mirror.initial_state() == (HardState(5, 0, 10), LEADERS.configuration)
+        assert found.in_memory_log.initial_state() == (HardState(5, 0, 10), LEADERS.configuration)
 
 
 def test_a_crash_before_the_first_snapshot_is_recorded_in_the_log_is_repaired(
@@ -123,8 +123,15 @@ def test_a_crash_before_the_first_snapshot_is_recorded_in_the_log_is_repaired(
     for _ in range(2):  # afterwards the log itself contains the snapshot
         with opened() as (store, log):
             found = recover(log, store, None)
-            assert (found.mirror.newest.index, found.last_applied, indexes(found)) == (9, 9, [])
-            assert found.mirror.initial_state() == (HardState(5, 2, 9), LEADERS.configuration)
+            assert (found.in_memory_log.newest.index, found.last_applied, indexes(found)) == (
+                9,
+                9,
+                [],
+            )
+            assert found.in_memory_log.initial_state() == (
+                HardState(5, 2, 9),
+                LEADERS.configuration,
+            )
 
 
 def test_a_joined_node_with_a_state_but_an_empty_log_is_refused(
@@ -192,10 +199,10 @@ def hand_over_snapshot(leader: Runtime, joiner: Runtime) -> None:
     done: Queue[Exception | None] = Queue()
     meta = leader.store.save_snapshot(done.put)
     assert done.get(timeout=10) is None
-    facts = {"message_term": message.term, "index": meta.index, "term": meta.term}
-    facts["configuration"] = meta.configuration
+    metadata = {"message_term": message.term, "index": meta.index, "term": meta.term}
+    metadata["configuration"] = meta.configuration
     received = joiner.snapshots.to_message(
-        SnapshotReceived(1, facts, leader.store.export_snapshot(meta))
+        SnapshotReceived(1, metadata, leader.store.export_snapshot(meta))
     )
     assert received is not None
     joiner.step(received)

@@ -125,8 +125,8 @@ def receive(node: Runtime, folder: Path) -> None:
     """Installs a received snapshot, as the loop does."""
     folder.mkdir()
     sent = received_from(Node(folder / "of 2"), folder / "received")
-    received = SnapshotReceived(2, sent.facts, sent.path)
-    node.snapshots.prepare(received.sender, received.facts, received.path)
+    received = SnapshotReceived(2, sent.metadata, sent.path)
+    node.snapshots.prepare(received.sender, received.metadata, received.path)
     message = node.snapshots.to_message(received)
     assert message is not None
     assert message.snapshot.index > node.core.last_index

@@ -43,7 +43,7 @@ THREE = (1, 2, 3)
 # --- applying
 
 
-def test_committed_entries_reach_the_store_and_the_mirror_in_order(
+def test_committed_entries_reach_the_store_and_the_in_memory_log_in_order(
     make_runtime: MakeRuntime,
 ) -> None:
     node = make_runtime(THREE)
@@ -52,8 +52,8 @@ def test_committed_entries_reach_the_store_and_the_mirror_in_order(
     node.settle()
     assert node.store.last_applied == 3
     assert [key for key, _ in items_of(node.store)] == [b"a", b"b"]
-    assert node.mirror.entries(2, 5, 1 << 20) == sent
-    assert node.mirror.initial_state()[0].term == 2
+    assert node.in_memory_log.entries(2, 5, 1 << 20) == sent
+    assert node.in_memory_log.initial_state()[0].term == 2
     node.step(append([], commit=4, prev=4))
     node.settle()
     assert [key for key, _ in items_of(node.store)] == [b"a", b"b", b"c"]
@@ -163,13 +163,13 @@ def received_file(folder: Path, index: int) -> SnapshotReceived:
     done: Queue[Exception | None] = Queue()
     meta = other.save_snapshot(done.put)
     assert done.get(timeout=10) is None
-    facts = {
+    metadata = {
         "message_term": 2,
         "index": index,
         "term": 2,
         "configuration": meta.configuration,
     }
-    return SnapshotReceived(2, facts, other.export_snapshot(meta))
+    return SnapshotReceived(2, metadata, other.export_snapshot(meta))
 
 
 def received_snapshot(node: Runtime, folder: Path, index: int) -> InstallSnapshot:
@@ -187,7 +187,7 @@ def test_a_snapshot_that_needs_the_memory_of_the_state_waits_until_that_state_is
     node.settle()
     saved = node.inbox.get(timeout=10)
     node.snapshots._has_room_for = lambda store, file_bytes: False
-    node.snapshots.prepare(received.sender, received.facts, received.path)
+    node.snapshots.prepare(received.sender, received.metadata, received.path)
     node.inbox.put(received)
     node.pass_ticks(2)
     assert node.store.last_applied == 4
@@ -209,10 +209,10 @@ def test_a_snapshot_replaces_the_state_before_it_is_recorded_in_the_log(
     assert isinstance(job, Append)
     assert job.snapshot is not None
     assert job.snapshot.index == 20
-    assert node.mirror.last_index() == 1
+    assert node.in_memory_log.last_index() == 1
     assert not any(isinstance(message, AppendEntriesReply) for message in node.sent())
     node.work()
-    assert (node.mirror.newest.index, node.mirror.last_index()) == (20, 20)
+    assert (node.in_memory_log.newest.index, node.in_memory_log.last_index()) == (20, 20)
     assert [m.index for m in node.sent() if isinstance(m, AppendEntriesReply)] == [20]
     assert node.membership.configuration.voters == (1, 2, 3, 5), "expected the snapshot's voters"
     assert node.store.applied.configuration == node.membership.encode()

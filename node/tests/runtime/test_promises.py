@@ -60,7 +60,7 @@ def test_a_commit_index_without_entries_is_acknowledged_without_a_disk_write(
 def test_a_commit_index_is_acknowledged_after_the_disk_has_reported_earlier_entries(
     make_runtime: MakeRuntime,
 ) -> None:
-    """Otherwise, the core would treat entries as stable that the mirror does not contain yet."""
+    """Otherwise, the core would treat entries as stable that the in-memory log still lacks."""
     node = make_runtime(THREE)
     node.step(append([normal(2, put(b"k"))]))
     durable = node.disk.work()  # synced, but not yet reported to the loop
@@ -193,7 +193,7 @@ def test_the_commit_index_of_a_membership_change_is_synced_despite_a_pending_app
     last = node.disk.jobs[-1]
     assert isinstance(last, Append)
     assert last.message.hard_state is not None
-    assert (last.must_last, last.message.hard_state.commit_index) == (True, 2)
+    assert (last.force_sync, last.message.hard_state.commit_index) == (True, 2)
 
 
 def test_a_leader_writes_its_commit_index_with_its_next_entry(

@@ -120,10 +120,12 @@ class Machine(DataDirectory):
         """Returns what a node would know after its start."""
         with self.opened() as (store, log):
             found = recover(log, store, None if self.identity.joined else (), has_log=True)
-            mirror = found.mirror
-            tail = mirror.entries(found.last_applied + 1, mirror.last_index() + 1, NO_LIMIT)
+            in_memory_log = found.in_memory_log
+            tail = in_memory_log.entries(
+                found.last_applied + 1, in_memory_log.last_index() + 1, NO_LIMIT
+            )
             state = store.applied, [*store.history(1, store.revision)], [*store._state.meta_rows()]
-            return state, mirror.initial_state(), found.durable_commit_index, [*tail]
+            return state, in_memory_log.initial_state(), found.durable_commit_index, [*tail]
 
     def convert(self) -> None:
         logger = logs.get_logger(node_id=NODE_ID)

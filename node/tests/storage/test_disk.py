@@ -100,9 +100,9 @@ def test_a_commit_index_alone_needs_no_sync_but_a_term_or_vote_does() -> None:
 def test_a_commit_index_that_must_be_durable_is_synced() -> None:
     log = RecordingLog()
     disk, reports = started(log)
-    for commit_index, must_last in ((1, False), (2, True), (3, False)):
+    for commit_index, force_sync in ((1, False), (2, True), (3, False)):
         message = StorageAppend(hard_state=HardState(1, 0, commit_index))
-        disk.submit(Append(message, must_last=must_last))
+        disk.submit(Append(message, force_sync=force_sync))
         reports.get(timeout=10)
     states = [f"append [] (1, 0, {commit_index})" for commit_index in (1, 2, 3)]
     assert log.calls[-5:] == [states[0], "sync", states[1], "sync", states[2]]

@@ -50,12 +50,12 @@ def test_a_new_node_starts_from_the_initial_state_that_all_initial_members_share
     disk: Disk,
 ) -> None:
     found = disk.start()
-    assert found.mirror.newest == snapshot_of(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, BOOTSTRAPPED)
-    assert found.mirror.initial_state() == (HardState(1, 0, 1), THREE)
+    assert found.in_memory_log.newest == snapshot_of(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, BOOTSTRAPPED)
+    assert found.in_memory_log.initial_state() == (HardState(1, 0, 1), THREE)
     assert found.last_applied == disk.store.last_applied == 1
     assert found.membership == BOOTSTRAPPED
     assert indexes(found) == []
-    assert found.mirror.term(1) == 1
+    assert found.in_memory_log.term(1) == 1
     assert not found.warnings
 
 
@@ -63,7 +63,7 @@ def test_a_second_start_finds_the_initial_state_of_the_first_start(disk: Disk) -
     first = disk.start()
     disk.crash()
     again = disk.start()
-    assert again.mirror.initial_state() == first.mirror.initial_state()
+    assert again.in_memory_log.initial_state() == first.in_memory_log.initial_state()
     assert (again.last_applied, indexes(again)) == (first.last_applied, indexes(first))
     assert disk.store.last_applied == 1
 
@@ -79,7 +79,7 @@ def test_a_membership_change_that_precedes_another_one_in_the_log_counts_as_comm
     changes = [Entry(1, index, EntryType.CONFIGURATION, add) for index in (3, 5, 6)]
     disk.write([entry(2), changes[0], entry(4), *changes[1:], entry(7)])
     disk.crash()
-    assert disk.start().mirror.initial_state()[0] == HardState(1, 0, 5)
+    assert disk.start().in_memory_log.initial_state()[0] == HardState(1, 0, 5)
 
 
 def test_a_bootstrap_seal_that_is_committed_but_not_applied_is_found_at_the_start(
@@ -122,8 +122,8 @@ def test_a_restart_finds_term_vote_commit_and_every_entry(disk: Disk) -> None:
     disk.write(entries(2, 5), (4, 3, 4))
     disk.crash()
     found = disk.start()
-    assert found.mirror.initial_state() == (HardState(4, 3, 4), THREE)
-    assert found.mirror.entries(2, 6, 1 << 20) == entries(2, 5)
+    assert found.in_memory_log.initial_state() == (HardState(4, 3, 4), THREE)
+    assert found.in_memory_log.entries(2, 6, 1 << 20) == entries(2, 5)
     assert found.last_applied == 1
 
 
@@ -139,9 +139,9 @@ def test_a_snapshot_newer_than_the_beginning_of_the_log_becomes_its_new_beginnin
 ) -> None:
     snapshot_ahead_of_the_log(disk, entries(2, 6), entries(2, 4))
     found = disk.start()
-    assert found.mirror.newest.index == found.last_applied == 4
+    assert found.in_memory_log.newest.index == found.last_applied == 4
     assert indexes(found) == [5, 6]
-    hard_state, _ = found.mirror.initial_state()
+    hard_state, _ = found.in_memory_log.initial_state()
     assert hard_state == HardState(1, 2, 4)  # the entries in a snapshot are committed
 
 
@@ -153,9 +153,9 @@ def test_log_entries_that_conflict_with_an_installed_snapshot_are_dropped(
     snapshot_ahead_of_the_log(disk, entries(2, 6), entries(2, 4, term=2))
     for _ in range(2):  # the first start corrects the log
         found = disk.start()
-        assert found.mirror.newest.term == 2
+        assert found.in_memory_log.newest.term == 2
         assert indexes(found) == []
-        assert found.mirror.last_index() == found.last_applied == 4
+        assert found.in_memory_log.last_index() == found.last_applied == 4
         disk.crash()
 
 
@@ -164,7 +164,7 @@ def test_a_log_that_ends_before_an_installed_snapshot_continues_after_the_snapsh
 ) -> None:
     snapshot_ahead_of_the_log(disk, entries(2, 3), entries(2, 9))
     found = disk.start()
-    assert (indexes(found), found.mirror.last_index()) == ([], 9)
+    assert (indexes(found), found.in_memory_log.last_index()) == ([], 9)
     disk.write([entry(10)])
     disk.crash()
     assert indexes(disk.start()) == [10]
@@ -172,7 +172,7 @@ def test_a_log_that_ends_before_an_installed_snapshot_continues_after_the_snapsh
 
 def test_the_vote_is_cleared_if_the_snapshot_has_a_later_term(disk: Disk) -> None:
     snapshot_ahead_of_the_log(disk, entries(2, 3), entries(2, 9, term=7))
-    hard_state, _ = disk.start().mirror.initial_state()
+    hard_state, _ = disk.start().in_memory_log.initial_state()
     assert (hard_state.term, hard_state.voted_for) == (7, 0)
 
 
@@ -204,7 +204,7 @@ def test_a_copy_over_an_earlier_copy_starts_once_it_is_complete(
     shutil.copytree(original.snapshots, copy.snapshots, dirs_exist_ok=True)
     found = copy.start()
     assert (found.last_applied, indexes(found)) == (1 + rounds, [2 + rounds])
-    assert found.mirror.initial_state()[0] == HardState(1, 2, 1 + rounds)
+    assert found.in_memory_log.initial_state()[0] == HardState(1, 2, 1 + rounds)
     assert not obsolete.exists()
 
 
@@ -291,7 +291,7 @@ def test_a_commit_index_beyond_the_end_of_the_log_is_reduced_with_a_warning(disk
     disk.write(entries(2, 5), (1, 0, 110))
     disk.crash()
     found = disk.start()
-    hard_state, _ = found.mirror.initial_state()
+    hard_state, _ = found.in_memory_log.initial_state()
     assert hard_state.commit_index == 5
     assert len(found.warnings) == 1
     assert "110" in found.warnings[0]
@@ -304,7 +304,7 @@ def test_a_commit_index_of_dropped_entries_is_reduced(disk: Disk) -> None:
     disk.store.apply(entries(2, 4, term=2))
     disk.save_snapshot()
     disk.crash()
-    hard_state, _ = disk.start().mirror.initial_state()
+    hard_state, _ = disk.start().in_memory_log.initial_state()
     assert hard_state.commit_index == 4
 
 
@@ -342,7 +342,7 @@ def test_entries_that_a_durable_store_has_applied_are_not_applied_again(
     durable.crash()
     found = durable.start()
     assert (found.last_applied, indexes(found)) == (4, [2, 3, 4, 5, 6])
-    hard_state, _ = found.mirror.initial_state()
+    hard_state, _ = found.in_memory_log.initial_state()
     assert hard_state.commit_index == 4, "applied entries must count as committed"
 
 
@@ -357,8 +357,8 @@ def test_the_members_are_those_of_the_last_entry_that_a_durable_store_has_applie
     durable.store.apply([entry(3)])
     durable.crash()
     found = durable.start()
-    assert found.mirror.initial_state()[1] == found.membership.configuration == changed
-    assert found.mirror.newest.configuration == THREE
+    assert found.in_memory_log.initial_state()[1] == found.membership.configuration == changed
+    assert found.in_memory_log.newest.configuration == THREE
 
 
 def test_the_log_begins_at_the_stored_state_if_its_entries_conflict_with_that_state(
@@ -370,8 +370,8 @@ def test_the_log_begins_at_the_stored_state_if_its_entries_conflict_with_that_st
     for _ in range(2):  # the first start corrects the log
         durable.crash()
         found = durable.start()
-        assert (found.mirror.newest.index, found.mirror.newest.term) == (4, 2)
-        assert (indexes(found), found.mirror.last_index()) == ([], 4)
+        assert (found.in_memory_log.newest.index, found.in_memory_log.newest.term) == (4, 2)
+        assert (indexes(found), found.in_memory_log.last_index()) == ([], 4)
 
 
 def test_a_log_that_ends_before_the_installed_state_continues_after_that_state(
@@ -382,7 +382,7 @@ def test_a_log_that_ends_before_the_installed_state_continues_after_that_state(
     durable.store.apply(entries(2, 9))
     durable.crash()
     found = durable.start()
-    assert (indexes(found), found.mirror.last_index(), found.last_applied) == ([], 9, 9)
+    assert (indexes(found), found.in_memory_log.last_index(), found.last_applied) == ([], 9, 9)
     durable.write([entry(10)])
     durable.crash()
     assert indexes(durable.start()) == [10]

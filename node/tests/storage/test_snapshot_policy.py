@@ -26,7 +26,7 @@ class Driver(Node):
     def do(self, *operations: Operation) -> None:
         data = schema.encode_batch([schema.encode_request(operations)])
         entry = Entry(1, self.store.last_applied + 1, data=data)
-        self.mirror.append([entry])
+        self.in_memory_log.append([entry])
         self.store.apply([entry])
         self.log_bytes += len(data) + ENTRY_DISK_BYTES
         self.manager.note_applied(len(data))
@@ -203,7 +203,7 @@ def test_a_leader_keeps_the_entries_that_a_follower_lacks_since_the_previous_sna
     node.manager.save_now()
     last = node.store.last_applied
     node.manager.on_saved(node.saved(), {1: last, 2: last - behind})
-    assert node.mirror.first_index() == last - kept + 1
+    assert node.in_memory_log.first_index() == last - kept + 1
 
 
 def save_after(node: Driver, count: int, follower_index: int) -> int:
@@ -212,7 +212,7 @@ def save_after(node: Driver, count: int, follower_index: int) -> int:
         node.do(schema.put(b"key", bytes(1000)))
     node.manager.save_now()
     node.manager.on_saved(node.saved(), {2: follower_index})
-    return node.mirror.first_index() - 1
+    return node.in_memory_log.first_index() - 1
 
 
 def send_slowly(node: Driver) -> int:

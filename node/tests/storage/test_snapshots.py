@@ -91,8 +91,8 @@ def test_a_save_is_not_slow_while_an_idle_stop_waits(node: Node) -> None:
 def test_a_saved_snapshot_compacts_the_log_down_to_the_trailing_entries(node: Node) -> None:
     meta = node.save_now()
     assert meta.index == 11
-    assert node.mirror.newest == snapshot_of(11, 1, BOOTSTRAPPED)
-    assert (node.mirror.first_index(), node.mirror.last_index()) == (9, 11)
+    assert node.in_memory_log.newest == snapshot_of(11, 1, BOOTSTRAPPED)
+    assert (node.in_memory_log.first_index(), node.in_memory_log.last_index()) == (9, 11)
 
 
 def test_a_log_with_fewer_entries_than_the_trailing_entries_is_not_compacted(
@@ -100,7 +100,7 @@ def test_a_log_with_fewer_entries_than_the_trailing_entries_is_not_compacted(
 ) -> None:
     node = Node(tmp_path, trailing_entries=100)
     node.save_now()
-    assert node.mirror.first_index() == 2
+    assert node.in_memory_log.first_index() == 2
 
 
 def test_trailing_entries_are_also_bounded_by_their_bytes(tmp_path: Path) -> None:
@@ -108,27 +108,27 @@ def test_trailing_entries_are_also_bounded_by_their_bytes(tmp_path: Path) -> Non
     node = Node(tmp_path, trailing_entries=100, entries=10, bytes=100_000)
     node.apply(10, b"x" * 9_000)
     node.manager.on_saved(node.saved())
-    assert (node.mirror.first_index(), node.mirror.last_index()) == (10, 11)
+    assert (node.in_memory_log.first_index(), node.in_memory_log.last_index()) == (10, 11)
 
 
 def test_entries_that_follow_a_snapshot_under_way_to_a_peer_are_kept(node: Node) -> None:
     """Otherwise, continuous writes would require one snapshot after another (D7)."""
     node.manager.send(message_for(2, node.save_now()), ADDRESS, Sender())
     node.save_now()
-    assert node.mirror.first_index() == 12
+    assert node.in_memory_log.first_index() == 12
     node.manager.on_sent(2, False)
     node.save_now()
-    assert node.mirror.first_index() == 29
+    assert node.in_memory_log.first_index() == 29
 
 
 def test_a_save_that_ends_after_a_newer_snapshot_was_installed_changes_nothing(node: Node) -> None:
     node.apply(10)
     saved = node.saved()
     installed = snapshot_of(50, 2, BOOTSTRAPPED)
-    node.mirror.apply_snapshot(installed)
-    node.mirror.newest = installed
+    node.in_memory_log.apply_snapshot(installed)
+    node.in_memory_log.newest = installed
     assert node.manager.on_saved(saved) is None
-    assert node.mirror.newest == installed
+    assert node.in_memory_log.newest == installed
 
 
 def test_a_failed_save_compacts_nothing_and_is_tried_again_later(node: Node) -> None:
@@ -138,7 +138,7 @@ def test_a_failed_save_compacts_nothing_and_is_tried_again_later(node: Node) -> 
     node.apply(10)
     node.saved()
     assert node.manager.on_saved(Saved(OSError(28, "full"))) is None
-    assert (node.mirror.newest, node.mirror.first_index()) == (FIRST, 2)
+    assert (node.in_memory_log.newest, node.in_memory_log.first_index()) == (FIRST, 2)
     node.apply(9)
     assert node.store.asked == [11]
     node.apply(1)
@@ -148,13 +148,13 @@ def test_a_failed_save_compacts_nothing_and_is_tried_again_later(node: Node) -> 
 # --- sending
 
 
-def test_a_snapshot_is_sent_with_its_facts_and_its_outcome_reported(node: Node) -> None:
+def test_a_snapshot_is_sent_with_its_metadata_and_its_outcome_reported(node: Node) -> None:
     meta, sender = node.save_now(), Sender()
     node.manager.send(message_for(2, meta), ADDRESS, sender)
-    [(to, address, facts, find_path, on_done)] = sender.started
+    [(to, address, metadata, find_path, on_done)] = sender.started
     assert (to, address, find_path()) == (2, ADDRESS, node.store.export_snapshot(meta))
     configuration = BOOTSTRAPPED.encode()
-    assert facts == {
+    assert metadata == {
         "message_term": 5,
         "index": meta.index,
         "term": meta.term,
@@ -213,7 +213,7 @@ def test_a_new_snapshot_is_saved_soon_if_a_peer_needs_one_and_there_is_no_file(
     snapshot."""
     sender = Sender()
     node.apply(1)
-    node.manager.send(message_for(2, to_meta(node.mirror.newest)), ADDRESS, sender)
+    node.manager.send(message_for(2, to_meta(node.in_memory_log.newest)), ADDRESS, sender)
     with pytest.raises(FileNotFoundError):
         sender.started[0].find_path()
     node.manager.maybe_save()
@@ -223,7 +223,7 @@ def test_a_new_snapshot_is_saved_soon_if_a_peer_needs_one_and_there_is_no_file(
 def test_a_save_is_not_slow_while_a_peer_has_no_file_to_receive(node: Node) -> None:
     sender = Sender()
     node.apply(11)
-    node.manager.send(message_for(2, to_meta(node.mirror.newest)), ADDRESS, sender)
+    node.manager.send(message_for(2, to_meta(node.in_memory_log.newest)), ADDRESS, sender)
     assert node.store.may_be_slow()
     with pytest.raises(FileNotFoundError):
         sender.started[0].find_path()
@@ -259,7 +259,7 @@ def test_a_missing_snapshot_that_cannot_be_saved_is_not_tried_again_immediately(
     """Each attempt copies the list of keys, and a peer asks ten times a second."""
     sender = Sender()
     node.apply(1)
-    node.manager.send(message_for(2, to_meta(node.mirror.newest)), ADDRESS, sender)
+    node.manager.send(message_for(2, to_meta(node.in_memory_log.newest)), ADDRESS, sender)
     with pytest.raises(FileNotFoundError):
         sender.started[0].find_path()
     node.manager.maybe_save()
@@ -319,7 +319,7 @@ def test_a_backup_starts_no_second_save_while_one_is_under_way(node: Node) -> No
 
 
 def prepare(follower: Node, received: SnapshotReceived) -> None:
-    follower.manager.prepare(received.sender, received.facts, received.path)
+    follower.manager.prepare(received.sender, received.metadata, received.path)
 
 
 @pytest.fixture
@@ -412,8 +412,8 @@ def test_an_installed_snapshot_resets_the_byte_count_that_starts_the_next_save(
     message = follower.manager.to_message(received)
     assert message is not None
     follower.manager.install(message.snapshot)
-    follower.mirror.apply_snapshot(message.snapshot)
-    follower.mirror.newest = message.snapshot
+    follower.in_memory_log.apply_snapshot(message.snapshot)
+    follower.in_memory_log.newest = message.snapshot
     follower.apply(1, b"x" * 200)
     assert follower.store.asked == []
 
@@ -449,7 +449,7 @@ def test_a_snapshot_with_missing_metadata_is_refused_and_deleted(
     node: Node, follower: Node, tmp_path: Path, name: str
 ) -> None:
     received = received_from(node, tmp_path / "received")
-    del received.facts[name]
+    del received.metadata[name]
     assert follower.manager.to_message(received) is None
     assert not received.path.exists()
 

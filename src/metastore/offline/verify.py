@@ -220,7 +220,7 @@ def _check_consistency(
     except StorageDamaged as error:
         yield _failure("consistency", error)
         return
-    committed, last_index = result.durable_commit_index, result.mirror.last_index()
+    committed, last_index = result.durable_commit_index, result.in_memory_log.last_index()
     if committed > last_index:
         message = f"entries {last_index + 1} to {committed} were committed and are missing"
         yield CheckedPart(Integrity.DAMAGED, "log", message)

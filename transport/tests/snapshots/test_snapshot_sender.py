@@ -209,7 +209,7 @@ def test_a_file_that_cannot_be_prepared_is_deleted_and_declined(
     assert outcome.wait() == (False, "declined: Malformed: not a snapshot")
     assert (paths[0].exists(), receiving.arrived.empty()) == (False, True)
     assert receiving.server.counters() == {"refused": 1, "declined": 1}
-    receiving.prepare = lambda *facts: None  # the next transfer succeeds
+    receiving.prepare = lambda *arguments: None  # the next transfer succeeds
     assert Outcome(sender, receiving.server.address, lambda: source).wait() == (True, "")
     assert receiving.deaths == []
 
@@ -220,7 +220,7 @@ def test_a_sender_waits_while_the_receiver_prepares_the_file(
     monkeypatch.setattr(limits, "SNAPSHOT_SILENCE_MS", 5)
     monkeypatch.setattr(limits, "SNAPSHOT_STALL_MS", 500)
     go_on = threading.Event()
-    receiving.prepare = lambda *facts: go_on.wait(WAIT_S)
+    receiving.prepare = lambda *arguments: go_on.wait(WAIT_S)
     outcome = Outcome(sender, receiving.server.address, lambda: source)
     assert not outcome.is_known.wait(1.0), "the sender must keep waiting beyond the stall timeout"
     go_on.set()
@@ -232,7 +232,7 @@ def test_another_offer_is_declined_while_a_file_is_being_prepared(
 ) -> None:
     go_on, begun = threading.Event(), threading.Event()
 
-    def work(*facts: Any) -> None:
+    def work(*arguments: Any) -> None:
         begun.set()
         go_on.wait(WAIT_S)
 

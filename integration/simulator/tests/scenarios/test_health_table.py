@@ -125,7 +125,7 @@ def test_the_writes_of_an_idle_leader_change_no_revision_and_do_not_fill_the_log
     cluster.simulation.run_for(130.0)
     assert 10 <= node.core.last_index - index <= 13
     assert (node.store.revision, node.store.size_bytes) == before
-    assert node.replication.recovered.mirror.newest.index > index
+    assert node.replication.recovered.in_memory_log.newest.index > index
 
 
 def test_followers_that_cannot_reach_each_other_leave_no_fault_tolerance() -> None:
