@@ -224,7 +224,7 @@ class ConsistencyChecker:
         # majority. If a replica has skipped this comparison, the next one can decide instead.
         if comparison.is_split and not self._skipped_by:
             return False
-        return comparison.has_all(self._members.presence.alive() - self._skipped_by)
+        return comparison.has_all(self._members.failure_detector.alive() - self._skipped_by)
 
     def _begin(self) -> None:
         if not self._proposals.propose([ComputeDigest()]):
@@ -253,7 +253,9 @@ class ConsistencyChecker:
         if comparison.is_split and (is_over or comparison.has_no_majority):
             self._on_split(comparison)
             is_over = True
-        if self._waiters and (is_over or comparison.has_all(self._members.presence.alive())):
+        if self._waiters and (
+            is_over or comparison.has_all(self._members.failure_detector.alive())
+        ):
             waiters, self._waiters = self._waiters, []
             self._replies.answer(waiters, [_reply(self._core.id, comparison)] * len(waiters))
         self._is_settled = is_over

@@ -1,9 +1,9 @@
 """The members of the cluster: the replicated member list, and everything that changes it.
 
     manager               maintains the list, and handles requests on the leader
-    presence              which members take part, and for how long the others have been silent
+    failure_detector      which members take part, and for how long the others have been silent
     planning              plans a change, and checks it
-    promotion             chooses learners to promote, and the next leader
+    succession_policy     chooses learners to promote, and the next leader
     leadership_transfer   transfers the leadership
     follower_reports      reports which nodes must not lead yet, and which have watches
     address_book          the addresses of all members

@@ -1,7 +1,7 @@
 """Transfers the leadership to another member, and replies to the waiting clients.
 
-promotion.py chooses the successor, and manager.py calls this module. Raft does not guarantee the
-result: the successor may be too slow, or a third node may win the election.
+succession_policy.py chooses the successor, and manager.py calls this module. Raft does not
+guarantee the result: the successor may be too slow, or a third node may win the election.
 """
 
 from collections.abc import Collection, Sequence

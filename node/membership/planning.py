@@ -167,7 +167,7 @@ def plan(
     _check_ids(changes)
     for change in changes:
         _RULES[type(change)](draft, change)
-    check_places(draft)
+    check_unique_addresses(draft)
     check_voters(draft, set(alive) | {own_id}, is_forced=is_forced)
     return draft.finish(draw_seal)
 
@@ -410,7 +410,7 @@ def check_priority(priority: int) -> None:
         )
 
 
-def check_places(draft: Draft) -> None:
+def check_unique_addresses(draft: Draft) -> None:
     """Raises ChangeDenied if an address would be used twice, or if there would be too many
     members."""
     members = draft.members_after()

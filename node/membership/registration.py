@@ -220,7 +220,7 @@ class PermanentRefusal(Struct, frozen=True):
     error: Exception
 
 
-class Asked(Struct, frozen=True):
+class RoundFailed(Struct, frozen=True):
     """Reports that every known address was asked once more, without success."""
 
     reasons: str
@@ -234,7 +234,7 @@ class Probed(Struct, frozen=True):
 
 
 Final: TypeAlias = Registered | Enrolled | PermanentRefusal
-Report: TypeAlias = Final | Asked | Probed
+Report: TypeAlias = Final | RoundFailed | Probed
 
 
 class _Redirect(Struct, frozen=True):
@@ -249,15 +249,16 @@ class _NotAccepted(Struct, frozen=True):
 
     reason: str
     is_foreign: bool = False  # whether the reply came from another cluster
-    apart: OtherBootstrap | None = None  # set if the replying leader was bootstrapped separately
+    # Set if the replying leader was bootstrapped separately.
+    other_bootstrap: OtherBootstrap | None = None
 
 
 class _OwnAddress:
     """This node itself listens at the address, so the reply contains no new information."""
 
 
-Passed: TypeAlias = _Redirect | _NotAccepted | _OwnAddress
-Outcome: TypeAlias = Final | Passed
+Retryable: TypeAlias = _Redirect | _NotAccepted | _OwnAddress
+Outcome: TypeAlias = Final | Retryable
 
 
 class _Task(Enum):
@@ -274,7 +275,7 @@ class Registrar:
     calls the functions that it was given.
 
     `addresses` and `curves` are called before each round. `report` gets one final
-    report per registration, and Asked before that. `died` is called if an error ends
+    report per registration, and RoundFailed before that. `died` is called if an error ends
     the thread."""
 
     def __init__(
@@ -372,7 +373,7 @@ class Registrar:
             outcome = self._round(timeout_s)
             if not isinstance(outcome, str):
                 return outcome
-            self._report(Asked(outcome))
+            self._report(RoundFailed(outcome))
             # A registration can wait for a leader without end, but a short one has precedence.
             if self._probes and backoff_s == backoff_s_max:
                 self._send_probe()
@@ -402,7 +403,7 @@ class Registrar:
         """Asks each address once and follows redirects. Returns the result, or the reasons why no
         node accepted the registration."""
         queue = deque(self._candidates())
-        outcomes: dict[str, Passed] = {}
+        outcomes: dict[str, Retryable] = {}
         while queue and len(outcomes) < ADDRESSES_MAX:
             address = queue.popleft()
             if address in outcomes:
@@ -410,8 +411,8 @@ class Registrar:
             outcome = self._try_address(address, timeout_s)
             if isinstance(outcome, Final):
                 return outcome
-            if isinstance(outcome, _NotAccepted) and outcome.apart is not None:
-                self._other_bootstrap = outcome.apart
+            if isinstance(outcome, _NotAccepted) and outcome.other_bootstrap is not None:
+                self._other_bootstrap = outcome.other_bootstrap
             outcomes[address] = outcome
             if isinstance(outcome, _Redirect) and outcome.address:
                 queue.appendleft(outcome.address)
@@ -499,7 +500,7 @@ class Registrar:
     def _on_results(self, results: Results) -> Outcome:
         answer = self._registration.understand(results.results)
         if isinstance(answer, OtherBootstrap):
-            return _NotAccepted(str(answer), is_foreign=True, apart=answer)
+            return _NotAccepted(str(answer), is_foreign=True, other_bootstrap=answer)
         if isinstance(answer, Exception):
             return PermanentRefusal(answer)
         return _NotAccepted(answer) if isinstance(answer, str) else answer
@@ -546,7 +547,7 @@ def _failure_or_none(found: HandshakeEvent | None) -> str | None:
     return KEY_REFUSED if found.event == zmq.EVENT_HANDSHAKE_FAILED_AUTH else HANDSHAKE_FAILS
 
 
-def _is_foreign(outcome: Passed, outcomes: Mapping[str, Passed]) -> bool:
+def _is_foreign(outcome: Retryable, outcomes: Mapping[str, Retryable]) -> bool:
     """Returns whether the reply came from another cluster, or from a node that follows a foreign
     leader."""
     if isinstance(outcome, _Redirect):

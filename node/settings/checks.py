@@ -42,7 +42,7 @@ def complete(settings: Settings, origins: Origins) -> Settings:
     _check_times(settings, origins)
     tick_ms = settings.tick_ms or min(TICK_MS, settings.heartbeat_ms)
     settings = replace(settings, tick_ms=tick_ms, is_engine_given="engine" in origins)
-    settings = placed(settings, origins)
+    settings = resolve_own_address(settings, origins)
     own_member = next((m for m in settings.members if m.node_id == settings.node_id), None)
     settings = _with_role(settings, own_member, origins)
     # A listed entry stays as it is, because all members must bootstrap with the same list. The node
@@ -215,7 +215,7 @@ def is_loopback(address: str) -> bool:
 # Which member this node is, where others reach it, and where it listens
 
 
-def placed(settings: Settings, origins: Origins) -> Settings:
+def resolve_own_address(settings: Settings, origins: Origins) -> Settings:
     """Fills in `node_id`, `address` and `listen`. `node_id` stays 0 if the cluster must choose it.
     Raises NodeSettingsInvalid."""
     listed = _own_entry_or_none(settings, origins)
@@ -237,7 +237,7 @@ def placed(settings: Settings, origins: Origins) -> Settings:
     return replace(
         settings,
         node_id=node_id if node_id or settings.join else 1,
-        demanded_id=settings.node_id,
+        configured_node_id=settings.node_id,
         is_address_routed=is_routed,
         address=str(address),
         listen=str(binds),

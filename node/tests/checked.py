@@ -69,7 +69,7 @@ class Checked:
 
     def hear(self, *node_ids: int) -> None:
         for node_id in node_ids:
-            self.node.members.presence.heard(node_id)
+            self.node.members.failure_detector.heard(node_id)
 
     def tick(self, count: int = 1) -> None:
         """Runs ticks as the loop does, and then applies newly committed entries."""

@@ -34,12 +34,12 @@ from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.membership.registration import (
     NO_NODE_REPLIES,
     PROBE_S,
-    Asked,
     Final,
     PermanentRefusal,
     Probed,
     RegistrationRequest,
     Report,
+    RoundFailed,
     decode_probe_reply_or_none,
     encode_probe,
 )
@@ -137,7 +137,7 @@ class SimulatedRegistrar:
             addresses = (*self._addresses(), *self._reported_addresses)
             self._waiting = [address for address in dict.fromkeys(addresses) if address]
             if self._attempt or not self._waiting:
-                self._report(Asked(self._reason))
+                self._report(RoundFailed(self._reason))
             if self._attempt:
                 self._attempt = 0
                 self._process.after(PAUSE_S, self._next, "registers again")

@@ -125,7 +125,7 @@ class SimulatedNode:
         settings = self.settings
         return Identity(
             settings.cluster_id,
-            settings.demanded_id,
+            settings.configured_node_id,
             settings.engine,
             directory_id=1 + self.rng.getrandbits(62),
         )

@@ -74,7 +74,7 @@ class ClusterParts:
             core,
             store,
             address_book,
-            self.members.presence,
+            self.members.failure_detector,
             send_probe=self.registrar.probe,
             note_confirmed=note_confirmed,
             logger=resources.log,

@@ -152,7 +152,7 @@ class MemberCluster(Network):
             self.settle()
 
     def _deliver(self, message: Message) -> bool:
-        self.manager(message.to).presence.heard(message.sender)
+        self.manager(message.to).failure_detector.heard(message.sender)
         return super()._deliver(message)
 
     # Requests

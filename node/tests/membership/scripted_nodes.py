@@ -9,7 +9,12 @@ from typing import Any
 import zmq
 
 from metastore.node.member_record import MemberRecord
-from metastore.node.membership.registration import Asked, Registrar, RegistrationRequest, Report
+from metastore.node.membership.registration import (
+    Registrar,
+    RegistrationRequest,
+    Report,
+    RoundFailed,
+)
 from metastore.transport.encryption.curve_keys import CurveServer
 from metastore.transport.handshakes import ZapHandler
 from metastore.transport.protocol import envelope, schema
@@ -146,7 +151,7 @@ class Asking:
         )
 
     def _report(self, report: Report) -> None:
-        if not isinstance(report, Asked):
+        if not isinstance(report, RoundFailed):
             self.reports.put(report)
 
     def answer(self) -> Any:

@@ -14,8 +14,8 @@ from metastore.node.membership.enrollment import (
     id_for,
     list_digest,
 )
+from metastore.node.membership.failure_detector import GONE_TIMEOUTS
 from metastore.node.membership.planning import ChangeDenied, ChangePlan
-from metastore.node.membership.presence import GONE_TIMEOUTS
 from metastore.node.raft.model import ChangeType, ConfigurationState
 from metastore.node.tests.membership.member_cluster import MemberCluster
 from metastore.node.tests.membership.member_plans import REMOVED_5, made, one, planned, refusal

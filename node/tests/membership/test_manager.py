@@ -196,7 +196,7 @@ def test_a_voter_counts_for_the_quorum_until_it_is_silent_for_an_election_timeou
 
 def test_a_new_leader_does_not_permanently_refuse_a_change_for_lack_of_a_quorum() -> None:
     cluster = MemberCluster(5)
-    cluster.manager(2).presence._last_message_ticks.clear()
+    cluster.manager(2).failure_detector._last_message_ticks.clear()
     cluster.campaign(1)
     cluster.filter = lambda m: not {m.sender, m.to} & {3, 4} or m.sender == 2
     cluster.leader.core.transfer_leadership(2)

@@ -56,7 +56,7 @@ class Observed:
             self.core,  # type: ignore[arg-type]
             SimpleNamespace(  # type: ignore[arg-type]
                 membership=self.membership,
-                presence=SimpleNamespace(silence=lambda: self.silence),
+                failure_detector=SimpleNamespace(silence=lambda: self.silence),
             ),
             self.store,  # type: ignore[arg-type]
             self.latencies,

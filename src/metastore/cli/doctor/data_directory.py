@@ -64,7 +64,10 @@ def _check_owner(path: Path, settings: Settings) -> Iterator[Finding]:
         identity = identity_of(path)
     except (DataDirectoryForeign, FromLaterRelease, OSError):
         return  # verify_directory reports these errors
-    for name, expected in (("cluster_id", settings.cluster_id), ("node_id", settings.demanded_id)):
+    for name, expected in (
+        ("cluster_id", settings.cluster_id),
+        ("node_id", settings.configured_node_id),
+    ):
         stored = getattr(identity, name)
         if stored and expected and stored != expected:  # the cluster can choose the node's ID
             yield Finding(

@@ -24,7 +24,7 @@ from metastore.cli.terminal.outputs import InputPath
 from metastore.cli.terminal.printing import progress_bar
 from metastore.engines.snapshots.snapshot_format import is_snapshot
 from metastore.node.access.audit import leave_note
-from metastore.node.settings.checks import placed
+from metastore.node.settings.checks import resolve_own_address
 from metastore.node.settings.schema import NodeSettingsInvalid, Settings, parse_cluster_id
 from metastore.node.settings.sources import parse_sources, stored
 from metastore.node.settings.values import DEFAULT_CLUSTER
@@ -257,7 +257,7 @@ def _target(ctx: click.Context, file: Path, flags: Mapping[str, Any]) -> _Target
         members, node_id = written.get("members", ()), flags.get("node_id", values.get("node_id"))
         if node_id is None:
             values |= parse_sources([("flag", {"members": members})])[0] | {"data_dir": data_dir}
-            node_id = placed(Settings(**values), origins).node_id
+            node_id = resolve_own_address(Settings(**values), origins).node_id
     except NodeSettingsInvalid as error:
         raise click.UsageError(str(error), ctx) from None
     if not node_id:

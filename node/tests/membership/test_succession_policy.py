@@ -5,11 +5,11 @@ transfers the leadership to a preferred node.
 import pytest
 
 from metastore.node.membership.manager import _Pending
-from metastore.node.membership.promotion import (
+from metastore.node.membership.succession_policy import (
     CAUGHT_UP_ENTRIES,
     HANDOVER_ENTRIES,
     HANDOVER_INTERVAL_TIMEOUTS,
-    Promotion,
+    SuccessionPolicy,
 )
 from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, Message, TimeoutNow
 from metastore.node.tests.membership.member_cluster import MemberCluster
@@ -27,8 +27,8 @@ def state(cluster: MemberCluster, node_id: int) -> str:
 
 def caught_up(cluster: MemberCluster, node_id: int) -> bool:
     leader = cluster.leader
-    promotion = Promotion(leader.core, ELECTION_TIMEOUT_TICKS)
-    return promotion.is_caught_up(cluster.membership, {node_id}, node_id)
+    succession_policy = SuccessionPolicy(leader.core, ELECTION_TIMEOUT_TICKS)
+    return succession_policy.is_caught_up(cluster.membership, {node_id}, node_id)
 
 
 def behind(cluster: MemberCluster, node_id: int, count: int) -> None:
@@ -120,19 +120,19 @@ def test_a_second_learner_does_not_wait_for_one_that_cannot_be_promoted() -> Non
 def test_the_answering_voter_with_the_highest_priority_is_chosen_as_successor() -> None:
     cluster = MemberCluster([*map(record, (1, 2, 3)), record(4, "learner", priority=9)])
     cluster.do(update(3, priority=5), update(1, priority=5))
-    promotion = Promotion(cluster.leader.core, ELECTION_TIMEOUT_TICKS)
+    succession_policy = SuccessionPolicy(cluster.leader.core, ELECTION_TIMEOUT_TICKS)
     behind(cluster, 3, 5)
-    assert promotion.successor_or_none(cluster.membership, {2, 3, 4}) == 3
-    assert promotion.successor_or_none(cluster.membership, {2, 4}) == 2
-    assert promotion.successor_or_none(cluster.membership, {1, 4}) is None
+    assert succession_policy.successor_or_none(cluster.membership, {2, 3, 4}) == 3
+    assert succession_policy.successor_or_none(cluster.membership, {2, 4}) == 2
+    assert succession_policy.successor_or_none(cluster.membership, {1, 4}) is None
 
 
 def test_the_longest_log_decides_on_the_successor_if_the_highest_priority_is_far_behind() -> None:
     cluster = preferring(3, count=4)
-    promotion = Promotion(cluster.leader.core, ELECTION_TIMEOUT_TICKS)
-    assert promotion.successor_or_none(cluster.membership, {2, 3, 4}) == 3
+    succession_policy = SuccessionPolicy(cluster.leader.core, ELECTION_TIMEOUT_TICKS)
+    assert succession_policy.successor_or_none(cluster.membership, {2, 3, 4}) == 3
     behind(cluster, 3, HANDOVER_ENTRIES + 1)
-    assert promotion.successor_or_none(cluster.membership, {2, 3, 4}) == 2
+    assert succession_policy.successor_or_none(cluster.membership, {2, 3, 4}) == 2
 
 
 def test_a_leadership_moved_to_a_node_of_lower_priority_returns_to_the_preferred_node() -> None:
@@ -184,7 +184,7 @@ def test_the_leadership_never_moves_to_a_learner_or_a_silent_node() -> None:
 def unfit(cluster: MemberCluster, *node_ids: int) -> None:
     """Marks nodes as unfit on all servers."""
     for server in cluster.servers.values():
-        cluster.manager(server.id)._promotion._unfit = lambda: node_ids
+        cluster.manager(server.id)._succession_policy._unfit = lambda: node_ids
         server.core.set_may_lead(server.id not in node_ids)
 
 

@@ -21,7 +21,7 @@ HANDOVER_ENTRIES = 100
 HANDOVER_INTERVAL_TIMEOUTS = 10
 
 
-class Promotion:
+class SuccessionPolicy:
     """Makes suggestions for one node, which may be a follower. In all methods, `alive` contains the
     members that sent a message within an election timeout."""
 

@@ -12,7 +12,7 @@ from metastore.node.raft.node import RaftCore
 GONE_TIMEOUTS = 3
 
 
-class Presence:
+class FailureDetector:
     """Records which members send messages to this node, and how long the others have been silent.
 
     The caller calls `heard` for every message of a peer, and `on_tick` once per tick."""
