@@ -68,7 +68,7 @@ class _Backup(Struct):
     index_min: int
     is_waiting: bool = True
     exported: BackupFile | None = None
-    idle_ticks: int = 0
+    idle_checks: int = 0
     reading: set[int] = field(default_factory=set)  # IDs of the FETCH requests in progress
     is_dropped: bool = False
 
@@ -87,13 +87,13 @@ class Backups:
         answer: Callable[[bytes, bytes], None],
         report: Callable[[BackupStepDone], None],
         *,
-        tick_ms: int,
+        check_ms: int,
     ) -> None:
         self._store = store
         self._save_now = save_now
         self._answer = answer
         self._report = report
-        self._idle_ticks_max = max(1, IDLE_MS_MAX // tick_ms)
+        self._idle_checks_max = max(1, IDLE_MS_MAX // check_ms)
         self._work = BackgroundWork()
         self._backups: dict[Name, _Backup] = {}
         self.sent_count = 0  # backups sent, counted whenever a final chunk is requested
@@ -143,12 +143,12 @@ class Backups:
             self._drop(done.name, backup)
             self._on_piece_read(done.name, backup, done.request_id)
 
-    def tick(self) -> None:
+    def on_check(self) -> None:
         for name, backup in list(self._backups.items()):
             if backup.exported is None:
                 continue  # the client is waiting for the export, so it is not idle
-            backup.idle_ticks += 1
-            if backup.idle_ticks > self._idle_ticks_max:
+            backup.idle_checks += 1
+            if backup.idle_checks > self._idle_checks_max:
                 self._drop(name, backup)
 
     def close(self) -> None:
@@ -214,7 +214,7 @@ class Backups:
             text = f"{PIECES_MAX} chunks are already being read; wait for a reply"
             self._refuse(identity, fetch.request_id, ErrorCode.UNAVAILABLE, text)
             return
-        backup.idle_ticks = 0
+        backup.idle_checks = 0
         if fetch.at >= backup.exported.size_bytes:
             self._answer(identity, Fetched(fetch.request_id, b"").encode())
             self._drop(name, backup)

@@ -222,7 +222,7 @@ class Downtime:
     def _is_alone(self) -> bool:
         return is_sole_voter(self._core)
 
-    def is_uncounted(self) -> bool:
+    def is_lease_recovery_pending(self) -> bool:
         """Returns whether reads must wait, because the state may contain overdue keys."""
         if self._counted_at is None:
             return self._is_alone

@@ -66,11 +66,12 @@ class ProtectedLeases:
         return tuple(leases)
 
     def overdue_at_start(self) -> list[int]:
-        """Returns the leases that were already due at the start, until `among` has delayed them."""
+        """Returns the leases that were already due at the start, until `postpone_expiry` has
+        delayed them."""
         silences = self.silences(len(self._silences))
         return [lease for lease, silence in silences.items() if not silence.delays_count]
 
-    def among(self, due: Iterable[int]) -> dict[int, list[LeaseEvict]]:
+    def postpone_expiry(self, due: Iterable[int]) -> dict[int, list[LeaseEvict]]:
         """Returns the leases that get another DELAY_S, each with the evictions of its waiters."""
         if (marks := self._current_marks()) is None:
             return {}

@@ -59,4 +59,4 @@ class MonitoringParts:
     def on_check(self, *, is_stopping: bool) -> None:
         self.probe.on_check(self._check_s, is_stopping=is_stopping)
         self.links.on_check(self._check_s)
-        self.health.on_tick()
+        self.health.on_check()

@@ -73,7 +73,7 @@ class Observed:
 
     def tick(self, seconds: float = 0.1) -> list[str]:
         self.now += seconds
-        self.health.on_tick()
+        self.health.on_check()
         return self.lines.take()
 
     def sync(self, took_s: float) -> None:
@@ -164,11 +164,11 @@ def test_slow_syncs_are_logged_immediately_and_then_once_a_minute_with_their_cou
     for took_s in (1.1, 2.5, 1.2):
         node.sync(took_s)
         assert node.tick() == []
-    assert node.health.repeats.lost_s(SLOW_SYNC) == pytest.approx(6.3)
+    assert node.health.rate_limited_log.lost_s(SLOW_SYNC) == pytest.approx(6.3)
     (line,) = node.tick(PERIOD_S)
     assert line.startswith("warning: slow sync took_s=2.5 threshold_s=1.0 repeated=3 within_s=")
     assert node.tick(PERIOD_S) == []
-    assert node.health.repeats.lost_s(SLOW_SYNC) == 0
+    assert node.health.rate_limited_log.lost_s(SLOW_SYNC) == 0
 
 
 def test_a_sync_that_does_not_end_is_logged_while_it_runs(node: Observed) -> None:

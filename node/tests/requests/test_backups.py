@@ -27,7 +27,7 @@ from metastore.node.tests.data_directories import CONTENTS, LAST_INDEX, REVISION
 from metastore.offline.restore import check_backup
 from metastore.transport.protocol.envelope import BackupRequest, Fetch
 
-TICK_MS = 100
+CHECK_MS = 100
 CLIENT = b"client"
 
 
@@ -38,7 +38,7 @@ class Node:
         self.store = store
         self.inbox: Queue[BackupStepDone | Exception | None] = Queue()
         self.answers: list[tuple[bytes, list[Any]]] = []
-        self.backups = Backups(store, self.save_now, self.answer, self.inbox.put, tick_ms=TICK_MS)
+        self.backups = Backups(store, self.save_now, self.answer, self.inbox.put, check_ms=CHECK_MS)
         self.is_saving = False
         store.skip(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Membership().encode())
         store.apply(entries())
@@ -213,13 +213,13 @@ def test_simultaneous_fetches_beyond_the_limit_are_refused(node: Node) -> None:
 def test_a_backup_is_dropped_after_a_time_without_fetches(node: Node) -> None:
     node.ready(1)
     assert open_files() == 1
-    for _ in range(IDLE_MS_MAX // TICK_MS):
-        node.backups.tick()
+    for _ in range(IDLE_MS_MAX // CHECK_MS):
+        node.backups.on_check()
     assert node.fetch(2, 0)[1] == 8
-    for _ in range(IDLE_MS_MAX // TICK_MS):
-        node.backups.tick()
+    for _ in range(IDLE_MS_MAX // CHECK_MS):
+        node.backups.on_check()
     assert node.backups.count == 1
-    node.backups.tick()
+    node.backups.on_check()
     assert node.backups.count == 0
     assert node.fetch(3, 0)[3] == "invalid"
     assert open_files() == 0
@@ -227,8 +227,8 @@ def test_a_backup_is_dropped_after_a_time_without_fetches(node: Node) -> None:
 
 def test_a_backup_does_not_time_out_while_the_node_prepares_its_file(node: Node) -> None:
     node.ask(1)
-    for _ in range(IDLE_MS_MAX // TICK_MS + 1):
-        node.backups.tick()
+    for _ in range(IDLE_MS_MAX // CHECK_MS + 1):
+        node.backups.on_check()
     assert node.answer_to(1)[1] == 7
 
 

@@ -123,7 +123,7 @@ def test_even_the_oldest_read_does_not_run_forever(
     pending = bench.node.serving.reads.pending
     bench.send(request(*[COUNT] * 50))
     bench.run_until(lambda: bool(pending.running))
-    end_tick = pending.running[0].born_tick + OLDEST_TICKS_MAX
+    end_tick = pending.running[0].arrival_tick + OLDEST_TICKS_MAX
     assert not pending.take_expired(end_tick - 1)
     assert len(pending.take_expired(end_tick)) == 1
     assert not pending.running
