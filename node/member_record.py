@@ -23,7 +23,7 @@ from metastore.engines.contract import (
 )
 from metastore.node.raft.changes import Changer, ChangeRefused, restore
 from metastore.node.raft.model import ConfigurationChange, ConfigurationState
-from metastore.transport.peers.peer_handshake import NO_BOOTSTRAP, BootstrapId
+from metastore.transport.peers.peer_header import NO_BOOTSTRAP, BootstrapId
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState, Role
 from metastore.transport.protocol.operations import FIRST_VERSION
 

@@ -127,7 +127,7 @@ os.register_at_fork(after_in_child=names.forget)
 class Dialing:
     """Connects one socket in the background. Only the thread of the socket may use it.
 
-    If the endpoint contains a host name, the owner must keep calling `proceed` until `is_under_way`
+    If the endpoint contains a host name, the owner must keep calling `proceed` until `is_resolved`
     becomes true."""
 
     def __init__(
@@ -135,7 +135,7 @@ class Dialing:
     ) -> None:
         """With `curve`, the connection is encrypted. Raises zmq.ZMQError if the endpoint is
         malformed."""
-        self.is_under_way = False
+        self.is_resolved = False
         self._socket = socket
         self._lookup: Lookup | None = None
         self._dialed = ""  # the IP address that a host name was resolved to
@@ -158,7 +158,7 @@ class Dialing:
 
     def proceed(self) -> None:
         """Connects the socket if the host name has been resolved meanwhile."""
-        if self.is_under_way or self._lookup is None:
+        if self.is_resolved or self._lookup is None:
             return
         if addresses := self._lookup.addresses():
             self._dialed = names.choose(self._address.host, addresses)
@@ -171,7 +171,7 @@ class Dialing:
     @property
     def failure(self) -> str:
         """The reason why the host name cannot be resolved, or ""."""
-        return "" if self.is_under_way or self._lookup is None else self._lookup.failure
+        return "" if self.is_resolved or self._lookup is None else self._lookup.failure
 
     @property
     def has_host_name(self) -> bool:
@@ -189,7 +189,7 @@ class Dialing:
 
     def _connect(self, endpoint: str) -> None:
         self._socket.connect(endpoint)
-        self.is_under_way = True
+        self.is_resolved = True
 
 
 def _skip_unreached(endpoint: str, lookup_s: float) -> None:
@@ -226,6 +226,6 @@ def connect_socket(
     endpoint is malformed."""
     _skip_unreached(endpoint, lookup_s)
     dialing = Dialing(socket, endpoint, curve)
-    if dialing.is_under_way:
+    if dialing.is_resolved:
         return ""
     return dialing.failure or f"the name in {endpoint} is still being resolved"

@@ -27,7 +27,7 @@ from metastore.node.storage.identity import new_data_directory
 from metastore.node.storage.recovery import recover
 from metastore.offline.restore import new_identity, opened_engine
 from metastore.testing.waiting import eventually
-from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.peers.peer_transport import PeerTransport
 
 VOTER = 2

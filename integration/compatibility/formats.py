@@ -31,7 +31,7 @@ from metastore.node.storage import identity
 from metastore.transport.encryption.curve_keys import keys_of
 from metastore.transport.encryption.secret import Secret
 from metastore.transport.encryption.tokens import Token, format_url
-from metastore.transport.peers import peer_handshake
+from metastore.transport.peers import peer_header
 from metastore.transport.protocol import (
     envelope,
     member_ops,
@@ -138,10 +138,10 @@ def _result_reader(kind: Any) -> Callable[[bytes], object]:
 
 
 def _peer_protocol(_: Path) -> Examples:
-    header = example_of(peer_handshake.Header)
-    yield _of_class(peer_handshake.Header, peer_handshake.encode_header)
-    yield Example("verdicts", pack(list(peer_handshake.PeerRefusal)))
-    link = peer_handshake._both_headers(header, header.bootstrap, 9, b"received header")
+    header = example_of(peer_header.Header)
+    yield _of_class(peer_header.Header, peer_header.encode_header)
+    yield Example("verdicts", pack(list(peer_header.PeerRefusal)))
+    link = peer_header._both_headers(header, header.bootstrap, 9, b"received header")
     yield Example("read fingerprint", read_quorum._fingerprint(3, link))
     entries = tuple(model.Entry(2, 5 + kind, kind, b"data") for kind in model.EntryType)
     for kind in codec._SHAPES:
@@ -245,7 +245,7 @@ FORMATS = {
     "operations": Format("CLUSTER_VERSION_MAX", versions.CLUSTER_VERSION_MAX, _operations),
     "rules": Format("CLUSTER_VERSION_MAX", versions.CLUSTER_VERSION_MAX, _rules),
     "peer-protocol": Format(
-        "PEER_PROTOCOL_VERSION", peer_handshake.PEER_PROTOCOL_VERSION, _peer_protocol
+        "PEER_PROTOCOL_VERSION", peer_header.PEER_PROTOCOL_VERSION, _peer_protocol
     ),
     "member-list": Format(
         "member_record.FORMAT_VERSION", member_record.FORMAT_VERSION, _member_list

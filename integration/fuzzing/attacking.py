@@ -25,7 +25,7 @@ from integration import module_command
 from integration.fuzzing.decoding import Finding
 from integration.fuzzing.hostility import Context, Hostility
 from metastore.transport.encryption.curve_keys import CurveClient, Keys
-from metastore.transport.peers.peer_handshake import BootstrapId, Header
+from metastore.transport.peers.peer_header import BootstrapId, Header
 
 _ACTS = struct.Struct("<Q")
 _PAUSE_S = 0.002  # between two acts, so that the attack does not overload the machine

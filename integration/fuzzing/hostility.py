@@ -21,7 +21,7 @@ from integration.fuzzing.peer_targets import CHUNK, OFFER, PAYLOADS, RECEIVER_FR
 from metastore.node.codec import MalformedMessage, decode_messages
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import Malformed
-from metastore.transport.peers.peer_handshake import Header, encode_header
+from metastore.transport.peers.peer_header import Header, encode_header
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.member_ops import NodeOperation
 from metastore.transport.protocol.schema import MalformedRequest, decode_client_request

@@ -29,7 +29,7 @@ from metastore.node.raft.model import (
     Transition,
 )
 from metastore.transport.errors import Malformed
-from metastore.transport.peers.peer_handshake import (
+from metastore.transport.peers.peer_header import (
     NO_BOOTSTRAP,
     BootstrapId,
     Header,
@@ -132,7 +132,7 @@ def _judged(parts: Parts) -> Any:
     admission = PeerVerifier(CLUSTER, SELF, {2: 2, 3: 0})
     admission.set_members({2: 2, 3: 0}, {4})
     for part in (*parts, *parts):
-        judged = admission.judge(part)
+        judged = admission.verify(part)
         if isinstance(judged, PeerRefusal):
             admission.counted_as(part)
             admission.note_refused(part)

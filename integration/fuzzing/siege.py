@@ -21,7 +21,7 @@ from integration.fuzzing.decoding import Finding
 from integration.fuzzing.hostility import Context, set_curve
 from metastore.base.decoding import unpack
 from metastore.transport.encryption.curve_keys import CurveClient
-from metastore.transport.peers.peer_handshake import Header
+from metastore.transport.peers.peer_header import Header
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.results import Code
 

@@ -42,7 +42,7 @@ from metastore.transport.addresses import NodeAddress, parse_node_address
 from metastore.transport.encryption.curve_keys import Keys, new_keys
 from metastore.transport.encryption.secret import create_secret_file, read_secret_file
 from metastore.transport.encryption.tokens import Token, format_url
-from metastore.transport.peers.peer_handshake import Header, encode_header
+from metastore.transport.peers.peer_header import Header, encode_header
 from metastore.transport.protocol import envelope, member_ops, schema
 from metastore.transport.protocol.member_ops import MoveLeader
 from metastore.transport.protocol.operations import Operation

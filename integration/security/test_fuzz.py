@@ -18,7 +18,7 @@ from integration.support.node_processes import SOCKETS, NodeProcesses, ask_statu
 from integration.support.replicas import bootstrap_of
 from metastore.node.settings.values import parse_cluster_id
 from metastore.testing.waiting import eventually
-from metastore.transport.peers.peer_handshake import Header
+from metastore.transport.peers.peer_header import Header
 
 SECONDS = float(os.environ.get("METASTORE_FUZZ_SECONDS", "3"))
 DEADLINE_MS = 10_000

@@ -20,8 +20,8 @@ from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.counters import ANYBODY, Counters
 from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_connection import NOT_CONNECTED, QUEUE_FULL
-from metastore.transport.peers.peer_handshake import (
-    MISPLACED,
+from metastore.transport.peers.peer_header import (
+    WRONG_PEER_REFUSALS,
     BootstrapId,
     Header,
     PeerRefusal,
@@ -60,7 +60,7 @@ class ProcessorConditions:
 
 
 class SimulatedPeers:
-    """Implements contract.PeerCarrier. `on_arrival` wakes the node.
+    """Implements contract.PeerTransportInterface. `on_arrival` wakes the node.
 
     If no node answers at an address, the transport tries the peer's next address after one tick."""
 
@@ -105,7 +105,7 @@ class SimulatedPeers:
             return False
         self._sent[node_id] = self._sent.get(node_id, 0) + 1
         receiver = self._network.receiver_or_none(address)
-        bootstrap = self._verifier.speaks_for
+        bootstrap = self._verifier.advertised_bootstrap
         header = encode_header(self._header._replace(to=node_id, bootstrap=bootstrap))
         for _ in range(self._network.copies(self.address, address)):
             if receiver is not None:
@@ -133,7 +133,7 @@ class SimulatedPeers:
         while self._inbox and budget > 0 and bytes_left > 0:
             budget -= 1
             source, header, payload = self._inbox.popleft()
-            verdict = self._verifier.judge(header)
+            verdict = self._verifier.verify(header)
             if verdict is PeerRefusal.OTHER_BOOTSTRAP:
                 self._foreign_message = (sender_of(header), payload)
             if isinstance(verdict, PeerRefusal):
@@ -179,9 +179,9 @@ class SimulatedPeers:
 
     def tick(self) -> None:
         for candidates in self._addresses.values():
-            is_misplaced = self._refusals.get(candidates[0]) in MISPLACED
+            is_wrong_peer = self._refusals.get(candidates[0]) in WRONG_PEER_REFUSALS
             is_silent = self._network.receiver_or_none(candidates[0]) is None
-            if len(candidates) > 1 and (is_misplaced or is_silent):
+            if len(candidates) > 1 and (is_wrong_peer or is_silent):
                 self._refusals.pop(candidates[0], None)
                 candidates.rotate(-1)
 

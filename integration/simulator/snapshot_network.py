@@ -11,7 +11,7 @@ from typing import Any, Protocol
 
 from integration.simulator.network import Links, NetworkConditions, machine_of
 from integration.simulator.simulation import SimulatedProcess, Simulation
-from metastore.transport.peers.peer_handshake import (
+from metastore.transport.peers.peer_header import (
     BootstrapId,
     Header,
     PeerRefusal,
@@ -95,7 +95,7 @@ class SimulatedReceiver:
     ) -> None:
         """Receives a whole file. Calls `done` when the snapshot is prepared, or with the reason for
         a refusal."""
-        verdict = self._admission.judge(header)
+        verdict = self._admission.verify(header)
         if isinstance(verdict, PeerRefusal):
             self._count(verdict.value)
             done(False, verdict.value)

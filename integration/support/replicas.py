@@ -13,7 +13,7 @@ from integration.support.node_processes import NodeProcesses, ask_status
 from metastore import Client
 from metastore.health.verdict import judge_node
 from metastore.testing.waiting import eventually
-from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol.detailed_status import DetailedStatus
 
 

@@ -14,7 +14,7 @@ from metastore.node.member_record import MemberRecord, Membership
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import ListedMember
 from metastore.node.storage.identity import Identity
-from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol import versions
 from metastore.transport.protocol.envelope import MemberAddresses
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState

@@ -24,7 +24,7 @@ from metastore.node.settings.schema import Settings
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.recovery import BOOTSTRAP_INDEX
 from metastore.transport.addresses import NodeAddress
-from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol.member_ops import Enrollment
 
 # An applicant asks several times in this time. After it, the applicant may have joined a cluster.

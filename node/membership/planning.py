@@ -14,7 +14,7 @@ from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, T
 from metastore.node.settings.values import MEMBERS_MAX, NODE_ID_MAX
 from metastore.transport.addresses import names_address, parse_connect_address, split_urls
 from metastore.transport.errors import BadAddress
-from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import (

@@ -39,7 +39,7 @@ from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import BadAddress
 from metastore.transport.limits import HANDSHAKE_SLOW_S
-from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import Error, ErrorCode, Results, Welcome
 from metastore.transport.protocol.failures import DetailedFailure, Reason

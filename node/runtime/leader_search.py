@@ -23,8 +23,8 @@ from metastore.node.runtime.resources import Resources
 from metastore.node.storage.identity import Identity, OtherBootstrap
 from metastore.node.storage.recovery import BOOTSTRAP_TERM
 from metastore.transport.addresses import parse_bind_address
-from metastore.transport.peers.contract import PeerCarrier
-from metastore.transport.peers.peer_handshake import BootstrapId, PeerRefusal
+from metastore.transport.peers.contract import PeerTransportInterface
+from metastore.transport.peers.peer_header import BootstrapId, PeerRefusal
 from metastore.transport.protocol.member_ops import Enrollment, Role
 from metastore.transport.protocol.rules import FIRST_REVISION
 
@@ -88,7 +88,7 @@ class LeaderSearch:
         core: RaftCore,
         address_book: AddressBook,
         registrar: Registrations,
-        peers: PeerCarrier,
+        peers: PeerTransportInterface,
         store: Store,
         election_timeout_ticks: int,
     ) -> None:

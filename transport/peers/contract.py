@@ -7,10 +7,10 @@ within one process. One thread owns a transport. No call blocks.
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Protocol
 
-from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId
 
 
-class PeerCarrier(Protocol):
+class PeerTransportInterface(Protocol):
     # The peers whose open connection was ended by the other side. The owner removes them.
     closed: set[int]
     # The peers to which a connection has been opened. The owner removes them.

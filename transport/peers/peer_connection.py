@@ -15,7 +15,7 @@ import zmq
 from metastore.transport import limits
 from metastore.transport.dialing import Dialing
 from metastore.transport.encryption.curve_keys import CurveClient
-from metastore.transport.peers.peer_handshake import MISPLACED, PeerRefusal, decode_verdict
+from metastore.transport.peers.peer_header import WRONG_PEER_REFUSALS, PeerRefusal, decode_verdict
 from metastore.transport.sockets import (
     NOBLOCK,
     NOBLOCK_MORE,
@@ -37,13 +37,13 @@ DIAL_TIMEOUT_S = 1.0
 HANDSHAKE_TIMEOUT_S = DIAL_TIMEOUT_S + limits.HANDSHAKE_TIMEOUT_MS / 1000
 # An open connection can be useless. If another connection has taken over its id, libzmq keeps the
 # first one open but does not read it any more. Only a reply proves that the peer gets the messages.
-ASK_EVERY_S = 1.0
-ANSWER_TIMEOUT_S = 5.0  # generous, because one large request can keep a node busy this long
+PING_INTERVAL_S = 1.0
+PONG_TIMEOUT_S = 5.0  # generous, because one large request can keep a node busy this long
 CHECK_EVERY_S = 0.5  # a healthy connection is checked only this often, to keep idle ticks cheap
 # The first seconds of a connection, in which every tick checks for a refusal. A node that has lost
 # its data must learn this before it can win an election.
 SETTLED_S = 10.0
-QUESTION = b""  # this payload asks the peer whether it accepts this node
+PING = b""  # this payload asks the peer whether it accepts this node
 
 # Above this size, libzmq gets the memory of the payload, because copying it would cost more.
 _COPY_BYTES_MAX = 64 << 10
@@ -124,8 +124,8 @@ class PeerConnection:
         self._is_in_handshake = False
         self._is_reached = False  # whether a TCP connection was established since this dial
         self._has_failed = False
-        self._question_sent_at = now - ASK_EVERY_S  # makes the first QUESTION due at once
-        self._has_answered = True
+        self._ping_sent_at = now - PING_INTERVAL_S  # makes the first PING due at once
+        self._has_pong = True
         self.is_connected = False
         self.refusal: PeerRefusal | None = None
         self.refused_since = math.inf  # when the peer began refusing this node; inf if not refused
@@ -142,7 +142,7 @@ class PeerConnection:
         """Sets the header of all later messages. The connection stays open."""
         self._header = header
 
-    def follow(self, endpoints: Sequence[PeerEndpoint], now: float) -> None:
+    def set_endpoints(self, endpoints: Sequence[PeerEndpoint], now: float) -> None:
         """Replaces the possible endpoints of the peer; there must be at least one.
 
         An open connection to one of them is kept. `now` is as in the constructor. Raises
@@ -156,26 +156,26 @@ class PeerConnection:
             self._move_to(endpoints[0], now)
         self._endpoints = endpoints
 
-    def tick(self, now: float, may_ask: bool = True) -> None:
+    def tick(self, now: float, may_ping: bool = True) -> None:
         """Dials the next endpoint if no node or the wrong node answers at the current one.
 
         If there is only one endpoint, dials it again. libzmq also reconnects on its own, but not
         after a foreign node has answered or a key was refused. libzmq does not always report these
         cases. libzmq also does not resolve the host name again, which may lead to another node by
         now. `now` is as in the constructor. Raises zmq.ZMQError if the process has no free
-        descriptors. The next call then tries again. If `may_ask` is False, no QUESTION is sent."""
-        is_settled = now - self._dialed_at >= SETTLED_S and self._has_answered
+        descriptors. The next call then tries again. If `may_ping` is False, no PING is sent."""
+        is_settled = now - self._dialed_at >= SETTLED_S and self._has_pong
         is_fine = is_settled and self.is_connected and self.refusal is None
         if is_fine and self._connected_at <= now < self._connected_at + CHECK_EVERY_S:
             return
         self._dialing.proceed()
         self.check_state()
         self.refused_since = min(self.refused_since, now) if self.refusal else math.inf
-        is_misplaced = self.refusal in MISPLACED
-        is_useless = (is_misplaced and len(self._endpoints) > 1) or (
-            self.is_connected and may_ask and not self._is_answering(now)
+        is_wrong_peer = self.refusal in WRONG_PEER_REFUSALS
+        is_useless = (is_wrong_peer and len(self._endpoints) > 1) or (
+            self.is_connected and may_ping and not self._is_answering(now)
         )
-        may_move = is_misplaced and self._dialing.has_host_name
+        may_move = is_wrong_peer and self._dialing.has_host_name
         if self.is_connected and not is_useless and not may_move:
             self._connected_at = now
             return
@@ -187,19 +187,19 @@ class PeerConnection:
         is_other_key = self._has_failed and following.curve != self._endpoint.curve
         if not (is_useless or is_other_key) and now - self._connected_at < timeout_s:
             return
-        if is_misplaced or not self._is_reached:
+        if is_wrong_peer or not self._is_reached:
             self._dialing.on_unreached()
         self._move_to(following, now)
 
     def _is_answering(self, now: float) -> bool:
-        """Returns False if the peer has not answered a QUESTION for ANSWER_TIMEOUT_S seconds.
+        """Returns False if the peer has not answered a PING for PONG_TIMEOUT_S seconds.
 
-        Sends the next QUESTION if the last one was sent ASK_EVERY_S seconds ago and answered."""
-        if not self._has_answered:
-            return now - self._question_sent_at < ANSWER_TIMEOUT_S
-        if now - self._question_sent_at >= ASK_EVERY_S:
-            self._question_sent_at, self._has_answered = now, False
-            self.send(QUESTION)
+        Sends the next PING if the last one was sent PING_INTERVAL_S seconds ago and answered."""
+        if not self._has_pong:
+            return now - self._ping_sent_at < PONG_TIMEOUT_S
+        if now - self._ping_sent_at >= PING_INTERVAL_S:
+            self._ping_sent_at, self._has_pong = now, False
+            self.send(PING)
         return True
 
     def _move_to(self, endpoint: PeerEndpoint, now: float) -> None:
@@ -231,7 +231,7 @@ class PeerConnection:
             # Peers send only verdicts on this connection.
             with suppress(ValueError):
                 self.refusal = decode_verdict(receive(self._socket))
-                self._has_answered = True
+                self._has_pong = True
 
     def _read_monitor(self) -> None:
         while has_message(self._monitor):

@@ -19,8 +19,8 @@ from metastore.transport.addresses import parse_connect_address
 from metastore.transport.counters import ANYBODY, Counters
 from metastore.transport.encryption.curve_keys import PEER_DOMAIN
 from metastore.transport.encryption.secret import Secret, curves_of
-from metastore.transport.peers.peer_connection import QUESTION, PeerConnection, PeerEndpoint
-from metastore.transport.peers.peer_handshake import (
+from metastore.transport.peers.peer_connection import PING, PeerConnection, PeerEndpoint
+from metastore.transport.peers.peer_header import (
     ACCEPTED,
     BootstrapId,
     Header,
@@ -71,7 +71,7 @@ _log = logging.getLogger("metastore.transport.peers.peer_transport")
 
 
 class PeerTransport:
-    """Implements contract.PeerCarrier with ZeroMQ sockets.
+    """Implements contract.PeerTransportInterface with ZeroMQ sockets.
 
     Starts without peers; `set_members` adds them. With `secrets`, all connections are encrypted
     (see `set_secrets`), and the ZAP handler must admit only nodes. The constructor raises
@@ -174,7 +174,7 @@ class PeerTransport:
                 sender = self._admit_or_none(parts)
                 if sender is None:
                     continue
-            if parts[2] == QUESTION:
+            if parts[2] == PING:
                 self._asked[sender] = self._clock()
                 self._send_verdict(parts[0], ACCEPTED)
                 continue
@@ -192,14 +192,14 @@ class PeerTransport:
             self._refused.count(ANYBODY, PeerRefusal.MALFORMED.value)
             return None
         identity, header, payload = parts
-        verdict = self._verifier.judge(header)
-        if verdict is PeerRefusal.OTHER_BOOTSTRAP and payload != QUESTION:
+        verdict = self._verifier.verify(header)
+        if verdict is PeerRefusal.OTHER_BOOTSTRAP and payload != PING:
             self.foreign_message = (sender_of(header), payload)
         if isinstance(verdict, PeerRefusal):
             self._refuse(identity, header, verdict)
             return None
         self._logged.difference_update([(verdict, refusal) for refusal in PeerRefusal])
-        self._set_own_bootstrap(self._verifier.speaks_for)
+        self._set_own_bootstrap(self._verifier.advertised_bootstrap)
         if self._verifier.was_refused(header):
             self._send_verdict(identity, ACCEPTED)
         return verdict
@@ -277,7 +277,7 @@ class PeerTransport:
         """Sets the bootstrap of the cluster that this node's log comes from. None means that the
         node has no log yet (see PeerVerifier.set_bootstrap). Later messages name the bootstrap."""
         self._verifier.set_bootstrap(bootstrap)
-        self._set_own_bootstrap(self._verifier.speaks_for)
+        self._set_own_bootstrap(self._verifier.advertised_bootstrap)
 
     def _set_own_bootstrap(self, bootstrap: BootstrapId) -> None:
         if bootstrap != self._header.bootstrap:
@@ -348,7 +348,7 @@ class PeerTransport:
     def _update_link(self, peer: int, endpoints: Sequence[PeerEndpoint]) -> None:
         now = self._clock()
         if peer in self._links:
-            self._links[peer].follow(endpoints, now)
+            self._links[peer].set_endpoints(endpoints, now)
             return
         header = encode_header(self._header._replace(to=peer))
         self._links[peer] = PeerConnection(

@@ -94,7 +94,7 @@ class JoinRequest(_Change, frozen=True, tag=2):
     peer_urls: _Text
     version_max: Unsigned  # the highest cluster version that the node supports
     # Identifies the cluster bootstrap that the node's log comes from (see BootstrapId in
-    # peers/peer_handshake.py).
+    # peers/peer_header.py).
     bootstrap: tuple[Unsigned, Unsigned] | None
 
 

@@ -21,7 +21,7 @@ from metastore.transport import limits
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_connection import PeerConnection, PeerEndpoint
-from metastore.transport.peers.peer_handshake import BootstrapId, Header, encode_header
+from metastore.transport.peers.peer_header import BootstrapId, Header, encode_header
 from metastore.transport.snapshots.partial_file import digest_of
 from metastore.transport.snapshots.snapshot_frames import (
     Completed,
@@ -81,8 +81,8 @@ class SnapshotSender:
                 if peer not in self._idle:
                     header = encode_header(self._header._replace(to=peer))
                     self._idle[peer] = PeerConnection(self._context, header, endpoints, now)
-                self._idle[peer].follow(endpoints, now)
-                self._idle[peer].tick(now, may_ask=False)
+                self._idle[peer].set_endpoints(endpoints, now)
+                self._idle[peer].tick(now, may_ping=False)
         return [peer for peer, connection in self._idle.items() if connection.is_connected]
 
     def start(

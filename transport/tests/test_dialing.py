@@ -101,7 +101,7 @@ def test_a_socket_is_connected_when_its_name_has_been_resolved(
     with context.socket(zmq.DEALER) as dealer:
         dialing = Dialing(dealer, endpoint)
         dialing.proceed()
-        assert not dialing.is_under_way
+        assert not dialing.is_resolved
         silence.set()
         eventually("the connection fails", lambda: bool(dialing.failure))
         assert "slow-host cannot be resolved" in connect_socket(dealer, endpoint)

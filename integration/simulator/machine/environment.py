@@ -61,7 +61,7 @@ from metastore.node.storage.identity import Identity, OtherBootstrap
 from metastore.node.storage.snapshots import SnapshotReceived
 from metastore.transport.errors import Malformed
 from metastore.transport.lease_marks import Marks
-from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import Probe, ProbeReply

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.raft.model import ConfigurationState
-from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol.member_ops import (
     Announcement,
     JoinRequest,

@@ -13,7 +13,7 @@ from metastore.node.tests.membership.member_records import (
     record,
     three,
 )
-from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol.failures import Reason
 
 INITIAL_MEMBERS = [record(node_id, directory_id=0) for node_id in (1, 2, 3)]

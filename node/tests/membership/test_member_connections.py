@@ -6,7 +6,7 @@ from typing import Any
 from metastore.node.member_record import MemberRecord, first_membership
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.runtime.member_connections import MemberConnections
-from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol.member_ops import MemberInfo
 
 

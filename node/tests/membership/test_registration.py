@@ -31,7 +31,7 @@ from metastore.node.tests.membership.scripted_nodes import (
 from metastore.transport import request_client
 from metastore.transport.addresses import address_for_client as shown
 from metastore.transport.encryption.curve_keys import CurveClient, new_keys
-from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.failures import Failure, Reason

@@ -53,7 +53,7 @@ from metastore.node.tests.data_directories import (
     make_directory,
 )
 from metastore.offline.restore import opened_engine
-from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol import schema
 
 PATH = Path("data")

@@ -22,7 +22,7 @@ from metastore.node.storage.identity import (
     open_data_directory,
     read_identity,
 )
-from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId
 
 CLUSTER = 99
 

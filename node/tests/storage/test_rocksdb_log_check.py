@@ -28,7 +28,7 @@ from metastore.node.tests.data_directories import (
 )
 from metastore.offline.restore import opened_engine
 from metastore.offline.verify import Integrity
-from metastore.transport.peers.peer_handshake import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId
 
 engines = pytest.mark.parametrize("engine", ENGINES)
 

@@ -11,15 +11,15 @@ import zmq
 from metastore.testing.waiting import eventually
 from metastore.transport.errors import ListenFailed
 from metastore.transport.peers.peer_connection import (
-    ANSWER_TIMEOUT_S,
-    ASK_EVERY_S,
     CHECK_EVERY_S,
     DIAL_TIMEOUT_S,
     HANDSHAKE_TIMEOUT_S,
+    PING_INTERVAL_S,
+    PONG_TIMEOUT_S,
     PeerConnection,
     PeerEndpoint,
 )
-from metastore.transport.peers.peer_handshake import ACCEPTED, MAGIC, PeerRefusal
+from metastore.transport.peers.peer_header import ACCEPTED, MAGIC, PeerRefusal
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.tests.helpers import NOWHERE, Opener, meet
 
@@ -200,7 +200,7 @@ def test_a_new_connection_looks_for_a_refusal_at_every_tick() -> None:
             if not received and peer.poll(0):
                 received.append(peer.recv_multipart())
                 peer.send_multipart([received[0][0], MAGIC, ACCEPTED])
-            return bool(received) and connection.is_connected and connection._has_answered
+            return bool(received) and connection.is_connected and connection._has_pong
 
         def is_refused() -> bool:
             connection.tick(CHECK_EVERY_S / 2)
@@ -262,7 +262,7 @@ def peers(node: Opener, raw: Callable[..., Any]) -> TwoPeers:
 def test_a_connection_whose_messages_the_peer_ignores_is_replaced(peers: TwoPeers) -> None:
     peers.wait_heard()
     peers.connect_under(ignored_id := peers.connection_id)
-    for wait_s in (ASK_EVERY_S, ANSWER_TIMEOUT_S):
+    for wait_s in (PING_INTERVAL_S, PONG_TIMEOUT_S):
         peers.now += wait_s
         peers.one.tick()
     assert peers.connection_id != ignored_id
@@ -276,14 +276,14 @@ def test_a_peer_that_answers_keeps_its_connection(peers: TwoPeers) -> None:
     def has_answered() -> bool:
         assert peers.two.drain(100) == []  # the reply is not a message
         peers.link.check_state()
-        return peers.link._has_answered
+        return peers.link._has_pong
 
     for _ in range(3):
-        peers.now += ASK_EVERY_S
+        peers.now += PING_INTERVAL_S
         peers.one.tick()
-        assert not peers.link._has_answered
+        assert not peers.link._has_pong
         eventually("the peer replies", has_answered)
-        peers.now += ANSWER_TIMEOUT_S
+        peers.now += PONG_TIMEOUT_S
         peers.one.tick()
         eventually("the peer replies", has_answered)
     assert peers.link._socket is before

@@ -12,7 +12,7 @@ from metastore.testing.waiting import eventually
 from metastore.transport import limits
 from metastore.transport.errors import BadAddress, ListenFailed
 from metastore.transport.peers.peer_connection import NOT_CONNECTED, QUEUE_FULL
-from metastore.transport.peers.peer_handshake import Header, encode_header
+from metastore.transport.peers.peer_header import Header, encode_header
 from metastore.transport.peers.peer_transport import (
     MEMBER_LIST_GRACE_S,
     UNKNOWN_PEER,

@@ -5,8 +5,8 @@ import logging
 import pytest
 
 from metastore.testing.waiting import eventually
-from metastore.transport.peers.peer_connection import QUESTION
-from metastore.transport.peers.peer_handshake import NO_BOOTSTRAP, BootstrapId
+from metastore.transport.peers.peer_connection import PING
+from metastore.transport.peers.peer_header import NO_BOOTSTRAP, BootstrapId
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.tests.helpers import Opener, meet
 
@@ -79,7 +79,7 @@ def test_a_node_id_that_two_running_processes_use_is_reported_until_one_of_them_
         """Returns the duplicates after these processes have asked for a second."""
         now[0] += 1.0
         for process in processes:
-            process.send(1, QUESTION)
+            process.send(1, PING)
             eventually(
                 "the process has asked or was refused",
                 has_asked if process is newer else was_refused,

@@ -14,7 +14,7 @@ import zmq
 
 from metastore.transport import limits
 from metastore.transport.errors import Malformed
-from metastore.transport.peers.peer_handshake import Header, encode_header
+from metastore.transport.peers.peer_header import Header, encode_header
 from metastore.transport.snapshots.partial_file import IncomingFile
 from metastore.transport.snapshots.snapshot_frames import (
     Acknowledged,

@@ -179,10 +179,10 @@ class _StatusRequest:
     def is_resolving(self) -> bool:
         """Returns whether the host name is still being resolved. Sends the request as soon as the
         name is resolved."""
-        if self._dialing is None or self._dialing.is_under_way:
+        if self._dialing is None or self._dialing.is_resolved:
             return False
         self._dialing.proceed()
-        if self._dialing.is_under_way:
+        if self._dialing.is_resolved:
             self._send()
             return False
         self.failure_hint = f"; {self._dialing.failure}" if self._dialing.failure else ""

@@ -193,9 +193,9 @@ class SocketPoll:
             self._poller = CooperativePoller([self._wake_reader, *self._by_socket], writers)
         self._is_resolving = False
         for channel in self._channels:
-            if not channel.dialing.is_under_way:
+            if not channel.dialing.is_resolved:
                 channel.dialing.proceed()
-                self._is_resolving |= not channel.dialing.is_under_way
+                self._is_resolving |= not channel.dialing.is_resolved
 
     def wait(self, timeout_s: float) -> Sequence[Channel]:
         if self._is_resolving:

@@ -12,7 +12,7 @@ from metastore.health.findings import NOTE, WARNING
 from metastore.health.releases import FORMATS, judge_release, own_release, version_key
 from metastore.node import member_record
 from metastore.node.storage import identity
-from metastore.transport.peers.peer_handshake import PEER_PROTOCOL_VERSION
+from metastore.transport.peers.peer_header import PEER_PROTOCOL_VERSION
 
 NEWER = own_release() | {"version": "99.0"}
 

@@ -38,7 +38,7 @@ class PeerRefusal(StrEnum):
 
 
 # These refusals show that the node at the address is not the one that was dialled.
-MISPLACED = frozenset(
+WRONG_PEER_REFUSALS = frozenset(
     (
         PeerRefusal.FOREIGN_CLUSTER,
         PeerRefusal.DUPLICATE_NODE,
@@ -144,7 +144,8 @@ class PeerVerifier:
         self._newest: dict[int, tuple[Header, bytes]] = {}
         self._refused: dict[bytes, None] = {}
         self._bootstrap: BootstrapId | None = NO_BOOTSTRAP
-        self.speaks_for = NO_BOOTSTRAP  # the bootstrap ID that this node sends in its headers
+        # The bootstrap ID that this node sends in its headers.
+        self.advertised_bootstrap = NO_BOOTSTRAP
         self.knows_bootstrap = True  # False while an empty node has yet to learn the bootstrap ID
         self.accepted: dict[bytes, int] = {}
         self.restarted: set[int] = set()  # peers that restarted since PeerTransport last checked
@@ -181,9 +182,9 @@ class PeerVerifier:
             self.knows_bootstrap = bootstrap is not None
             self.accepted.clear()  # check every peer again, against the new bootstrap ID
         if bootstrap is not None:
-            self.speaks_for = bootstrap
+            self.advertised_bootstrap = bootstrap
 
-    def judge(self, data: bytes) -> int | PeerRefusal:
+    def verify(self, data: bytes) -> int | PeerRefusal:
         """Returns the sender's node id, or the reason to refuse the message.
 
         Stores the newest incarnation of each peer."""
@@ -204,7 +205,7 @@ class PeerVerifier:
         self._newest[header.node_id] = (header, data)
         self.accepted[data] = header.node_id
         if self._bootstrap is None:
-            self.speaks_for, self.knows_bootstrap = header.bootstrap, True
+            self.advertised_bootstrap, self.knows_bootstrap = header.bootstrap, True
         return header.node_id
 
     def _refusal_or_none(self, header: Header) -> PeerRefusal | None:
@@ -241,7 +242,7 @@ class PeerVerifier:
         _, received = self._newest.get(peer, (None, b""))
         if received not in self.accepted:
             return b""
-        return _both_headers(own, self.speaks_for, peer, received)
+        return _both_headers(own, self.advertised_bootstrap, peer, received)
 
     def counted_as(self, data: bytes) -> int:
         """Returns the node id under which to count a refused header, or 0 for an unknown sender."""

@@ -3,7 +3,7 @@
 import pytest
 
 from metastore.transport.limits import REFUSED_SENDERS_MAX
-from metastore.transport.peers.peer_handshake import (
+from metastore.transport.peers.peer_header import (
     MAGIC,
     NO_BOOTSTRAP,
     BootstrapId,
@@ -65,16 +65,16 @@ def admission() -> PeerVerifier:
 def test_an_invalid_or_unknown_sender_is_refused_with_the_reason(
     admission: PeerVerifier, data: bytes, refusal: PeerRefusal
 ) -> None:
-    assert admission.judge(data) is refusal
+    assert admission.verify(data) is refusal
 
 
 def test_an_old_incarnation_is_refused_after_a_message_of_a_newer_one(
     admission: PeerVerifier,
 ) -> None:
-    assert admission.judge(header(incarnation=5)) == PEER
-    assert admission.judge(header(incarnation=6)) == PEER
-    assert admission.judge(header(incarnation=5)) is PeerRefusal.OLD_INCARNATION
-    assert admission.judge(header(incarnation=6)) == PEER
+    assert admission.verify(header(incarnation=5)) == PEER
+    assert admission.verify(header(incarnation=6)) == PEER
+    assert admission.verify(header(incarnation=5)) is PeerRefusal.OLD_INCARNATION
+    assert admission.verify(header(incarnation=6)) == PEER
 
 
 @pytest.mark.parametrize(
@@ -92,82 +92,82 @@ def test_only_a_node_with_a_log_of_the_same_bootstrap_is_accepted(
     admission: PeerVerifier, bootstrap: BootstrapId, is_let_in: bool
 ) -> None:
     admission.set_bootstrap(BOOTSTRAP)
-    verdict = admission.judge(header(bootstrap=bootstrap))
+    verdict = admission.verify(header(bootstrap=bootstrap))
     assert verdict == (PEER if is_let_in else PeerRefusal.OTHER_BOOTSTRAP)
 
 
 def test_all_peers_are_checked_again_when_the_bootstrap_is_sealed(admission: PeerVerifier) -> None:
     other = header(bootstrap=BOOTSTRAP._replace(seal=6))
     admission.set_bootstrap(BOOTSTRAP._replace(seal=0))
-    assert admission.judge(other) == PEER
+    assert admission.verify(other) == PEER
     admission.set_bootstrap(BOOTSTRAP)
-    assert admission.judge(other) is PeerRefusal.OTHER_BOOTSTRAP
+    assert admission.verify(other) is PeerRefusal.OTHER_BOOTSTRAP
 
 
 def test_a_node_without_a_log_uses_the_bootstrap_of_the_sender_in_its_replies(
     admission: PeerVerifier,
 ) -> None:
     admission.set_bootstrap(None)
-    assert admission.judge(header(bootstrap=BOOTSTRAP)) == PEER
-    assert admission.speaks_for == BOOTSTRAP
+    assert admission.verify(header(bootstrap=BOOTSTRAP)) == PEER
+    assert admission.advertised_bootstrap == BOOTSTRAP
     admission.set_bootstrap(BOOTSTRAP)
-    assert admission.judge(header()) is PeerRefusal.OTHER_BOOTSTRAP
+    assert admission.verify(header()) is PeerRefusal.OTHER_BOOTSTRAP
 
 
 def test_messages_to_this_node_id_or_to_any_node_are_accepted(admission: PeerVerifier) -> None:
-    assert admission.judge(header(to=ME)) == PEER
-    assert admission.judge(header(to=0)) == PEER
+    assert admission.verify(header(to=ME)) == PEER
+    assert admission.verify(header(to=0)) == PEER
 
 
 def test_a_member_that_is_removed_is_no_longer_accepted(admission: PeerVerifier) -> None:
-    admission.judge(header())
+    admission.verify(header())
     admission.set_members({PEER: DIRECTORY}, [PEER])
     assert admission.accepted == {}
-    assert admission.judge(header()) is PeerRefusal.REMOVED
+    assert admission.verify(header()) is PeerRefusal.REMOVED
 
 
 def test_a_node_that_disappears_from_the_member_list_is_no_longer_accepted(
     admission: PeerVerifier,
 ) -> None:
-    admission.judge(header())
+    admission.verify(header())
     admission.set_members({}, ())
     assert admission.accepted == {}
-    assert admission.judge(header()) is PeerRefusal.UNKNOWN_NODE
+    assert admission.verify(header()) is PeerRefusal.UNKNOWN_NODE
 
 
 def test_a_new_directory_in_the_record_replaces_the_old_one_and_resets_the_incarnation(
     admission: PeerVerifier,
 ) -> None:
-    admission.judge(header(incarnation=6))
+    admission.verify(header(incarnation=6))
     admission.set_members({PEER: OTHER_DIRECTORY}, ())
-    assert admission.judge(header(incarnation=6)) is PeerRefusal.LOST_DATA
+    assert admission.verify(header(incarnation=6)) is PeerRefusal.LOST_DATA
     replaced = header(incarnation=1, directory=OTHER_DIRECTORY)
-    assert admission.judge(replaced) == PEER
+    assert admission.verify(replaced) == PEER
 
 
 def test_a_record_without_a_directory_accepts_any_and_resets_the_incarnation(
     admission: PeerVerifier,
 ) -> None:
-    admission.judge(header(incarnation=6))
+    admission.verify(header(incarnation=6))
     admission.set_members({PEER: 0}, ())
-    assert admission.judge(header(incarnation=1, directory=OTHER_DIRECTORY)) == PEER
+    assert admission.verify(header(incarnation=1, directory=OTHER_DIRECTORY)) == PEER
 
 
 def test_the_incarnation_is_kept_when_the_record_gets_the_directory_of_the_peer() -> None:
     admission = PeerVerifier(CLUSTER, ME, {PEER: 0})
-    admission.judge(header(incarnation=6))
+    admission.verify(header(incarnation=6))
     admission.set_members({PEER: DIRECTORY}, ())
     assert header(incarnation=6) in admission.accepted
-    assert admission.judge(header(incarnation=5)) is PeerRefusal.OLD_INCARNATION
+    assert admission.verify(header(incarnation=5)) is PeerRefusal.OLD_INCARNATION
     admission.set_members({PEER: DIRECTORY}, [GONE])
-    assert admission.judge(header(incarnation=5)) is PeerRefusal.OLD_INCARNATION
+    assert admission.verify(header(incarnation=5)) is PeerRefusal.OLD_INCARNATION
 
 
 def test_the_incarnation_is_kept_when_the_record_stays_without_a_directory() -> None:
     admission = PeerVerifier(CLUSTER, ME, {PEER: 0})
-    admission.judge(header(incarnation=6))
+    admission.verify(header(incarnation=6))
     admission.set_members({PEER: 0}, [GONE])
-    assert admission.judge(header(incarnation=5)) is PeerRefusal.OLD_INCARNATION
+    assert admission.verify(header(incarnation=5)) is PeerRefusal.OLD_INCARNATION
 
 
 def test_refusals_of_unknown_senders_are_counted_under_one_id(admission: PeerVerifier) -> None:
@@ -200,7 +200,7 @@ def link_seen_by(own: Header, other: Header) -> bytes:
     """Returns the link identity that a node computes after it has accepted the other's header."""
     verifier = PeerVerifier(CLUSTER, own.node_id, {other.node_id: 0})
     verifier.set_bootstrap(own.bootstrap)
-    assert verifier.judge(encode_header(other._replace(to=own.node_id))) == other.node_id
+    assert verifier.verify(encode_header(other._replace(to=own.node_id))) == other.node_id
     return verifier.link_identity(own, other.node_id)
 
 
@@ -230,7 +230,7 @@ def test_the_link_of_another_process_has_another_identity() -> None:
 
 def test_a_peer_that_is_no_longer_accepted_has_no_link(admission: PeerVerifier) -> None:
     assert admission.link_identity(LEADER, PEER) == b""
-    assert admission.judge(header()) == PEER
+    assert admission.verify(header()) == PEER
     assert admission.link_identity(LEADER, PEER)
     admission.set_bootstrap(BOOTSTRAP)
     assert admission.link_identity(LEADER, PEER) == b""
