@@ -71,7 +71,7 @@ class ClientMessage(NamedTuple):
     identity: bytes  # the connection id; replies are sent to it
     frame: ClientFrame
     # The connection's public key in Z85. Without encryption, it is OWN_GATEWAY, FOLDER_USER or "".
-    user: str = ""
+    principal: str = ""
 
 
 class ClientSocket:
@@ -90,7 +90,7 @@ class ClientSocket:
         bind: str,
         context: Context,
         curve: CurveServer | None = None,
-        watch: MonitorHook = None,
+        monitor_hook: MonitorHook = None,
         private_id: bytes = b"",
         frame_bytes_max: int = limits.DEFAULT_LIMITS.frame_bytes,
     ) -> None:
@@ -110,7 +110,7 @@ class ClientSocket:
             send_max=limits.CLIENT_SEND_QUEUE_MAX,
             receive_max=limits.CLIENT_RECEIVE_QUEUE_MAX,
             curve=curve,
-            watch=watch,
+            monitor_hook=monitor_hook,
             # Connection ids are easy to guess. If takes_over were True, a client could take over
             # another client's id and get its replies.
             takes_over=False,
@@ -127,12 +127,12 @@ class ClientSocket:
         receive_one = receive_with_key if self._has_keys else self._receive_without_key
         bytes_left = limits.CLIENT_DRAIN_BYTES_MAX
         frames_left = budget
-        for parts, user in self.pollable.receive_all(receive_one):
+        for parts, principal in self.pollable.receive_all(receive_one):
             # Count at least one frame, so that a flood of empty messages cannot block the loop.
             frames_left -= max(1, len(parts) - 1)
             bytes_left -= sum(map(len, parts))
-            if user != self.ignored_key:
-                self._decode(parts, user, arrived)
+            if principal != self.ignored_key:
+                self._decode(parts, principal, arrived)
             if frames_left <= 0 or bytes_left <= 0:
                 break
         self._received_count += len(arrived)
@@ -144,7 +144,7 @@ class ClientSocket:
         is_own = private_id and hmac.compare_digest(parts[0][: len(private_id)], private_id)
         return parts, OWN_GATEWAY if is_own else ""
 
-    def _decode(self, parts: list[bytes], user: str, arrived: list[ClientMessage]) -> None:
+    def _decode(self, parts: list[bytes], principal: str, arrived: list[ClientMessage]) -> None:
         identity = parts[0]
         if not 2 <= len(parts) <= limits.CLIENT_FRAMES_MAX + 1:
             count = limits.CLIENT_FRAMES_MAX
@@ -159,7 +159,7 @@ class ClientSocket:
                 if has_chosen_id:
                     self._deny(identity, frame.request_id, OWN_ID, CHOSE_ITS_ID)
                 else:
-                    arrived.append(ClientMessage(identity, frame, user))
+                    arrived.append(ClientMessage(identity, frame, principal))
             except Malformed as error:
                 self._refuse(identity, error)
 

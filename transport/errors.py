@@ -51,7 +51,7 @@ class InvariantViolated(Exception):
     """MetaStore's own code broke an invariant. Callers must not catch this and continue."""
 
 
-def invariant(condition: bool, sentence: str) -> None:
+def invariant(condition: bool, message: str) -> None:
     """Raises InvariantViolated if the condition is false, even under `python -O`."""
     if not condition:
-        raise InvariantViolated(sentence)
+        raise InvariantViolated(message)

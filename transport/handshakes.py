@@ -72,7 +72,7 @@ NOT_CURVE = "it does not use a key"
 MALFORMED = "malformed"
 
 _ALLOWED, _REFUSED, _FAILED = b"200", b"400", b"500"
-_QUESTION_FRAMES = 8  # the number of frames before the credentials in a ZAP request
+_REQUEST_FRAMES = 8  # the number of frames before the credentials in a ZAP request
 _TEXT_BYTES_MAX = 255
 
 
@@ -144,7 +144,7 @@ class Refusals:
         return result
 
 
-class WatchedSocket:
+class MonitoredSocket:
     """The monitor events of one listening socket, and the state of its connections."""
 
     def __init__(
@@ -214,7 +214,7 @@ class WatchedSocket:
 class HandshakeMonitor:
     """Reads the handshake events of all listening sockets on one thread.
 
-    First call `watch` for each socket before it listens (open_router does this), then
+    First call `attach` for each socket before it listens (open_router does this), then
     `start`. Close the sockets with close_router before you call `close`. Otherwise, `close` would
     change a socket that another thread still uses. `died` is described in socket_thread.py."""
 
@@ -222,10 +222,10 @@ class HandshakeMonitor:
         self._context = context
         self._died = died
         self._refusals = Refusals()
-        self._watched: list[WatchedSocket] = []
+        self._monitored: list[MonitoredSocket] = []
         self._thread: SocketThread | None = None
 
-    def watch(self, socket: Any, domain: str) -> None:
+    def attach(self, socket: Any, domain: str) -> None:
         """Starts to monitor `socket`. `domain` names the socket in counters and logs.
 
         Must be called before `start`, by the thread that opens the socket."""
@@ -233,8 +233,8 @@ class HandshakeMonitor:
         frame_bytes = socket.getsockopt(zmq.MAXMSGSIZE)
         monitor = open_monitor(self._context, socket, _EVENTS)
         try:
-            self._watched.append(
-                WatchedSocket(
+            self._monitored.append(
+                MonitoredSocket(
                     monitor, domain, self._refusals, has_keys=has_keys, frame_bytes=frame_bytes
                 )
             )
@@ -243,9 +243,9 @@ class HandshakeMonitor:
             raise zmq.ZMQError(error.errno) from None
 
     def start(self) -> None:
-        if not self._watched:
+        if not self._monitored:
             return
-        first, *other_monitors = [watched.monitor for watched in self._watched]
+        first, *other_monitors = [monitored.monitor for monitored in self._monitored]
         self._thread = SocketThread(
             self._context,
             first,
@@ -267,14 +267,14 @@ class HandshakeMonitor:
         """Stops the thread and closes the monitors. Can be called twice."""
         if self._thread is not None:
             self._thread.close()
-        while self._watched:
-            watched = self._watched.pop()
-            close_monitor(watched.monitor)
-            watched.guard.close()
+        while self._monitored:
+            monitored = self._monitored.pop()
+            close_monitor(monitored.monitor)
+            monitored.guard.close()
 
     def _serve(self) -> None:
-        for watched in self._watched:
-            events, recv = [], watched.monitor.recv
+        for monitored in self._monitored:
+            events, recv = [], monitored.monitor.recv
             with suppress(zmq.Again):
                 for _ in range(limits.HANDSHAKE_EVENTS_PER_TURN):
                     number, value = _EVENT.unpack(recv(NOBLOCK))
@@ -283,8 +283,8 @@ class HandshakeMonitor:
             # flood, and does not mistake a later connection with the same descriptor for it.
             ends = {e[1]: at for at, e in enumerate(events) if e[0] == zmq.EVENT_DISCONNECTED}
             for at, (number, value, endpoint) in enumerate(events):
-                watched.on_event(number, value, endpoint if ends.get(value, -1) < at else b"")
-            watched.guard.limit_handshakes()
+                monitored.on_event(number, value, endpoint if ends.get(value, -1) < at else b"")
+            monitored.guard.limit_handshakes()
 
 
 def _reason_of(value: int) -> str:
@@ -340,26 +340,26 @@ class ZapHandler:
         self._router.unbind(ZAP_ENDPOINT)
 
     def _serve(self) -> None:
-        for _ in range(limits.ZAP_QUESTIONS_PER_TURN):
+        for _ in range(limits.ZAP_REQUESTS_PER_TURN):
             try:
-                question = self._router.recv_multipart(zmq.NOBLOCK)
+                request = self._router.recv_multipart(zmq.NOBLOCK)
             except zmq.Again:
                 return
-            answer = self._answer_or_none(question)
-            if answer is None:
+            reply = self._reply_or_none(request)
+            if reply is None:
                 self._refusals.count("", MALFORMED)
                 continue
-            self._router.send_multipart(answer, zmq.NOBLOCK)  # cannot block: the queue is unbounded
+            self._router.send_multipart(reply, zmq.NOBLOCK)  # cannot block: the queue is unbounded
 
-    def _answer_or_none(self, question: Sequence[bytes]) -> list[bytes] | None:
+    def _reply_or_none(self, request: Sequence[bytes]) -> list[bytes] | None:
         """Returns the frames of the reply, or None if the request is too malformed to answer."""
-        if len(question) < 4 or question[1] != b"":
+        if len(request) < 4 or request[1] != b"":
             return None
-        head = [*question[:2], VERSION, question[3]]
-        if len(question) < _QUESTION_FRAMES or question[2] != VERSION:
+        head = [*request[:2], VERSION, request[3]]
+        if len(request) < _REQUEST_FRAMES or request[2] != VERSION:
             return [*head, _FAILED, b"malformed question", b"", b""]
-        domain, address = (frame.decode("utf-8", "replace") for frame in question[4:6])
-        mechanism, credentials = question[7], question[8:]
+        domain, address = (frame.decode("utf-8", "replace") for frame in request[4:6])
+        mechanism, credentials = request[7], request[8:]
         if mechanism != b"CURVE":
             self._refusals.note(domain, address, NOT_CURVE)
             return [*head, _REFUSED, NOT_CURVE.encode(), b"", b""]

@@ -14,7 +14,7 @@ from typing import Protocol
 from metastore.base.system import RecordLock
 
 
-class Marks(Protocol):
+class RecordLocksInterface(Protocol):
     """The methods of base/record_locks.py. The simulator has its own implementation."""
 
     def follow_path(self) -> None: ...

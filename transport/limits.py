@@ -101,7 +101,7 @@ REFUSED_SENDERS_FORGOTTEN_SECONDS = 3_600
 REFUSAL_REASONS_MAX = 64  # maximum number of refusal reasons that are counted separately
 
 # Keys. The number of events that a thread handles before it checks whether it must stop.
-ZAP_QUESTIONS_PER_TURN = 64
+ZAP_REQUESTS_PER_TURN = 64
 # Enough to drain all events that a connection flood causes within HANDSHAKE_TIMEOUT_MS.
 HANDSHAKE_EVENTS_PER_TURN = 250_000
 

@@ -143,15 +143,15 @@ def open_router(
     receive_max: int,
     curve: CurveServer | None = None,
     takes_over: bool = False,
-    watch: MonitorHook = None,
+    monitor_hook: MonitorHook = None,
     listener: int = -1,
 ) -> tuple[Socket, str]:
     """Returns a listening ROUTER socket and its actual address. Close the socket with
     `close_router`.
 
     `send_max` and `receive_max` limit the queues of each connection, in messages. With `curve`, the
-    socket accepts only encrypted connections. `watch` is called before the socket listens (see
-    HandshakeMonitor.watch).
+    socket accepts only encrypted connections. `monitor_hook` is called before the socket listens
+    (see HandshakeMonitor.attach).
 
     `takes_over` decides what happens if a new connection has the id of an open one. If True, the
     new connection replaces the open one and receives its messages. If False, libzmq ignores all
@@ -187,8 +187,8 @@ def open_router(
             # With a domain, libzmq refuses ZMTP before 3.0. Version 1.0 has no greeting, so HTTP
             # would pass for frames, and any web page could send requests to a loopback port.
             socket.setsockopt(zmq.ZAP_DOMAIN, b"plaintext")
-        if watch is not None:
-            watch(socket)
+        if monitor_hook is not None:
+            monitor_hook(socket)
         socket.bind(str(address or bind))
         return socket, socket.getsockopt_string(zmq.LAST_ENDPOINT).rstrip("\0")
     except zmq.ZMQError as error:

@@ -66,7 +66,7 @@ class StatusServer:
         died: Died,
         curve: CurveServer | None = None,
         is_known: Callable[[str], bool] = anybody,
-        watch: MonitorHook = None,
+        monitor_hook: MonitorHook = None,
         listener: int = -1,
     ) -> None:
         self._answer = answer
@@ -78,7 +78,7 @@ class StatusServer:
             send_max=limits.STATUS_QUEUE_MAX,
             receive_max=limits.STATUS_QUEUE_MAX,
             curve=curve,
-            watch=watch,
+            monitor_hook=monitor_hook,
             listener=listener,
         )
         self._thread = SocketThread(context, self._router, "status", self._serve_one, died)

@@ -38,7 +38,7 @@ LONG_TTL_S = 30  # one attempt to renew such a lease outlasts the grace period o
 LONG_FAULT_CHANCE = 0.15  # for each of them, because they take much simulated time
 
 
-class SimulatedMarks:
+class SimulatedRecordLocks:
     """The record locks of one process. `table` has those of all processes, by their start."""
 
     def __init__(self, table: dict[int, RecordLock], process_id: int) -> None:
@@ -104,7 +104,7 @@ class Process:
         self._events = Starvable(folder.simulation)
         simulation, cluster = cast(Simulation, self._events), folder.cluster
         environment = ClientEnvironment(simulation, cluster.networks.clients, f"process {number}")
-        environment.lease_marks = self.marks = SimulatedMarks(folder.marks, number)
+        environment.lease_marks = self.marks = SimulatedRecordLocks(folder.marks, number)
         environment.now = folder.node.clock  # they share a kernel
         environment.is_loading = folder.is_loading  # type: ignore[method-assign]
         self.driver = Driver(environment, Discovery(cluster.endpoints, False))
@@ -145,7 +145,7 @@ class Folder:
         self.cluster = SimulatedNodes(simulation, size=1, engine=engine)
         self.marks: dict[int, RecordLock] = {}
         self.node = self.cluster.nodes[1]
-        self.node.lease_marks = SimulatedMarks(self.marks, 0)
+        self.node.lease_marks = SimulatedRecordLocks(self.marks, 0)
         self._user = client_machine.ClientStateMachine(
             "the node", "", False, lambda *_: None, bool, int, Start({}, "", {})
         )

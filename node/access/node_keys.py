@@ -133,9 +133,9 @@ class HandshakeAuthenticator:
         security = self._security
         return None if security is None else security.secrets[0].as_server(domain)
 
-    def watch(self, domain: str) -> MonitorHook:
+    def monitor_hook(self, domain: str) -> MonitorHook:
         """Returns the function that puts a listening socket under the limits for connections."""
-        return partial(self._monitor.watch, domain=domain)
+        return partial(self._monitor.attach, domain=domain)
 
     def start(self) -> None:
         """Starts to limit and count connections. Must be called when all sockets listen."""

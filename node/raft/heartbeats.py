@@ -53,8 +53,8 @@ def on_heartbeat(raft: ServerState, heartbeat: Heartbeat) -> None:
     raft.successors = heartbeat.successors
     commit_index = heartbeat.commit_index
     if not raft.config.is_synced:
-        term, matching = raft.matching
-        commit_index = min(commit_index, matching if term == raft.term else 0)
+        term, verified = raft.verified_prefix
+        commit_index = min(commit_index, verified if term == raft.term else 0)
     raft.log.commit_to(commit_index)
     raft.send(
         HeartbeatReply(

@@ -80,7 +80,7 @@ def on_install_snapshot(raft: ServerState, message: InstallSnapshot) -> None:
             term=snapshot.term,
         )
         index = raft.log.last_index
-        raft.matching = (raft.term, index)
+        raft.verified_prefix = (raft.term, index)
     raft.send(AppendEntriesReply(sender=raft.id, to=message.sender, term=raft.term, index=index))
 
 

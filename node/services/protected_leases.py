@@ -14,7 +14,7 @@ from metastore.base.system import RecordLock
 from metastore.engines.store import Store
 from metastore.node.raft.node import RaftCore
 from metastore.transport import lease_marks
-from metastore.transport.lease_marks import Marks
+from metastore.transport.lease_marks import RecordLocksInterface
 from metastore.transport.protocol.operations import LeaseEvict, Stamp
 
 DELAY_S = 1.0  # how long a protected lease's expiry is postponed each time it is due
@@ -42,7 +42,11 @@ class ProtectedLeases:
     """`marks` is None unless the node belongs to a folder. `clock` is base/clock.py."""
 
     def __init__(
-        self, core: RaftCore, store: Store, marks: Marks | None, clock: Callable[[], float]
+        self,
+        core: RaftCore,
+        store: Store,
+        marks: RecordLocksInterface | None,
+        clock: Callable[[], float],
     ) -> None:
         self._core = core
         self._store = store
@@ -96,13 +100,13 @@ class ProtectedLeases:
             lease
         )
 
-    def _current_marks(self) -> Marks | None:
+    def _current_marks(self) -> RecordLocksInterface | None:
         if self._marks is None or not is_sole_voter(self._core):
             return None
         self._marks.follow_path()
         return self._marks
 
-    def _mark_or_none(self, marks: Marks, lease: int) -> RecordLock | None:
+    def _mark_or_none(self, marks: RecordLocksInterface, lease: int) -> RecordLock | None:
         mark = marks.find(lease)
         if mark is not None and self._clock() < lease_marks.protected_until(mark.length):
             return mark
@@ -116,7 +120,9 @@ class ProtectedLeases:
             silence = self._silences[lease] = Silence(renewed_at, mark.process_id)
         return silence
 
-    def _evictions(self, marks: Marks, lease: int, renewed_at: int) -> list[LeaseEvict]:
+    def _evictions(
+        self, marks: RecordLocksInterface, lease: int, renewed_at: int
+    ) -> list[LeaseEvict]:
         """Looks at the keys each time, because a proposal can be dropped, and a process can add a
         waiter without renewing its lease."""
         participants = filter(label_or_none, self._store.lease_keys(lease))

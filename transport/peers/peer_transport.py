@@ -88,7 +88,7 @@ class PeerTransport:
         context: Context,
         *,
         secrets: Sequence[Secret] = (),
-        watch: MonitorHook = None,
+        monitor_hook: MonitorHook = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._context = context
@@ -127,7 +127,7 @@ class PeerTransport:
             send_max=limits.VERDICT_QUEUE_MAX,
             receive_max=limits.PEER_RECEIVE_QUEUE_MAX,
             curve=secrets[0].as_server(PEER_DOMAIN) if secrets else None,
-            watch=watch,
+            monitor_hook=monitor_hook,
             takes_over=True,  # a peer may reconnect with the routing id of its dead connection
         )
         # The loop waits on this socket, but only `drain` receives from it.

@@ -18,9 +18,11 @@ SIZES: dict[str, Any] = {"frame_bytes_max": 1000, "send_max": 8, "receive_max": 
 WAIT_MS = 20_000
 
 
-def listen(context: Any, domain: str = "client", watch: Any = None) -> tuple[Any, str]:
-    watch = watch and partial(watch, domain=domain)
-    return open_router(context, ANY_PORT, curve=CurveServer(SERVER, domain), watch=watch, **SIZES)
+def listen(context: Any, domain: str = "client", monitor_hook: Any = None) -> tuple[Any, str]:
+    monitor_hook = monitor_hook and partial(monitor_hook, domain=domain)
+    return open_router(
+        context, ANY_PORT, curve=CurveServer(SERVER, domain), monitor_hook=monitor_hook, **SIZES
+    )
 
 
 def connect(

@@ -179,12 +179,12 @@ def test_with_keys_every_frame_names_the_key_of_its_own_connection(
         one.send_multipart([Hello(number).encode(), Hello(number + 1).encode()])
         two.send(Hello(number + 10).encode())
     arrived = collect(lambda: server.drain(100), 6)
-    assert {(message.frame.request_id, message.user) for message in arrived} == {
+    assert {(message.frame.request_id, message.principal) for message in arrived} == {
         *((number, keyed.KNOWN.public) for number in (1, 2, 3, 4)),
         *((number, other.public) for number in (11, 13)),
     }
-    by_user = {message.user: message.identity for message in arrived}
-    assert server.reply(by_user[other.public], [Results(11, 0, 0, b"for two").encode()])
+    by_principal = {message.principal: message.identity for message in arrived}
+    assert server.reply(by_principal[other.public], [Results(11, 0, 0, b"for two").encode()])
     assert decode_node_frame(two.recv()) == Results(11, 0, 0, b"for two")
     server.close()
 

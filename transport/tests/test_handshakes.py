@@ -23,8 +23,8 @@ from metastore.transport.handshakes import (
     PLAINTEXT,
     ZAP_ENDPOINT,
     HandshakeMonitor,
+    MonitoredSocket,
     Refusals,
-    WatchedSocket,
     ZapHandler,
 )
 from metastore.transport.limits import (
@@ -53,16 +53,16 @@ def zap(context: zmq.Context[Any]) -> Iterator[ZapHandler]:
     zap.close()
 
 
-class Watching:
+class Monitoring:
     """A listening socket that is observed by a handshake monitor."""
 
     def __init__(self, context: zmq.Context[Any]) -> None:
-        self.watch = HandshakeMonitor(context, fail)
-        self.router, self.address = keyed.listen(context, "client", self.watch.watch)
-        self.watch.start()
+        self.monitor = HandshakeMonitor(context, fail)
+        self.router, self.address = keyed.listen(context, "client", self.monitor.attach)
+        self.monitor.start()
 
     def count(self, reason: str) -> int:
-        return self.watch.counters().get("client", {}).get(reason, 0)
+        return self.monitor.counters().get("client", {}).get(reason, 0)
 
     def dial(self, data: bytes) -> tcp.socket:
         connection = tcp.create_connection(("127.0.0.1", int(self.address.rpartition(":")[2])))
@@ -71,14 +71,14 @@ class Watching:
 
     def close(self) -> None:
         close_router(self.router)
-        self.watch.close()
+        self.monitor.close()
 
 
 @pytest.fixture
-def watching(context: zmq.Context[Any], zap: ZapHandler) -> Iterator[Watching]:
-    watching = Watching(context)
-    yield watching
-    watching.close()
+def monitoring(context: zmq.Context[Any], zap: ZapHandler) -> Iterator[Monitoring]:
+    monitoring = Monitoring(context)
+    yield monitoring
+    monitoring.close()
 
 
 def lines(caplog: pytest.LogCaptureFixture) -> set[str]:
@@ -86,17 +86,17 @@ def lines(caplog: pytest.LogCaptureFixture) -> set[str]:
 
 
 def test_a_plaintext_client_is_refused_counted_and_logged_and_the_others_are_served(
-    watching: Watching, context: zmq.Context[Any], caplog: pytest.LogCaptureFixture
+    monitoring: Monitoring, context: zmq.Context[Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("DEBUG", "metastore.transport.handshakes")
-    plain = [keyed.connect(context, watching.address, None) for _ in range(3)]
+    plain = [keyed.connect(context, monitoring.address, None) for _ in range(3)]
     for client in plain:
         keyed.try_to_send(client, b"in plaintext")
-    eventually("the failed handshake is counted", lambda: watching.count(PLAINTEXT) >= 3)
-    known = keyed.connect(context, watching.address)
+    eventually("the failed handshake is counted", lambda: monitoring.count(PLAINTEXT) >= 3)
+    known = keyed.connect(context, monitoring.address)
     known.send(b"with a key")
-    assert keyed.hears(watching.router) == b"with a key"
-    assert not watching.router.poll(0)
+    assert keyed.hears(monitoring.router) == b"with a key"
+    assert not monitoring.router.poll(0)
     # The address can be read only while the connection is open. Otherwise the refusal is logged
     # without it.
     start, end = "refused a connection to the client socket from ", f": {PLAINTEXT}"
@@ -118,41 +118,41 @@ def test_a_plaintext_client_is_refused_counted_and_logged_and_the_others_are_ser
     ids=["plaintext", "broken hello", "http", "old protocol"],
 )
 def test_a_connection_without_an_encrypted_handshake_is_counted_with_the_reason(
-    watching: Watching, data: bytes, reason: str
+    monitoring: Monitoring, data: bytes, reason: str
 ) -> None:
-    connections = [watching.dial(data) for _ in range(2)]
-    eventually("the failed handshake is counted", lambda: watching.count(reason) == 2)
+    connections = [monitoring.dial(data) for _ in range(2)]
+    eventually("the failed handshake is counted", lambda: monitoring.count(reason) == 2)
     for connection in connections:
         connection.close()
-    assert watching.watch.counters() == {"client": {reason: 2}}
+    assert monitoring.monitor.counters() == {"client": {reason: 2}}
 
 
 def test_a_client_that_expects_another_server_key_is_counted_separately(
-    watching: Watching, context: zmq.Context[Any]
+    monitoring: Monitoring, context: zmq.Context[Any]
 ) -> None:
-    lost = keyed.connect(context, watching.address, server_key=new_keys().public)
+    lost = keyed.connect(context, monitoring.address, server_key=new_keys().public)
     keyed.try_to_send(lost, b"x")
-    eventually("the failed handshake is counted", lambda: watching.count(OTHER_SERVER_KEY))
+    eventually("the failed handshake is counted", lambda: monitoring.count(OTHER_SERVER_KEY))
 
 
 def test_an_accepted_client_that_disconnects_is_not_counted_as_refused(
-    watching: Watching, context: zmq.Context[Any]
+    monitoring: Monitoring, context: zmq.Context[Any]
 ) -> None:
-    known = keyed.connect(context, watching.address)
+    known = keyed.connect(context, monitoring.address)
     known.send(b"x")
-    assert keyed.hears(watching.router) == b"x"
+    assert keyed.hears(monitoring.router) == b"x"
     known.close(0)
-    plain = watching.dial(NULL_GREETING)
-    eventually("the failed handshake is counted", lambda: watching.count(PLAINTEXT))
+    plain = monitoring.dial(NULL_GREETING)
+    eventually("the failed handshake is counted", lambda: monitoring.count(PLAINTEXT))
     plain.close()
-    assert watching.watch.counters() == {"client": {PLAINTEXT: 1}}
+    assert monitoring.monitor.counters() == {"client": {PLAINTEXT: 1}}
 
 
 def test_a_monitor_that_reads_no_events_does_not_block_connections(
     context: zmq.Context[Any], zap: ZapHandler
 ) -> None:
-    watch = HandshakeMonitor(context, fail)
-    router, address = keyed.listen(context, "client", watch.watch)
+    monitor = HandshakeMonitor(context, fail)
+    router, address = keyed.listen(context, "client", monitor.attach)
     port = int(address.rpartition(":")[2])
     for _ in range(1500):  # three events each; a default queue holds 2000
         tcp.create_connection(("127.0.0.1", port)).close()
@@ -160,16 +160,16 @@ def test_a_monitor_that_reads_no_events_does_not_block_connections(
     known.send(b"with a key")
     assert keyed.hears(router) == b"with a key"
     close_router(router)
-    watch.close()
+    monitor.close()
 
 
 def test_closing_the_monitor_does_not_block_while_clients_are_connecting() -> None:
     context: zmq.Context[Any] = zmq.Context()
     zap = ZapHandler(context, lambda domain, key: "", fail)
     for _ in range(10):  # repeated, because the race is lost only now and then
-        watch = HandshakeMonitor(context, fail)
-        routers = [keyed.listen(context, name, watch.watch) for name in ("client", "peer")]
-        watch.start()
+        monitor = HandshakeMonitor(context, fail)
+        routers = [keyed.listen(context, name, monitor.attach) for name in ("client", "peer")]
+        monitor.start()
         clients: zmq.Context[Any] = zmq.Context()
         (router, address), _ = routers
         connected = [keyed.connect(clients, address) for _ in range(40)]
@@ -179,8 +179,8 @@ def test_closing_the_monitor_does_not_block_while_clients_are_connecting() -> No
         connected += [keyed.connect(clients, address) for _ in range(40)]  # still connecting
         for router, _ in routers:
             close_router(router)
-        watch.close()
-        watch.close()
+        monitor.close()
+        monitor.close()
         clients.destroy(0)
     zap.close()
     ending = threading.Thread(target=context.term, daemon=True)
@@ -193,13 +193,13 @@ def test_a_monitor_that_fails_is_reported_and_does_not_block_connections(  # H7
     context: zmq.Context[Any], zap: ZapHandler, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def die(*event: object) -> None:
-        raise RuntimeError("the watch is broken")
+        raise RuntimeError("the monitor is broken")
 
-    monkeypatch.setattr(WatchedSocket, "on_event", die)
+    monkeypatch.setattr(MonitoredSocket, "on_event", die)
     deaths: queue.Queue[BaseException] = queue.Queue()
-    watch = HandshakeMonitor(context, deaths.put)
-    router, address = keyed.listen(context, "client", watch.watch)
-    watch.start()
+    monitor = HandshakeMonitor(context, deaths.put)
+    router, address = keyed.listen(context, "client", monitor.attach)
+    monitor.start()
     for text in (b"one", b"two"):
         known = keyed.connect(context, address)
         known.send(text)
@@ -207,7 +207,7 @@ def test_a_monitor_that_fails_is_reported_and_does_not_block_connections(  # H7
         if text == b"one":
             assert "broken" in str(deaths.get(timeout=keyed.WAIT_MS / 1000))
     close_router(router)
-    watch.close()
+    monitor.close()
 
 
 ACCEPTED, FAILED = zmq.EVENT_ACCEPTED, zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
@@ -220,28 +220,28 @@ def test_a_refused_key_is_not_counted_as_plaintext_when_its_connection_closes_la
     context: zmq.Context[Any],
 ) -> None:
     refusals = Refusals()
-    watched = WatchedSocket(context.socket(zmq.PAIR), "client", refusals)
+    monitored = MonitoredSocket(context.socket(zmq.PAIR), "client", refusals)
     stranger, plain = NO_SUCH_DESCRIPTOR, NO_SUCH_DESCRIPTOR + 1
-    watched.on_event(ACCEPTED, stranger, b"")
-    watched.on_event(zmq.EVENT_HANDSHAKE_FAILED_AUTH, 400, b"")
-    watched.on_event(ACCEPTED, plain, b"")
-    watched.on_event(FAILED, MISMATCH, b"")
-    watched.on_event(CLOSED, plain, b"")
-    watched.on_event(CLOSED, stranger, b"")
+    monitored.on_event(ACCEPTED, stranger, b"")
+    monitored.on_event(zmq.EVENT_HANDSHAKE_FAILED_AUTH, 400, b"")
+    monitored.on_event(ACCEPTED, plain, b"")
+    monitored.on_event(FAILED, MISMATCH, b"")
+    monitored.on_event(CLOSED, plain, b"")
+    monitored.on_event(CLOSED, stranger, b"")
     assert refusals.as_dict() == {"client": {PLAINTEXT: 1}}
-    watched.guard.close()
+    monitored.guard.close()
 
 
 def test_a_refusal_without_an_address_is_not_logged_after_one_with_an_address(
     context: zmq.Context[Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     refusals = Refusals()
-    watched = WatchedSocket(context.socket(zmq.PAIR), "client", refusals)
+    monitored = MonitoredSocket(context.socket(zmq.PAIR), "client", refusals)
 
     def refuse(descriptor: int, endpoint: str) -> None:
-        watched.on_event(ACCEPTED, descriptor, endpoint.encode())
-        watched.on_event(FAILED, MISMATCH, b"")
-        watched.on_event(CLOSED, descriptor, b"")
+        monitored.on_event(ACCEPTED, descriptor, endpoint.encode())
+        monitored.on_event(FAILED, MISMATCH, b"")
+        monitored.on_event(CLOSED, descriptor, b"")
 
     caplog.set_level("DEBUG", "metastore.transport.handshakes")
     listener = tcp.create_server(("127.0.0.1", 0))
@@ -255,7 +255,7 @@ def test_a_refusal_without_an_address_is_not_logged_after_one_with_an_address(
     ]
     for socket in (listener, client, accepted):
         socket.close()
-    watched.guard.close()
+    monitored.guard.close()
 
 
 NOT_KNOWN = "its key is not known"
@@ -400,10 +400,10 @@ def test_a_handler_that_exits_is_reported_and_no_connection_is_accepted(
 
 
 KEY = b"k" * 32
-QUESTION = [b"", b"1.0", b"1", b"client", b"10.0.0.9", b"", b"CURVE", KEY]
+ZAP_REQUEST = [b"", b"1.0", b"1", b"client", b"10.0.0.9", b"", b"CURVE", KEY]
 
 
-def ask(context: zmq.Context[Any], question: list[bytes]) -> list[bytes]:
+def ask(context: zmq.Context[Any], frames: list[bytes]) -> list[bytes]:
     """Sends a request as libzmq does. A valid request follows, to show whether the first one got a
     reply.
     """
@@ -411,42 +411,40 @@ def ask(context: zmq.Context[Any], question: list[bytes]) -> list[bytes]:
     asking.setsockopt(zmq.LINGER, 0)
     asking.setsockopt(zmq.RCVTIMEO, keyed.WAIT_MS)
     asking.connect(ZAP_ENDPOINT)
-    asking.send_multipart(question)
-    asking.send_multipart([b"", b"1.0", b"last", *QUESTION[3:]])
-    answer: list[bytes] = asking.recv_multipart()
-    if answer[2] != b"last":
+    asking.send_multipart(frames)
+    asking.send_multipart([b"", b"1.0", b"last", *ZAP_REQUEST[3:]])
+    reply: list[bytes] = asking.recv_multipart()
+    if reply[2] != b"last":
         assert asking.recv_multipart()[2] == b"last"
-    return answer
+    return reply
 
 
-@pytest.mark.parametrize(
-    "question", [[b"x"], [b"", b"1.0"], [b"x", b"1.0", b"1", b"client"], [b""]]
-)
+@pytest.mark.parametrize("frames", [[b"x"], [b"", b"1.0"], [b"x", b"1.0", b"1", b"client"], [b""]])
 def test_a_request_without_delimiter_or_request_id_is_dropped_and_counted(
-    context: zmq.Context[Any], start: Start, question: list[bytes]
+    context: zmq.Context[Any], start: Start, frames: list[bytes]
 ) -> None:
     handler = start()
-    assert ask(context, question)[2] == b"last"
+    assert ask(context, frames)[2] == b"last"
     assert handler.counters()[""] == {MALFORMED: 1}
 
 
 @pytest.mark.parametrize(
-    "question",
+    "frames",
     [
-        [b"", b"2.0", *QUESTION[2:]],
-        QUESTION[:-1],
-        QUESTION[:-2],
-        [*QUESTION[:-1], KEY[:-1]],
-        [*QUESTION, KEY],
+        [b"", b"2.0", *ZAP_REQUEST[2:]],
+        ZAP_REQUEST[:-1],
+        ZAP_REQUEST[:-2],
+        [*ZAP_REQUEST[:-1], KEY[:-1]],
+        [*ZAP_REQUEST, KEY],
     ],
 )
 def test_a_malformed_request_is_answered_with_status_500(
-    context: zmq.Context[Any], start: Start, question: list[bytes]
+    context: zmq.Context[Any], start: Start, frames: list[bytes]
 ) -> None:
     start(lambda domain, key: "")
-    answer = ask(context, question)
-    assert answer[:4] == [b"", b"1.0", b"1", b"500"]
-    assert len(answer) == 7
+    reply = ask(context, frames)
+    assert reply[:4] == [b"", b"1.0", b"1", b"500"]
+    assert len(reply) == 7
 
 
 @pytest.mark.parametrize("mechanism", [b"NULL", b"PLAIN", b"GSSAPI", b""])
@@ -454,13 +452,13 @@ def test_every_mechanism_but_curve_is_refused(
     context: zmq.Context[Any], start: Start, mechanism: bytes
 ) -> None:
     handler = start(lambda domain, key: "")
-    assert ask(context, [*QUESTION[:6], mechanism, KEY])[3] == b"400"
+    assert ask(context, [*ZAP_REQUEST[:6], mechanism, KEY])[3] == b"400"
     assert handler.counters()["client"] == {NOT_CURVE: 1}
 
 
 def test_a_long_reason_is_cut_to_255_bytes(context: zmq.Context[Any], start: Start) -> None:
     start(lambda domain, key: "because " * 1000)
-    assert len(ask(context, QUESTION)[4]) == 255
+    assert len(ask(context, ZAP_REQUEST)[4]) == 255
 
 
 def test_invalid_bytes_in_a_request_do_not_stop_the_handler(

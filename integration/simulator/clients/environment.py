@@ -26,7 +26,7 @@ from metastore.client.errors import ClientClosed, ClientMisused
 from metastore.client.leases.background import Background
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import CurveClient
-from metastore.transport.lease_marks import Marks
+from metastore.transport.lease_marks import RecordLocksInterface
 
 # Seconds between two turns without messages. A real driver may request more frequent turns. In a
 # simulation without a leader, the useless turns of many clients would dominate the run.
@@ -199,7 +199,7 @@ class ClientEnvironment:
     it."""
 
     has_threads = False
-    lease_marks: Marks | None = None  # set for the user of a folder
+    lease_marks: RecordLocksInterface | None = None  # set for the user of a folder
 
     def __init__(self, simulation: Simulation, network: Network, name: str) -> None:
         rng = simulation.rng(f"client {name}")

@@ -60,7 +60,7 @@ from metastore.node.storage.disk import (
 from metastore.node.storage.identity import Identity, OtherBootstrap
 from metastore.node.storage.snapshots import SnapshotReceived
 from metastore.transport.errors import Malformed
-from metastore.transport.lease_marks import Marks
+from metastore.transport.lease_marks import RecordLocksInterface
 from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ReadLevel
@@ -398,7 +398,7 @@ class SimulatedEnvironment:
         self.rng: RandomSource = rng
         self.clock = self.boottime_clock = clock
         self.files: Files = disk.files
-        self.lease_marks: Marks | None = None  # set for the node of a folder
+        self.lease_marks: RecordLocksInterface | None = None  # set for the node of a folder
         self._node_id = node_id
         self._networks = networks
         self._disk = disk

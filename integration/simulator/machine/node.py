@@ -35,7 +35,7 @@ from metastore.node.settings.checks import with_node_id
 from metastore.node.settings.schema import Settings
 from metastore.node.storage.disk import Append
 from metastore.node.storage.identity import Identity
-from metastore.transport.lease_marks import Marks
+from metastore.transport.lease_marks import RecordLocksInterface
 
 
 class QuietLogger(Logger):
@@ -106,7 +106,7 @@ class SimulatedNode:
         self.loop: NodeLoop | None = None
         self.process: SimulatedProcess | None = None
         self.starts = 0
-        self.lease_marks: Marks | None = None  # set for the node of a folder
+        self.lease_marks: RecordLocksInterface | None = None  # set for the node of a folder
         self.has_mixed_settings = False  # whether each start draws some settings anew
         self._copied_starts = 0  # gives each copy of a disk its own, higher incarnations
         self.ended_by: BaseException | None = None  # the error that ended the last process, if any

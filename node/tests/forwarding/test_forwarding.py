@@ -151,7 +151,7 @@ def test_the_numbers_of_forwarded_requests_start_again_after_a_restart_of_the_fo
 
 def test_a_forwarded_request_contains_the_key_of_its_client(leading: Leader) -> None:
     message = leading.message()
-    assert message.user == USER
+    assert message.principal == USER
     assert message.identity != CLIENT  # a client of the leader may have the same id
 
 

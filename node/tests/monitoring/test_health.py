@@ -42,7 +42,7 @@ class Observed:
             term=3,
             role=RaftRole.LEADER,
             id=1,
-            lossy_peers=lambda: self.lossy,
+            truncated_peers=lambda: self.lossy,
         )
         if not has_leader:
             lose_leader(self)

@@ -49,9 +49,9 @@ def test_a_leader_detects_a_follower_that_restarted_without_acknowledged_entries
     last = core.last_index
     refusal = {"to": 1, "term": core.term, "index": last, "rejected": True, "hint_term": 0}
     network[1].step(AppendEntriesReply(sender=2, hint_index=last, **refusal))
-    assert core.lossy_peers() == []
+    assert core.truncated_peers() == []
     network[1].step(AppendEntriesReply(sender=3, hint_index=last - 1, **refusal))
-    assert core.lossy_peers() == [3]
+    assert core.truncated_peers() == [3]
 
 
 @pytest.mark.parametrize("holes", [(), (3,)])
