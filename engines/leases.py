@@ -60,7 +60,7 @@ LEASE_ROW = b"lease/"
 
 _LEASE = struct.Struct(">qqqB")
 _STAMP = struct.Struct(">qqq")
-_IS_OWN, _HAS_STAMP = 1, 2  # flag bits for `is_own` and `stamp` in an encoded StoredLease
+_IS_IMPLICIT, _HAS_STAMP = 1, 2  # flag bits for `is_implicit` and `stamp` in an encoded StoredLease
 _U64 = (1 << 64) - 1
 
 
@@ -69,9 +69,9 @@ class StoredLease(Struct):
 
     `renewed_at` is the index of the log entry that granted the lease or last renewed it. This index
     also distinguishes the lease from an earlier lease with the same id. `remaining_s` is the last
-    checkpoint of the remaining time, or 0 if the whole `ttl_s` is left. The object was created at
-    the moment `moment` of its table, see Leases. A lease with `is_own` was created for a key with a
-    TTL, and is removed once it has no key.
+    checkpoint of the remaining time, or 0 if the whole `ttl_s` is left. The object was created in
+    the epoch `epoch` of its table, see Leases. A lease with `is_implicit` was created for a key
+    with a TTL, and is removed once it has no key.
 
     `owner` is the user whose token has granted the lease, or ADMINISTRATOR. A lease of the etcd API
     has no owner.
@@ -82,10 +82,10 @@ class StoredLease(Struct):
     ttl_s: int
     renewed_at: int
     remaining_s: int = 0
-    is_own: bool = False
+    is_implicit: bool = False
     owner: str | None = None
     keys: KeyList | None = field(default_factory=list)  # None if the keys are only on disk
-    moment: int = 0
+    epoch: int = 0
     stamp: Stamp | None = None
 
     @property
@@ -96,14 +96,14 @@ class StoredLease(Struct):
         """Returns a time that has certainly passed since the grant or the last renewal."""
         if self.stamp is None:
             return 0
-        return max(0, _elapsed_ms(self.stamp, now, trusts_wall_clock=self.is_own))
+        return max(0, _elapsed_ms(self.stamp, now, trusts_wall_clock=self.is_implicit))
 
 
 class Leases:
     """The table of leases.
 
-    Each call of `meta_rows` begins a new moment. Another thread may still read the StoredLease
-    objects of earlier moments, so these objects never change. Before a change, a copy replaces the
+    Each call of `meta_rows` begins a new epoch. Another thread may still read the StoredLease
+    objects of earlier epochs, so these objects never change. Before a change, a copy replaces the
     object.
 
     `stored` are the meta rows of the keys, if the engine has a database. The table changes these
@@ -112,7 +112,7 @@ class Leases:
     def __init__(self, stored: LeasedRows | None = None) -> None:
         self._stored = stored
         self._leases: dict[int, StoredLease] = {}
-        self._moment = 0
+        self._epoch = 0
         self.salt = 0  # makes lease IDs differ after a restore, when log indexes can repeat
         # {lease id: seconds left, or 0 if the lease is gone}, in the order of the last changes. The
         # lease clock of the node takes these changes.
@@ -159,7 +159,7 @@ class Leases:
     def _is_emptied(self, lease: int) -> bool:
         """Returns whether the lease belonged to a key with a TTL that was replaced or deleted."""
         found = self._leases.get(lease)
-        if found is None or not found.is_own:
+        if found is None or not found.is_implicit:
             return False
         return not (self.keys_of(lease, limit=1) if found.keys is None else found.keys)
 
@@ -172,7 +172,7 @@ class Leases:
         """The key must not be attached to the lease yet."""
         if self._listings:
             self._tell_listings(lease, (key,), were_attached=False)
-        changed = self._to_change(lease)
+        changed = self._copy_on_write(lease)
         if changed.keys is not None:
             changed.keys = self._in_memory(leased_keys.with_key(changed.keys, key))
         if self._stored is not None:
@@ -182,7 +182,7 @@ class Leases:
         """Detaches at least one key. The keys must be in ascending order."""
         if self._listings:
             self._tell_listings(lease, keys, were_attached=True)
-        changed = self._to_change(lease)
+        changed = self._copy_on_write(lease)
         if changed.keys is not None:
             changed.keys = leased_keys.without_keys(changed.keys, keys)
         if self._stored is not None:
@@ -205,7 +205,7 @@ class Leases:
     def add_own(self, ttl_s: int, revision: int) -> int:
         """Adds the lease for a key with a TTL that is put at `revision`. Returns its id."""
         lease = self.unused_id(revision, -len(self._leases))
-        self.add(lease, max(ttl_s, rules.LEASE_TTL_MIN_S), is_own=True)
+        self.add(lease, max(ttl_s, rules.LEASE_TTL_MIN_S), is_implicit=True)
         return lease
 
     def remove_emptied(self, entry_bytes: int) -> None:
@@ -230,12 +230,12 @@ class Leases:
 
     # Methods for the lease operations
 
-    def add(self, lease: int, ttl_s: int, index: int = 0, *, is_own: bool = False) -> None:
+    def add(self, lease: int, ttl_s: int, index: int = 0, *, is_implicit: bool = False) -> None:
         """Adds a lease. `index` is the index of the entry that grants the lease.
 
         `index` is 0 if no entry of this log granted the lease."""
-        self._leases[lease] = added = StoredLease(ttl_s, index, 0, is_own, self.next_owner)
-        added.moment = self._moment
+        self._leases[lease] = added = StoredLease(ttl_s, index, 0, is_implicit, self.next_owner)
+        added.epoch = self._epoch
         self._note(lease, added)
 
     def remove(self, lease: int) -> None:
@@ -249,7 +249,7 @@ class Leases:
         Returns the TTL in seconds, or None if the lease does not exist."""
         if lease not in self._leases:
             return None
-        renewed = self._to_change(lease)
+        renewed = self._copy_on_write(lease)
         renewed.renewed_at = index
         renewed.remaining_s = 0
         renewed.stamp = None
@@ -266,7 +266,7 @@ class Leases:
         if kept is None or kept.renewed_at != renewed_at:
             return
         if 0 < remaining_s < kept.to_live_s:
-            kept = self._to_change(lease)
+            kept = self._copy_on_write(lease)
             kept.remaining_s = remaining_s
             self._note(lease, kept)
 
@@ -275,7 +275,7 @@ class Leases:
         leases, self._unstamped = self._unstamped, set()
         for lease in self.ids() if leases is None else sorted(leases):
             if self._leases[lease].owner is not None and self._leases[lease].stamp is None:
-                stamped = self._to_change(lease)
+                stamped = self._copy_on_write(lease)
                 stamped.stamp = now
                 self._note_row(lease, stamped)
 
@@ -289,23 +289,23 @@ class Leases:
         left_ms = kept.ttl_s * 1000 - elapsed_ms
         if left_ms < 0 and not is_protected:
             return False
-        kept = self._to_change(lease)
+        kept = self._copy_on_write(lease)
         kept.remaining_s = min(kept.to_live_s, max(0, left_ms) // 1000 + 1)
         # The same moment by the current clocks. So many short runs add no rounding errors.
         kept.stamp = Stamp(now.boot_id, now.uptime_ms - elapsed_ms, now.wall_ms - elapsed_ms)
         self._note(lease, kept)
         return True
 
-    def _to_change(self, lease: int) -> StoredLease:
+    def _copy_on_write(self, lease: int) -> StoredLease:
         """Returns the object of an existing lease for a change."""
         kept = self._leases[lease]
-        if kept.moment == self._moment:
+        if kept.epoch == self._epoch:
             return kept
         self._leases[lease] = copy = StoredLease(
-            kept.ttl_s, kept.renewed_at, kept.remaining_s, kept.is_own, kept.owner
+            kept.ttl_s, kept.renewed_at, kept.remaining_s, kept.is_implicit, kept.owner
         )
         copy.keys = None if kept.keys is None else kept.keys.copy()
-        copy.moment, copy.stamp = self._moment, kept.stamp
+        copy.epoch, copy.stamp = self._epoch, kept.stamp
         return copy
 
     def take_changes(self) -> list[LeaseChange]:
@@ -319,7 +319,7 @@ class Leases:
         """Returns the table as meta rows (name, value), by ascending name, as it is at this call.
 
         Another thread may read the result while the table changes."""
-        self._moment += 1
+        self._epoch += 1
         leases = dict(self._leases)
         if not with_keys:
             return _lease_rows(leases)
@@ -513,7 +513,7 @@ def _elapsed_ms(stamp: Stamp, now: Stamp, *, trusts_wall_clock: bool) -> int:
 
 def _encode(lease: StoredLease) -> bytes:
     stamp = b"" if lease.stamp is None else _STAMP.pack(*lease.stamp)
-    flags = (_IS_OWN if lease.is_own else 0) | (_HAS_STAMP if stamp else 0)
+    flags = (_IS_IMPLICIT if lease.is_implicit else 0) | (_HAS_STAMP if stamp else 0)
     numbers = _LEASE.pack(lease.ttl_s, lease.renewed_at, lease.remaining_s, flags)
     return numbers + stamp + encode_owner(lease.owner)
 
@@ -521,9 +521,10 @@ def _encode(lease: StoredLease) -> bytes:
 def _decode(value: bytes) -> StoredLease:
     """Raises struct.error or ValueError if `_encode` has not made the value."""
     ttl_s, renewed_at, remaining_s, flags = _LEASE.unpack_from(value)
-    if flags & ~(_IS_OWN | _HAS_STAMP):
+    if flags & ~(_IS_IMPLICIT | _HAS_STAMP):
         raise FromLaterRelease("the state", f"a lease has the flags {flags}")
-    lease, end = StoredLease(ttl_s, renewed_at, remaining_s, bool(flags & _IS_OWN)), _LEASE.size
+    lease = StoredLease(ttl_s, renewed_at, remaining_s, bool(flags & _IS_IMPLICIT))
+    end = _LEASE.size
     if flags & _HAS_STAMP:
         lease.stamp = Stamp(*_STAMP.unpack_from(value, end))
         end += _STAMP.size

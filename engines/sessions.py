@@ -36,9 +36,9 @@ class StoredSession:
     """One session with its stored replies by sequence number. `used` is the log position of the
     last use: (index of the entry, position within the entry). Sequence numbers lower than
     `answered_below` count as answered, and their replies are no longer stored. The object was
-    created at the moment `moment` of its table, see SessionTable. `owner` is as for a lease."""
+    created in the epoch `epoch` of its table, see SessionTable. `owner` is as for a lease."""
 
-    __slots__ = ("answered_below", "bytes_kept", "moment", "owner", "replies", "used")
+    __slots__ = ("answered_below", "bytes_kept", "epoch", "owner", "replies", "used")
 
     def __init__(
         self, owner: str | None, answered_below: int = 0, used: tuple[int, int] = (0, 0)
@@ -48,20 +48,20 @@ class StoredSession:
         self.used = used
         self.replies: dict[int, bytes] = {}
         self.bytes_kept = 0
-        self.moment = 0
+        self.epoch = 0
 
 
 class SessionTable:
     """All sessions, from the least to the most recently used.
 
-    Each call of `meta_rows` or `reply_rows` begins a new moment. Another thread may still read the
-    StoredSession objects of earlier moments, so these objects never change. Before a change, a copy
+    Each call of `meta_rows` or `reply_rows` begins a new epoch. Another thread may still read the
+    StoredSession objects of earlier epochs, so these objects never change. Before a change, a copy
     replaces the object."""
 
     def __init__(self) -> None:
         self._sessions: OrderedDict[int, StoredSession] = OrderedDict()
         self.bytes_kept = 0
-        self._moment = 0
+        self._epoch = 0
         # The rows to write to disk, by name; a value of None deletes the row. The attribute is None
         # unless the store tracks changes.
         self.changed_rows: dict[bytes, bytes | None] | None = None
@@ -86,10 +86,10 @@ class SessionTable:
     def open(self, session_id: int, used: tuple[int, int], owner: str | None) -> None:
         """Opens a session. If the session is already open, only its last use changes. `used` is the
         log position of the operation."""
-        session = self._to_change_or_none(session_id)
+        session = self._copy_on_write_or_none(session_id)
         if session is None:
             session = self._sessions[session_id] = StoredSession(owner)
-            session.moment = self._moment
+            session.epoch = self._epoch
             if len(self._sessions) > rules.SESSIONS_MAX:
                 self._forget_oldest()
         self._use(session_id, session, used)
@@ -101,7 +101,7 @@ class SessionTable:
 
     def trim(self, session_id: int) -> None:
         """Evicts the stored replies of a session, if it exists."""
-        if (session := self._to_change_or_none(session_id)) and session.replies:
+        if (session := self._copy_on_write_or_none(session_id)) and session.replies:
             answered_below = min(max(session.replies) + 1, _SEQUENCE_MAX)
             self._drop_answered(session_id, session, answered_below)
             self._note(session_id, session)
@@ -113,7 +113,7 @@ class SessionTable:
         then applies it and passes the reply to `keep`. Otherwise returns the encoded reply for the
         client: the stored reply or an error. `answered_below` means that the client no longer needs
         the replies to all lower sequence numbers."""
-        session = self._to_change_or_none(session_id)
+        session = self._copy_on_write_or_none(session_id)
         if session is None:
             return _NOT_FOUND
         if answered_below > session.answered_below:
@@ -127,7 +127,7 @@ class SessionTable:
     def keep(self, session_id: int, sequence: int, results: Sequence[Result], reply: bytes) -> None:
         """Stores the reply to a command, which encodes `results`. Must be called directly after the
         command was applied."""
-        session = self._to_change_or_none(session_id)
+        session = self._copy_on_write_or_none(session_id)
         if session is None:  # the command closed its own session
             return
         if DetailedFailure in map(type, results):
@@ -171,7 +171,7 @@ class SessionTable:
 
     def _freeze(self) -> Mapping[int, StoredSession]:
         """Returns the current sessions. They never change."""
-        self._moment += 1
+        self._epoch += 1
         return dict(self._sessions)
 
     def load(self, meta_rows: Iterable[tuple[bytes, bytes]]) -> None:
@@ -195,17 +195,17 @@ class SessionTable:
             raise StorageDamaged(f"invalid session row: {name!r}") from None
         self._sessions = OrderedDict(sorted(sessions.items(), key=lambda item: item[1].used))
 
-    def _to_change_or_none(self, session_id: int) -> StoredSession | None:
+    def _copy_on_write_or_none(self, session_id: int) -> StoredSession | None:
         """Returns the object of a session for a change, or None if the session does not exist."""
         session = self._sessions.get(session_id)
-        if session is None or session.moment == self._moment:
+        if session is None or session.epoch == self._epoch:
             return session
         self._sessions[session_id] = copy = StoredSession(
             session.owner, session.answered_below, session.used
         )
         copy.replies = session.replies.copy()
         copy.bytes_kept = session.bytes_kept
-        copy.moment = self._moment
+        copy.epoch = self._epoch
         return copy
 
     def _put(self, session: StoredSession, sequence: int, reply: bytes) -> None:

@@ -224,7 +224,8 @@ class WatchTable:
 
     def add(self, owner: Any, watched: Range, view: View, start: int, credit: int) -> WatchCursor:
         """Creates a watch of the range `watched`. `start` is the first revision to send, `credit`
-        the number of pieces that may be sent. The caller must call `settle` for the new watch."""
+        the number of pieces that may be sent. The caller must call `reschedule` for the new
+        watch."""
         watched_range = self._watched_ranges.get(watched)
         if watched_range is None:
             watched_range = WatchedRange(watched)
@@ -246,7 +247,7 @@ class WatchTable:
             return max(watch.position, Position(self.published + 1))
         return watch.position
 
-    def settle(self, watch: WatchCursor, position: Position) -> None:
+    def reschedule(self, watch: WatchCursor, position: Position) -> None:
         """Continues the watch at `position`. The watch becomes synced if it needs no published
         revision. Otherwise it becomes ready if it has credit, or waits for credit."""
         self.wait(watch, position)
@@ -257,7 +258,7 @@ class WatchTable:
             self.ready[watch] = None
 
     def wait(self, watch: WatchCursor, position: Position) -> None:
-        """Stops the watch at `position` until the caller calls `settle` for it."""
+        """Stops the watch at `position` until the caller calls `reschedule` for it."""
         watch.position = position
         watch.is_synced = False
         watch.watched_range.synced.pop(watch, None)
@@ -268,8 +269,8 @@ class WatchTable:
     ) -> Sequence[PendingEvents]:
         """Cuts the new events into pieces for the synced watches. `events` are all events since the
         last call, up to the newest `revision`, except for some with keys in `unreported`. Returns
-        the pieces of each watch with new events in its range. The caller must then call `settle` or
-        `wait` for each returned watch."""
+        the pieces of each watch with new events in its range. The caller must then call
+        `reschedule` or `wait` for each returned watch."""
         first = self.published + 1
         if unreported is not None:
             # A large delete. Watches of other keys must not wait until its events have been read.
@@ -308,7 +309,7 @@ class WatchTable:
         positions = [self.position_of(watch) for watch in synced]
         self.published = revision
         for watch, position in zip(synced, positions, strict=True):
-            self.settle(watch, position)
+            self.reschedule(watch, position)
 
     def catch_up(
         self, history: Iterable[Event], events_max: int
@@ -318,8 +319,8 @@ class WatchTable:
         watch up to `published`. See `read_slice` for `events_max`.
 
         Returns the pieces for each watch, and the number of events that were read, in which a large
-        event counts several times. The caller must then call `settle` or `wait` for each returned
-        watch."""
+        event counts several times. The caller must then call `reschedule` or `wait` for each
+        returned watch."""
         start = next(iter(self.ready)).position._replace(sent=0)
         events, end = read_slice(history, events_max, start, self.published + 1)
         by_watchers: dict[WatchedRange, list[WatchCursor]] = {}

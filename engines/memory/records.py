@@ -38,7 +38,8 @@ from metastore.engines.snapshots.snapshot_format import Order
 # this.
 UNSORTED_KEYS_MAX = 4096
 
-DISSOLVED_AT_ONCE = 1000  # records that `dissolve` frees per step; a step takes well under 1 ms
+# Records that `free_incrementally` frees per step; a step takes well under 1 ms.
+FREED_AT_ONCE = 1000
 
 _FORGOTTEN = tombstone(b"", 0)  # the placeholder for a change that compaction has removed
 
@@ -342,17 +343,17 @@ class MemoryRecords:
         newest = max(map(_mod, chain(self._live.values(), *self._past.values())), default=0)
         return self.freeze(newest).versions()
 
-    def dissolve(self) -> None:
+    def free_incrementally(self) -> None:
         """Frees records that will never be read again, on any thread. Works in small steps, so that
         other threads can run in between. Freeing a million records at once would block every thread
         for that time."""
         live, past, changes = self._live, self._past, self._changes
-        while self._keys.remove_last(DISSOLVED_AT_ONCE) or live or past or changes:
+        while self._keys.remove_last(FREED_AT_ONCE) or live or past or changes:
             for held in (live, past):
-                for _ in range(min(len(held), DISSOLVED_AT_ONCE)):
+                for _ in range(min(len(held), FREED_AT_ONCE)):
                     held.popitem()
-            del changes[-DISSOLVED_AT_ONCE:]
-            self._gone.remove_last(DISSOLVED_AT_ONCE)
+            del changes[-FREED_AT_ONCE:]
+            self._gone.remove_last(FREED_AT_ONCE)
             time.sleep(0)
 
     def freeze(self, revision: int) -> "FrozenRecords":

@@ -255,11 +255,11 @@ def _read_segment(
             torn_bytes = len(data) - end
             warnings.append(f"truncated a torn record of {torn_bytes} bytes at {path}: byte {end}")
     if is_last:
-        _settle(path, data, synced, end, files)
+        _truncate_and_sync(path, data, synced, end, files)
     return Segment(path, sequence, end, replay.highest_index)
 
 
-def _settle(path: Path, data: bytes, synced: int, end: int, files: Files) -> None:
+def _truncate_and_sync(path: Path, data: bytes, synced: int, end: int, files: Files) -> None:
     """Cuts off a torn tail or padding, and syncs the segment. The sync is always necessary.
     The data may be in the page cache only, because an earlier process was killed before its sync,
     or because its sync failed. `synced` is the number of bytes that are durable according to the

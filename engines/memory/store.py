@@ -89,7 +89,7 @@ def _load(reader: SnapshotReader) -> Loaded:
 
 T = TypeVar("T")
 
-_DISSOLVER = "dissolver"
+_RECLAIMER = "reclaimer"
 
 
 class MemoryStore(Store):
@@ -172,7 +172,7 @@ class MemoryStore(Store):
 
     def discard_prepared(self) -> None:
         if self._prepared is not None:
-            self._work.start(_DISSOLVER, self._take_prepared(), lambda _: None)
+            self._work.start(_RECLAIMER, self._take_prepared(), lambda _: None)
 
     def _take_prepared(self) -> Callable[[], None]:
         """Forgets the prepared snapshot. Returns the function that frees its records."""
@@ -180,8 +180,8 @@ class MemoryStore(Store):
         if prepared is None or prepared.loaded is None:
             return lambda: None
         # The tables of a state refer to the state, and the garbage collector may ignore both.
-        prepared.loaded.state.let_go()
-        return prepared.loaded.records.dissolve
+        prepared.loaded.state.dispose()
+        return prepared.loaded.records.free_incrementally
 
     def _install(self, meta: SnapshotMeta, received: Path) -> None:
         prepared = self._prepared
@@ -200,7 +200,7 @@ class MemoryStore(Store):
         """Frees the current records, unless a thread still reads them, and loads the newest file.
         If the memory runs out nevertheless, the next start loads only this file."""
         if not self._state.keys.compaction_pauses:
-            self._records.dissolve()
+            self._records.free_incrementally()
         return load_state(self._snapshots.file_of(meta), self._files)
 
     def close(self) -> None:
@@ -228,18 +228,20 @@ class MemoryStore(Store):
     def _replace(self, loaded: Loaded) -> None:
         before, keys = self._records, self._state.keys
         self._records = loaded.records
-        self._become(loaded.meta, loaded.state)
+        self._replace_state(loaded.meta, loaded.state)
         if len(before):
-            self._work.start(_DISSOLVER, partial(self._dissolve, before, keys), lambda _: None)
+            self._work.start(
+                _RECLAIMER, partial(self._free_incrementally, before, keys), lambda _: None
+            )
 
-    def _dissolve(self, before: MemoryRecords, keys: KeySpace) -> None:
+    def _free_incrementally(self, before: MemoryRecords, keys: KeySpace) -> None:
         """Frees the records of a replaced state. If a snapshot or a hash of this state is still
         being made, the last thread that reads the records frees them."""
         with self._pauses_lock:
             if keys.compaction_pauses:
                 self._abandoned[id(keys)] = before
                 return
-        before.dissolve()
+        before.free_incrementally()
 
     def _start(self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None:
         """Starts background work on records that have just been frozen. Pauses compaction until the
@@ -255,7 +257,7 @@ class MemoryStore(Store):
                     is_last = not keys.compaction_pauses
                     abandoned = self._abandoned.pop(id(keys), None) if is_last else None
                 if abandoned is not None:
-                    abandoned.dissolve()
+                    abandoned.free_incrementally()
 
         with self._pauses_lock:
             keys.compaction_pauses += 1

@@ -234,7 +234,7 @@ class Generations:
         if number is None:
             for name in names:
                 binding.create_family(name)
-            binding.write(self.flip(_FIRST, StoreMeta(SnapshotMeta(), 0)))
+            binding.write(self.activate(_FIRST, StoreMeta(SnapshotMeta(), 0)))
             binding.sync()
         elif missing := set(names) - families:
             raise StorageDamaged(
@@ -270,7 +270,7 @@ class Generations:
     def applied(self, meta: StoreMeta) -> Write:
         return META, _APPLIED, encode_store_meta(meta)
 
-    def flip(self, number: int, meta: StoreMeta) -> list[Write]:
+    def activate(self, number: int, meta: StoreMeta) -> list[Write]:
         """Returns the writes that put a generation into use, together with its applied index."""
         return [(META, _GENERATION, number.to_bytes(8, "big")), self.applied(meta)]
 

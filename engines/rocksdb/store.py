@@ -147,7 +147,7 @@ class RocksStore(Store):
         for entry in self._affordable(entries, applied):
             replies = yield from self._state.apply_in_slices(entry)
             applied.append(Applied(entry.index, replies))
-            if self._takes_check():
+            if self._take_digest_request():
                 self._write_as_of(entry)
                 self._start_digest()
 
@@ -177,7 +177,7 @@ class RocksStore(Store):
 
     def compact_step(self, changes_max: int) -> bool:
         self._refuse_if_failed()
-        if self.is_busy:
+        if self.is_applying:
             return True
         keys = self._state.keys
         keys.compaction_pauses = self._work.count(WRITER)
@@ -240,7 +240,7 @@ class RocksStore(Store):
         replaced = self._generations.current
         try:
             self._snapshots.adopt(meta, received)
-            self._flip(prepared)
+            self._activate(prepared)
             self._generations.drop(replaced)
             self._snapshots.on_durable(meta)
         except (OSError, StorageFailed) as error:
@@ -252,7 +252,7 @@ class RocksStore(Store):
         with SnapshotReader(path, self._files) as reader:
             meta = reader.header.meta
         generation, stopped = self._generations.new(), self._work.is_closing
-        self._flip(load_snapshot(self._binding, generation, meta, path, self._files, stopped))
+        self._activate(load_snapshot(self._binding, generation, meta, path, self._files, stopped))
 
     def equals_snapshot(self, path: Path) -> bool:
         """Reads the whole database, and returns whether it has the same digest as a snapshot file.
@@ -278,18 +278,18 @@ class RocksStore(Store):
         self._iterators.close()
         self._binding.close()
 
-    def _flip(self, prepared: Prepared) -> None:
+    def _activate(self, prepared: Prepared) -> None:
         """Replaces the state with the prepared one in one atomic write. A crash before this write
         leaves the old state, and a crash after it leaves the new state."""
         opened = prepared.opened
         writes = opened.take_writes(opened.state.take_changed_rows())
         meta = StoreMeta(prepared.meta, len(opened.records))
-        self._binding.write([*writes, *self._generations.flip(prepared.generation, meta)])
+        self._binding.write([*writes, *self._generations.activate(prepared.generation, meta)])
         self._binding.sync()
         self._generations.current = prepared.generation
         self._opened = opened
         self._prepared = None
-        self._become(prepared.meta, opened.state)
+        self._replace_state(prepared.meta, opened.state)
 
     def _write_as_of(self, entry: LogEntry) -> None:
         self._write(SnapshotMeta(entry.index, entry.term, self.applied.configuration))

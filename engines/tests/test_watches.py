@@ -160,12 +160,12 @@ def test_only_synced_watches_get_what_is_published(all_watches: WatchTable) -> N
     future = all_watches.add("future", (b"a", b""), View(), 8, 1)
     other = all_watches.add("other", (b"x", b""), View(), 6, 0)
     for watch in (synced, behind, waiting, future, other):
-        all_watches.settle(watch, watch.position)
+        all_watches.reschedule(watch, watch.position)
     assert list(all_watches.ready) == [behind]
     dues = all_watches.publish([event(b"a", 6), event(b"b", 7), event(b"a", 8)], 8)
     assert reported(dues) == {"synced": (b"aba", (9, 0, 0)), "future": (b"a", (9, 0, 0))}
     for due in dues:
-        all_watches.settle(due.watch, due.end)
+        all_watches.reschedule(due.watch, due.end)
     positions = [all_watches.position_of(w).revision for w in (synced, behind, waiting, other)]
     assert positions == [9, 5, 5, 9]
 
@@ -181,7 +181,7 @@ def test_ready_watches_share_a_slice_of_the_history_and_return_to_the_queue(
         ("other", (b"x", b""), 3),
     ]:
         watch = all_watches.add(name, watched, View(), start, 9)
-        all_watches.settle(watch, watch.position)
+        all_watches.reschedule(watch, watch.position)
     dues, looked_at = all_watches.catch_up(iter(history), 2)
     assert looked_at == 2
     assert reported(dues) == {
@@ -190,12 +190,12 @@ def test_ready_watches_share_a_slice_of_the_history_and_return_to_the_queue(
         "other": (b"", (5, 0, 0)),
     }
     for due in dues:
-        all_watches.settle(due.watch, due.end)
+        all_watches.reschedule(due.watch, due.end)
     assert [watch.owner for watch in all_watches.ready] == ["after", "first", "within", "other"]
     dues, _ = all_watches.catch_up(iter(history[2:]), 2)
     assert len(dues) == 4
     for due in dues:
-        all_watches.settle(due.watch, due.end)
+        all_watches.reschedule(due.watch, due.end)
     assert not all_watches.ready
     assert all(due.watch.is_synced for due in dues)
 
@@ -206,7 +206,7 @@ def test_the_number_of_watches_that_share_a_slice_is_limited(
     monkeypatch.setattr(watches, "TOGETHER_MAX", 3)
     for number in range(5):
         watch = all_watches.add(str(number), EVERYTHING, View(), 5, 1)
-        all_watches.settle(watch, watch.position)
+        all_watches.reschedule(watch, watch.position)
     dues, _ = all_watches.catch_up([event(b"a", 5)], 9)
     assert sorted(reported(dues)) == ["0", "1", "2"]
 
@@ -215,7 +215,7 @@ def test_equal_watches_at_one_position_share_their_pieces(all_watches: WatchTabl
     for number in range(100):
         view = View(with_previous=number >= 50)
         watch = all_watches.add(number, EVERYTHING, view, 6, 1)
-        all_watches.settle(watch, watch.position)
+        all_watches.reschedule(watch, watch.position)
     dues = all_watches.publish([event(b"a", 6)], 6)
     assert len({id(due.pieces) for due in dues}) == 2
 
@@ -231,7 +231,7 @@ def test_synced_watches_catch_up_from_the_history_after_a_gap_in_published_event
     waits = all_watches.add("no credit", EVERYTHING, View(), 6, 0)
     future = all_watches.add("future", EVERYTHING, View(), 20, 1)
     for watch in (synced, waits, future):
-        all_watches.settle(watch, watch.position)
+        all_watches.reschedule(watch, watch.position)
     assert all_watches.publish(events, revision) == ()
     assert list(all_watches.ready) == [synced]
     assert [w.position for w in (synced, waits)] == [(6, 0, 0), (6, 0, 0)]
@@ -241,7 +241,7 @@ def test_synced_watches_catch_up_from_the_history_after_a_gap_in_published_event
 def test_a_removed_watch_leaves_nothing_behind(all_watches: WatchTable) -> None:
     made = [all_watches.add(n, EVERYTHING, View(), start, 1) for n, start in enumerate((6, 6, 3))]
     for watch in made:
-        all_watches.settle(watch, watch.position)
+        all_watches.reschedule(watch, watch.position)
     all_watches.remove(made[0])
     assert len(all_watches.publish([event(b"a", 6)], 6)) == 1
     all_watches.remove(made[1])
@@ -337,6 +337,6 @@ def test_a_watch_that_falls_behind_during_a_large_delete_misses_no_event(
     table = watches.WatchTable()
     table.published = 4
     watch = table.add(None, (b"a", b"c"), View(), 5, 1)
-    table.settle(watch, Position(5))
+    table.reschedule(watch, Position(5))
     assert not table.publish([event(b"a", 5), event(b"b", 6)], 7, (b"x", b"y"))
     assert (table.published, table.position_of(watch)) == (7, Position(5))

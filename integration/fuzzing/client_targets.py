@@ -217,7 +217,7 @@ def _permission(parts: Parts) -> Any:
     state = empty_state().state
     state.apply(LogRecord(3, 1, 0, schema.encode_batch([schema.encode_request([_TOKEN_ADD])])))
     refusal = state.authorizer.refusal_or_none(TokenHeader(_TOKEN), operations)
-    state.let_go()
+    state.dispose()
     return refusal
 
 
@@ -235,7 +235,7 @@ def _applied(parts: Parts) -> Any:
                 state.apply(LogRecord(3, place, 0, schema.encode_batch(requests)))
         read_at_once(state, data)
     keys = list(state.meta_rows())
-    state.let_go()
+    state.dispose()
     return keys
 
 

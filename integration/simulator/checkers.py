@@ -99,7 +99,7 @@ class StandingCheckers:
             self._check_committed(node, progress.commit_index)
         if real.store.last_applied > progress.last_applied:
             self._check_state(node)
-            if self.trusts_clocks and not real.store.is_busy:
+            if self.trusts_clocks and not real.store.is_applying:
                 self._check_deadlines(node)
         progress.term, progress.commit_index = core.term, core.commit_index
         progress.last_applied, progress.role = real.store.last_applied, core.role
@@ -176,7 +176,7 @@ class StandingCheckers:
     def _check_state(self, node: SimulatedNode) -> None:
         """Checks that replicas with the same applied index have the same state (I5)."""
         store = node.real.store
-        if store.is_busy:  # a busy store has applied a part of a group
+        if store.is_applying:  # the store has applied only a part of a group
             return
         if store.repeated_changes:
             raise Violation(f"node {node.node_id} has changed a key twice in one revision")

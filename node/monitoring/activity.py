@@ -95,7 +95,7 @@ class ActivityMonitor:
             if self._board.read_count == self._read_count or not self._is_due():
                 return False
             self._work, self._turns_count = self._survey(), 0
-        if self._store.is_busy:  # a large delete is in progress
+        if self._store.is_applying:  # a large delete is in progress
             return False
         self._turns_count += 1
         try:
@@ -107,7 +107,7 @@ class ActivityMonitor:
     def _is_due(self) -> bool:
         rest_s = min(max(SURVEY_S, REST_S_PER_TURN * self._turns_count), REST_S_MAX)
         is_rested = self._clock() - self._surveyed_s >= rest_s
-        return is_rested and not self._store.is_busy and self._is_current()
+        return is_rested and not self._store.is_applying and self._is_current()
 
     async def _survey(self) -> None:
         clock, reader = self._clock, _SlicedReader(self._store, self._clock)

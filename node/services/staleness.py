@@ -39,7 +39,7 @@ class Staleness:
 
     def on_tick(self) -> None:
         hears_leader = self._core.hears_leader
-        if hears_leader and self._store.is_busy:
+        if hears_leader and self._store.is_applying:
             return  # a large delete delays all nodes alike, so this one is not falling behind
         self._tick += 1
         self._check_tickets()

@@ -366,7 +366,7 @@ class WatchService:
         if position.revision <= self.table.published and not owned.client.has_capacity:
             self.table.wait(owned.watch, position)
             return
-        self.table.settle(owned.watch, position)
+        self.table.reschedule(owned.watch, position)
         self._maybe_send_progress(owned)
 
     # Progress notifications

@@ -91,7 +91,11 @@ def test_nothing_shows_a_part_of_a_delete(store: Any, name: str) -> None:
     pauses = 0
     for _ in store.apply_in_slices(entries_of(name), 1):
         pauses += 1
-        assert (store.is_busy, numbers(store), store.take_events()) == (True, before, ((), None))
+        assert (store.is_applying, numbers(store), store.take_events()) == (
+            True,
+            before,
+            ((), None),
+        )
         assert [event[0] for event in store.history(10, store.revision)] == [history[0][0]]
         assert store.compact_step(100)
         for use in (

@@ -426,7 +426,7 @@ def no_collector() -> Iterator[None]:
 
 def wait_until_done(store: MemoryStore) -> None:
     deadline = time.monotonic() + DEADLINE_S
-    while store._work.count("dissolver"):
+    while store._work.count("reclaimer"):
         assert time.monotonic() < deadline
         time.sleep(0.001)
 
@@ -511,9 +511,9 @@ def test_replaced_records_are_freed_in_small_steps(monkeypatch: pytest.MonkeyPat
     records, left = MemoryRecords(), list[int]()
     for number in range(10):
         put_record(records, b"k%d" % number, number + 2)
-    monkeypatch.setattr(records_module, "DISSOLVED_AT_ONCE", 4)
+    monkeypatch.setattr(records_module, "FREED_AT_ONCE", 4)
     monkeypatch.setattr(records_module, "time", Clock(lambda _: left.append(len(records))))
-    records.dissolve()
+    records.free_incrementally()
     assert left == [6, 2, 0]
     assert list(records.changes(0, 99)) == records.select(b"", None, 0) == []
 

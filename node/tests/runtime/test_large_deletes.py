@@ -71,8 +71,8 @@ def test_a_leader_sends_heartbeats_during_a_delete_and_replies_at_its_end(
     deleting: Runtime,
 ) -> None:
     node, heartbeats = deleting, 0
-    assert node.store.is_busy
-    while node.store.is_busy:
+    assert node.store.is_applying
+    while node.store.is_applying:
         heartbeats += 1
         assert node.answers() == []
         node.core.tick()
@@ -120,7 +120,7 @@ def test_reads_get_a_turn_between_two_entries_that_need_slices(
     node.effects.carry_out_some()
     node.effects.on_durable(node.disk.work(len(node.disk.jobs)))
     assert node.effects.carry_out_some()
-    assert not node.store.is_busy
+    assert not node.store.is_applying
     assert 2 <= node.store.last_applied < 4
 
 
@@ -265,4 +265,4 @@ def test_a_report_about_a_snapshot_does_not_finish_a_delete_in_one_step(
     report = Saved(None) if kind == "saved" else SnapshotReceived(2, {}, tmp_path)
     loop = NodeLoop(deleting)
     loop._on_item(report)
-    assert (deleting.store.is_busy, loop._postponed) == (True, [report])
+    assert (deleting.store.is_applying, loop._postponed) == (True, [report])

@@ -63,7 +63,7 @@ class Store:
         self.alarms: list[int] = []
         self.slices: list[int] = []
         self.has_more = False
-        self.is_busy = False
+        self.is_applying = False
 
     def largest_sessions_beyond(self, bytes_max: int) -> list[int]:
         return []
@@ -140,7 +140,7 @@ def bench() -> Bench:
 
 def test_no_lease_expires_in_the_middle_of_a_delete(bench: Bench) -> None:
     bench.leases.due = [7]
-    bench.store.is_busy = True
+    bench.store.is_applying = True
     assert bench.tick() == []
 
 
