@@ -40,7 +40,7 @@ class KeyListing:
             page = self._read_page(lease, start, KEYS_AT_ONCE)
             size_bytes += sum(map(len, page)) + len(page) * rules.FRAMING_BYTES
             self.meter.check_fits(size_bytes)  # fail early: a lease can have gigabytes of keys
-            self.meter.pace(SEARCH_PACE + len(page) * rules.KEY_WORK)
+            self.meter.charge_slice(SEARCH_PACE + len(page) * rules.KEY_WORK)
             keys += page
             if len(page) < KEYS_AT_ONCE:
                 break

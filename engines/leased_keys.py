@@ -44,9 +44,9 @@ class LeasedRows(Protocol):
 
     def read(self, start: bytes, end: bytes | None, limit: int, /) -> list[MetaRow]: ...
 
-    def rows(self, start: bytes, end: bytes | None, /) -> Iterator[MetaRow]: ...
+    def iter_snapshot(self, start: bytes, end: bytes | None, /) -> Iterator[MetaRow]: ...
 
-    def look_for_gap(self, end: bytes, /) -> None: ...
+    def look_for_tombstones(self, end: bytes, /) -> None: ...
 
 
 def leased_row(lease: int, key: bytes = b"") -> bytes:
@@ -63,7 +63,7 @@ def read_keys(rows: LeasedRows, lease: int, start: bytes, limit: int) -> list[by
 def delete_rows(rows: LeasedRows, lease: int, keys: Sequence[bytes]) -> None:
     prefix = leased_row(lease)
     if len(keys) > CACHED_KEYS_MAX:  # probably part of a large delete, so delete in bulk
-        rows.look_for_gap(prefix + keys[0])
+        rows.look_for_tombstones(prefix + keys[0])
         rows.set_all(dict.fromkeys(prefix + key for key in keys))
     else:
         for key in keys:

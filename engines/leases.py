@@ -325,7 +325,7 @@ class Leases:
             return _lease_rows(leases)
         if self._stored is None:
             return chain(_lease_rows(leases), _leased_rows(leases))
-        return chain(_lease_rows(leases), self._stored.rows(LEASED_ROW, LEASED_ROWS_END))
+        return chain(_lease_rows(leases), self._stored.iter_snapshot(LEASED_ROW, LEASED_ROWS_END))
 
     def load(self, meta_rows: Iterable[MetaRow], attached: Attached = ()) -> None:
         """Fills an empty table from meta rows in ascending order, followed by the `stored` ones.
@@ -432,7 +432,7 @@ class LeaseOperations:
             result = TimeToLiveOk(self._keys.revision, left_s, lease.ttl_s, ())
             if operation.with_keys:
                 return _with_keys(result, listing.keys_of(operation.lease), listing.meter)
-        listing.meter.hold_list(result)
+        listing.meter.reserve_list(result)
         return result
 
     def list_all(self, _: ListLeases) -> Result:
@@ -480,7 +480,7 @@ class LeaseOperations:
 
 def _with_keys(result: TimeToLiveOk, keys: Sliced[list[bytes]], meter: Meter) -> Sliced[Result]:
     result = structs.replace(result, keys=tuple((yield from keys)))
-    meter.hold_list(result)
+    meter.reserve_list(result)
     return result
 
 

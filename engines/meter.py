@@ -6,10 +6,11 @@ records. The meter answers two independent questions:
 
 * **May the request continue?** Its *budget* limits the work, and the keys and bytes that it holds
   in memory for its reply. In the log, the answer is part of the replicated state, so the prices are
-  in rules.py, and nothing that differs between replicas may be charged with `spend` or `hold`.
+  in rules.py, and nothing that differs between replicas may be charged with `charge_budget` or
+  `reserve_*`.
 * **Should it pause?** All work also counts against the current *slice*. Long operations are
   generators (records.Sliced) that run `if meter.should_pause(): yield`. A pause changes no result,
-  so `pace` can count anything.
+  so `charge_slice` can count anything.
 """
 
 import math
@@ -66,46 +67,46 @@ class Meter:
         return self.work_left < 0 or self._bytes_left < 0 or self._keys_left < 0
 
     def check(self) -> None:
-        """Raises BudgetExceeded if the budget is exhausted. Like the methods that hold data, it may
-        be called only before the first change of an operation."""
+        """Raises BudgetExceeded if the budget is exhausted. Like the methods that reserve memory,
+        it may be called only before the first change of an operation."""
         if self.work_left < 0 or self._bytes_left < 0 or self._keys_left < 0:
             raise BudgetExceeded
 
-    def spend(self, work: int) -> None:
+    def charge_budget(self, work: int) -> None:
         """Counts work against the budget and the slice. Never raises."""
         self.work_left -= work
         self.slice_left -= work
 
-    def spend_lookup(self, size_bytes: int) -> None:
+    def charge_lookup(self, size_bytes: int) -> None:
         """Counts the read of one key. The size of a request limits the number of lookups."""
         self.work_left -= size_bytes
         self.slice_left -= size_bytes + LOOKUP_PACE
 
-    def hold_bytes(self, size_bytes: int, keys: int = 0) -> None:
+    def reserve_bytes(self, size_bytes: int, keys: int = 0) -> None:
         """Counts data that stays in memory until the reply is sent. Raises BudgetExceeded."""
         self._bytes_left -= size_bytes
         self._keys_left -= keys
         if self._bytes_left < 0 or self._keys_left < 0:
             raise BudgetExceeded
 
-    def hold(self, records: Sequence[KeyValue]) -> None:
+    def reserve_records(self, records: Sequence[KeyValue]) -> None:
         framing = rules.FRAMING_BYTES - rules.RECORD_OVERHEAD_BYTES
-        self.hold_bytes(total_bytes(records) + len(records) * framing, len(records))
+        self.reserve_bytes(total_bytes(records) + len(records) * framing, len(records))
 
-    def hold_list(self, result: Result) -> None:
+    def reserve_list(self, result: Result) -> None:
         """Counts a result that lists leases, users, roles or the keys of a lease. Only the bytes
         are limited, because a cluster can have more leases than one request may read keys."""
         lists = [field for field in structs.astuple(result) if isinstance(field, list | tuple)]
         size = len(encode_results((result,))) + sum(map(len, lists)) * rules.FRAMING_BYTES
-        self.hold_bytes(size)
-        self.pace(size)
+        self.reserve_bytes(size)
+        self.charge_slice(size)
 
     def check_fits(self, size_bytes: int) -> None:
-        """Exhausts the budget and raises BudgetExceeded if the bytes could not be held."""
+        """Exhausts the budget and raises BudgetExceeded if the bytes could not be reserved."""
         if size_bytes > self._bytes_left:
-            self.hold_bytes(size_bytes)
+            self.reserve_bytes(size_bytes)
 
-    def try_hold(self, size_bytes: int) -> bool:
+    def try_reserve(self, size_bytes: int) -> bool:
         """Counts the bytes only if they fit, and returns whether they did."""
         fits = size_bytes <= self._bytes_left
         if fits:
@@ -117,12 +118,12 @@ class Meter:
     def begin_slice(self, slice_keys: int) -> None:
         self.slice_keys, self.slice_left = slice_keys, slice_keys * DELETE_PACE
 
-    def pace(self, work: int) -> None:
+    def charge_slice(self, work: int) -> None:
         """Counts work against the slice only."""
         self.slice_left -= work
 
     def should_pause(self, work: int = 0) -> bool:
-        """Paces `work`, and returns whether the slice is over. If so, the next one begins."""
+        """Charges `work` to the slice. If the slice is over, begins the next and returns True."""
         self.slice_left -= work
         if self.slice_left > 0:
             return False

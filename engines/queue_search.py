@@ -183,7 +183,7 @@ class Search:
                 self.head = FreeIndexKey(record, index_key, *(parsed or (b"", 0, 0)))
                 return
             self._pass_key()
-            keys.meter.spend(rules.SKIP_WORK)
+            keys.meter.charge_budget(rules.SKIP_WORK)
             if keys.meter.should_pause():
                 yield
 
@@ -256,7 +256,7 @@ def count_claims(keys: KeySpace, queue: bytes, limit: int) -> Sliced[int]:
 
 def find_index_key(keys: KeySpace, queue: bytes, message_id: bytes) -> Sliced[KeyValue | None]:
     """Returns the index key of a message, or None if it has none. Raises BudgetExceeded."""
-    delay = keys.metered.examine(queue + DELAYS + message_id)
+    delay = keys.metered.get_checked(queue + DELAYS + message_id)
     if delay is not None and (timed := parse_index_key(delay[VALUE])):
         for make_key in (timed_key, due_key):
             index_key = make_key(message_id, timed.due_ms, timed.priority)
@@ -266,7 +266,7 @@ def find_index_key(keys: KeySpace, queue: bytes, message_id: bytes) -> Sliced[Ke
     priority, end = rules.PRIORITY_MAX, prefix_end(queue + READY)
     while priority >= rules.PRIORITY_MIN:
         keys.meter.check()
-        keys.meter.spend(rules.SEARCH_WORK)
+        keys.meter.charge_budget(rules.SEARCH_WORK)
         if not (page := keys.metered.select(queue + ready_key(message_id, 0, priority), end, 1)):
             break
         found = parse_index_key(page[0][KEY].removeprefix(queue))

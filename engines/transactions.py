@@ -134,9 +134,9 @@ class Resolver:
         key, flags = operation.key, operation.flags
         if flags & Flag.SEQUENTIAL:
             key = self._next_key(key)
-        shown = previous = self._records.take(key) if flags & Flag.PREV_KV else None
+        shown = previous = self._records.get_and_reserve(key) if flags & Flag.PREV_KV else None
         if flags & Flag.IF_ABSENT and not flags & Flag.PREV_KV:
-            previous = self._records.examine(key)
+            previous = self._records.get_checked(key)
         if flags & Flag.IF_ABSENT and previous is not None:
             return Resolved((), ExtendedPutOk(_NO_REVISION, shown, None))
         write = put(key, operation.value, lease=operation.lease)
@@ -148,12 +148,12 @@ class Resolver:
             self._number += 1
             if self._records.get(key) is None:  # a plain put may already have created this key
                 return key
-            self._records.meter.spend(rules.TAKEN_NAME_WORK)
+            self._records.meter.charge_budget(rules.TAKEN_NAME_WORK)
             self._records.meter.check()
 
     def _add(self, key: bytes, amount: int) -> tuple[Put, int]:
         """Returns the put that stores the sum, and the sum."""
-        record = self._records.examine(key)
+        record = self._records.get_checked(key)
         if record is not None and not _NUMBER.fullmatch(record[VALUE]):
             raise OperationRefused(NOT_A_NUMBER)
         number = amount if record is None else int(record[VALUE]) + amount
@@ -299,7 +299,7 @@ def _put_problem(
     for operation in operations:
         if isinstance(operation, Put):
             if operation.flags & IGNORES:
-                if records.examine(operation.key) is None:
+                if records.get_checked(operation.key) is None:
                     return NO_SUCH_KEY
                 if records.meter.should_pause():
                     yield
@@ -337,7 +337,7 @@ def _read_ahead(
                 ranges.append(prepaid)
         elif isinstance(operation, Put):
             preview = preview or Preview(keys, records.meter)
-            previous = records.take(operation.key) if operation.has_read_cost else None
+            previous = records.get_and_reserve(operation.key) if operation.has_read_cost else None
             kept = previous if operation.flags & Flag.IGNORE_VALUE else None
             preview.add_put(operation.key, kept[VALUE] if kept else operation.value)
         else:

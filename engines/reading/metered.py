@@ -87,22 +87,22 @@ class MeteredRecords(ABC):
         if revision and revision != self._keys.revision:
             # Count the seek towards the next pause, because RocksDB may load a large value of
             # another key.
-            self.meter.pace(SEARCH_PACE)
+            self.meter.charge_slice(SEARCH_PACE)
             record = self._version_at(key, record, revision)
-        self.meter.spend_lookup(0 if record is None else len(key) + len(record[VALUE]))
+        self.meter.charge_lookup(0 if record is None else len(key) + len(record[VALUE]))
         return record
 
-    def examine(self, key: bytes) -> KeyValue | None:
+    def get_checked(self, key: bytes) -> KeyValue | None:
         """Does the same as `get`, but raises BudgetExceeded if the budget is exhausted."""
         self.meter.check()
         return self.get(key)
 
-    def take(self, key: bytes) -> KeyValue | None:
-        """Returns and holds a record that the request returns or copies. Raises BudgetExceeded.
-        A read-only request may call this method only before its first pause."""
+    def get_and_reserve(self, key: bytes) -> KeyValue | None:
+        """Gets a record that the request returns or copies, and reserves memory for it. Raises
+        BudgetExceeded. A read-only request may call this method only before its first pause."""
         self.meter.check()
         if (record := self._records.get(key)) is not None:
-            self.meter.hold_bytes(len(key) + len(record[VALUE]) + rules.FRAMING_BYTES, 1)
+            self.meter.reserve_bytes(len(key) + len(record[VALUE]) + rules.FRAMING_BYTES, 1)
         return record
 
     def pages(
@@ -113,12 +113,12 @@ class MeteredRecords(ABC):
         if not range_end:
             record = self.get(key, revision)
             return iter(() if record is None else ([record],))
-        self.meter.pace(SEARCH_PACE)
+        self.meter.charge_slice(SEARCH_PACE)
         return self._pages(key, end_of(range_end), revision or self.revision, wanted)
 
     def encoded_or_none(self, key: bytes, range_end: bytes, wanted: int) -> list[bytes] | None:
-        """Returns and holds the records of `pages` in the encoding of a reply, if that is faster.
-        Raises BudgetExceeded."""
+        """Returns the records of `pages` in the encoding of a reply, if that is faster, and
+        reserves memory for them. Raises BudgetExceeded."""
         return None
 
     @abstractmethod
@@ -137,13 +137,13 @@ class MeteredRecords(ABC):
         """Yields the same as Records.changes, up to the newest revision. Never raises."""
         for change in self._records.changes(first, self._keys.revision, skipped):
             self._charge_history(record_bytes(change) + rules.KEY_WORK)
-            self.meter.pace(LOOKUP_PACE)
+            self.meter.charge_slice(LOOKUP_PACE)
             yield change
 
     def _charge(self, page: Sequence[KeyValue]) -> int:
         """Counts a page as work, and returns its size."""
         size_bytes = total_bytes(page)
-        self.meter.spend(size_bytes + len(page) * rules.KEY_WORK)
+        self.meter.charge_budget(size_bytes + len(page) * rules.KEY_WORK)
         return size_bytes
 
     def _recent_pages(self, start: bytes, end: bytes | None, revision: int, wanted: int) -> Pages:
@@ -194,9 +194,9 @@ class MeteredRecords(ABC):
             return newest
         # A version that is older than the request is skipped because of the operation's revision.
         is_old = newest is not None and newest[MOD] <= self._pinned
-        charge = self.meter.spend if is_old else self._charge_history
+        charge = self.meter.charge_budget if is_old else self._charge_history
         charge(rules.KEY_WORK + (record_bytes(newest) if newest else 0))
-        self.meter.pace(LOOKUP_PACE)
+        self.meter.charge_slice(LOOKUP_PACE)
         record = self._records.get_at(key, revision)
         return record if record is not None and record[VERSION] else None
 
@@ -216,7 +216,7 @@ class LocalRecords(MeteredRecords):
         self._counts, self._free_counts = counts, FREE_COUNTS
 
     def _charge_history(self, work: int) -> None:
-        self.meter.pace(work)
+        self.meter.charge_slice(work)
 
     def _pages(self, start: bytes, end: bytes | None, revision: int, wanted: int) -> Pages:
         if revision == self._pinned:
@@ -235,7 +235,7 @@ class LocalRecords(MeteredRecords):
                 # Skip more keys than the pause has added, or a writer could stay ahead forever.
                 visited_max = VISITED_AT_ONCE + self._keys.put_count - put_count
                 old = self._records.select_at(rest, end, self._pinned, limit, visited_max)
-                self.meter.pace(SEARCH_PACE + old.visited * LOOKUP_PACE + old.loaded_bytes)
+                self.meter.charge_slice(SEARCH_PACE + old.visited * LOOKUP_PACE + old.loaded_bytes)
                 page, rest, put_count = old.records, old.rest, self._keys.put_count
             limit, wanted = next_page_keys(self._charge(page)), wanted - len(page)
             yield page
@@ -250,8 +250,8 @@ class LocalRecords(MeteredRecords):
 
     def _select_at(self, start: bytes, end: bytes | None, revision: int, limit: int) -> OldPage:
         page = self._records.select_at(start, end, revision, limit, VISITED_AT_ONCE)
-        self.meter.spend(page.loaded_bytes + page.visited * rules.KEY_WORK)
-        self.meter.pace(page.visited * LOOKUP_PACE)
+        self.meter.charge_budget(page.loaded_bytes + page.visited * rules.KEY_WORK)
+        self.meter.charge_slice(page.visited * LOOKUP_PACE)
         return page
 
     def encoded_or_none(self, key: bytes, range_end: bytes, wanted: int) -> list[bytes] | None:
@@ -264,13 +264,13 @@ class LocalRecords(MeteredRecords):
             if (rows := self._records.select_encoded(key, end_of(range_end), limit)) is None:
                 return None
             page = [data for _, data in rows]
-            self.meter.spend(sum(map(len, page)) + len(page) * rules.KEY_WORK)
+            self.meter.charge_budget(sum(map(len, page)) + len(page) * rules.KEY_WORK)
             # The extra record is not returned; it only shows that more records exist.
             held = page[: wanted - 1 - len(found)]
-            self.meter.hold_bytes(sum(map(len, held)) + rules.FRAMING_BYTES, len(held))
+            self.meter.reserve_bytes(sum(map(len, held)) + rules.FRAMING_BYTES, len(held))
             found += page
             if len(page) < limit or len(found) == wanted:
-                self.meter.pace(SEARCH_PACE)
+                self.meter.charge_slice(SEARCH_PACE)
                 return found
             key = rows[-1][0] + b"\0"
 
@@ -278,7 +278,7 @@ class LocalRecords(MeteredRecords):
         end, revision = end_of(range_end), revision or self._pinned
         if end is not None and end <= key:
             return 0
-        self.meter.pace(SEARCH_PACE)
+        self.meter.charge_slice(SEARCH_PACE)
         work_left = self.meter.work_left
         if revision == self._pinned:
             total = yield from self._count_before(key, end, (revision + 1, 0))
@@ -296,7 +296,9 @@ class LocalRecords(MeteredRecords):
             return nearest[1]
         added, rest = self._records.added_keys(start, end, (revision + 1, 0), newest, FEW_CHANGES)
         is_old = rest is not None and rest[0] <= self._pinned
-        (self.meter.spend if is_old else self.meter.pace)(FEW_CHANGES * rules.KEY_WORK)
+        (self.meter.charge_budget if is_old else self.meter.charge_slice)(
+            FEW_CHANGES * rules.KEY_WORK
+        )
         if rest is not None:
             # If the client reads page after page, only the previous page is read again.
             unknown = (start, end) if nearest is None else (nearest[0], start)
@@ -328,13 +330,15 @@ class LocalRecords(MeteredRecords):
             added, rest = self._records.added_keys(start, end, rest, last, FEW_CHANGES)
             total -= added
             is_old = rest is not None and rest[0] <= self._pinned
-            (self.meter.spend if is_old else self.meter.pace)(FEW_CHANGES * LOOKUP_PACE)
+            (self.meter.charge_budget if is_old else self.meter.charge_slice)(
+                FEW_CHANGES * LOOKUP_PACE
+            )
             if self.meter.should_pause():
                 yield
         return total
 
     def _on_counted(self, work: int) -> bool:
-        self.meter.spend(work)
+        self.meter.charge_budget(work)
         return self.meter.should_pause()
 
 
@@ -344,7 +348,7 @@ class ReplicatedRecords(MeteredRecords):
     __slots__ = ()
 
     def _charge_history(self, work: int) -> None:
-        self.meter.spend(work)
+        self.meter.charge_budget(work)
 
     def _pages(self, start: bytes, end: bytes | None, revision: int, wanted: int) -> Pages:
         for page in self._recent_pages(start, end, revision, wanted):
@@ -355,7 +359,7 @@ class ReplicatedRecords(MeteredRecords):
         """Returns the first few records of a range. Never raises."""
         page = self._records.select(start, end, limit)
         self._charge(page)
-        self.meter.pace(SEARCH_PACE // 2)
+        self.meter.charge_slice(SEARCH_PACE // 2)
         return page
 
     def count(self, key: bytes, range_end: bytes, revision: int, *, is_paging: bool) -> Sliced[int]:
@@ -378,7 +382,7 @@ class ReplicatedRecords(MeteredRecords):
         if not range_end:
             yield from [[record]] if (record := self._records.get(key)) else ()
             return
-        self.meter.pace(SEARCH_PACE)
+        self.meter.charge_slice(SEARCH_PACE)
         limit = min(rules.FIRST_PAGE_KEYS, self.meter.slice_keys)
         while page := self._records.select(key, end_of(range_end), limit):
             size_bytes = total_bytes(page)
@@ -390,5 +394,7 @@ class ReplicatedRecords(MeteredRecords):
             limit = min(next_page_keys(size_bytes), self.meter.slice_keys)
 
     def delete(self, deleted: Sequence[KeyValue], revision: int) -> Sequence[KeyValue]:
-        self.meter.pace(len(deleted) * DELETE_PACE + total_bytes(deleted) * DELETED_BYTE_PACE)
+        self.meter.charge_slice(
+            len(deleted) * DELETE_PACE + total_bytes(deleted) * DELETED_BYTE_PACE
+        )
         return self._records.delete(deleted, revision)

@@ -44,7 +44,7 @@ class Preview(ReplicatedRecords):
         puts = list(self._puts.irange((key,), end and (end,)))
         self._charge(puts)
         if not operation.flags & Flag.COUNT_ONLY:
-            self.meter.hold(puts)
+            self.meter.reserve_records(puts)
         yield from read_range(self, operation)
 
     def _pages(self, start: bytes, end: bytes | None, revision: int, wanted: int) -> Pages:
@@ -54,8 +54,8 @@ class Preview(ReplicatedRecords):
         pieces = zip(edges[::2], [*edges[1::2], end], strict=False)
         for number, (first, last) in enumerate(pieces):
             if number:
-                self.meter.spend(rules.SEARCH_WORK)
-                self.meter.pace(SEARCH_PACE)
+                self.meter.charge_budget(rules.SEARCH_WORK)
+                self.meter.charge_slice(SEARCH_PACE)
             for page in super()._pages(first, last, revision, wanted):
                 wanted -= len(page)
                 yield page

@@ -82,7 +82,7 @@ def read_range(
     limit, revision = operation.limit, max(0, operation.revision)
     records.meter.check()
     if range_end or 0 < revision < records.revision:
-        records.meter.spend(rules.SEARCH_WORK)
+        records.meter.charge_budget(rules.SEARCH_WORK)
     if flags & Flag.COUNT_ONLY:
         if range_end:
             total = yield from records.count(key, range_end, revision, is_paging=False)
@@ -124,7 +124,7 @@ def _select(records: MeteredRecords, operation: Range, wanted: int) -> Sliced[li
     found: list[KeyValue] = []
     for page in records.pages(operation.key, operation.range_end, revision, wanted):
         rows = _without_values(page) if strips else page
-        records.meter.hold(rows[: returned_max - len(found)])
+        records.meter.reserve_records(rows[: returned_max - len(found)])
         found += rows
         if records.meter.should_pause():
             yield

@@ -22,10 +22,10 @@ from metastore.engines.rocksdb.wal_check import find_lost_record_or_none
 Row: TypeAlias = tuple[bytes, bytes]
 Write: TypeAlias = tuple[str, bytes, bytes | None]
 """(family, key, value). The key is deleted if the value is None."""
-OnGap: TypeAlias = Callable[[bytes, bytes], None]
+OnTombstones: TypeAlias = Callable[[bytes, bytes], None]
 """Receives (start, end) of a key range without rows in which many rows were deleted. RocksDB visits
 each deleted row again in every scan until RocksDB has merged its files. A binding is allowed to
-report no gaps."""
+report no tombstone ranges."""
 
 BINDINGS = ("rocksdict", "rocksdb")
 CACHE_BYTES = 64 << 20  # the cache for blocks, indexes and filters of all column families
@@ -83,11 +83,15 @@ class Binding(Protocol):
         ...
 
     def iterate(
-        self, family: str, start: bytes, end: bytes | None, on_gap: OnGap | None = None
+        self,
+        family: str,
+        start: bytes,
+        end: bytes | None,
+        on_tombstones: OnTombstones | None = None,
     ) -> Iterator[Row]:
         """Returns the rows with start <= key < end, as they are at this call. If `end` is None, the
         range has no upper limit. Raises StorageDamaged if a block is damaged, and never ends early
-        instead. Pass `on_gap` only if the caller finishes reading before the next write."""
+        instead. Pass `on_tombstones` only if the caller finishes reading before the next write."""
         ...
 
     def read(
@@ -95,7 +99,7 @@ class Binding(Protocol):
         family: str,
         start: bytes,
         end: bytes | None,
-        on_gap: OnGap | None = None,
+        on_tombstones: OnTombstones | None = None,
         limit: int = 0,
     ) -> tuple[list[Row], bytes | None]:
         """Returns the rows of `iterate` at once, at most `limit`; 0 means no limit. May be faster

@@ -99,7 +99,9 @@ def open_state(
 
 def rows_of_tables(meta_rows: OverlaidFamily) -> Iterator[Row]:
     """Returns all meta rows except the rows of leased keys, as they are at this call."""
-    return chain(meta_rows.rows(b"", LEASED_ROW), meta_rows.rows(LEASED_ROWS_END, None))
+    return chain(
+        meta_rows.iter_snapshot(b"", LEASED_ROW), meta_rows.iter_snapshot(LEASED_ROWS_END, None)
+    )
 
 
 def undo_after(

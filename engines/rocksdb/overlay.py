@@ -19,7 +19,7 @@ from metastore.engines.rocksdb.binding import Binding, Row, Write
 MANY = 100  # the minimum number of rows for which `set_all` uses a bulk update
 # Maximum number of known empty ranges per column family. A scan needs a new iterator after each
 # range that it skips.
-GAPS_MAX = 64
+TOMBSTONE_RANGES_MAX = 64
 
 Piece: TypeAlias = tuple[bytes, bytes | None]
 """[start, end). If the end is None, the piece has no upper limit."""
@@ -30,13 +30,13 @@ class OverlaidFamily:
     once. The database contains these changes only after the caller has written the result of
     `take`."""
 
-    __slots__ = ("_binding", "_gaps", "_looked_to", "_order", "_written", "name")
+    __slots__ = ("_binding", "_looked_to", "_order", "_tombstones", "_written", "name")
 
     def __init__(self, binding: Binding, name: str) -> None:
         self.name = name
         self._binding = binding
-        self._gaps = Gaps()
-        self._looked_to = b""  # the `end` of the last range that `look_for_gap` examined
+        self._tombstones = TombstoneRanges()
+        self._looked_to = b""  # the `end` of the last range that `look_for_tombstones` examined
         self._written: dict[bytes, bytes | None] = {}
         self._order: SortedList | None = None  # the sorted keys of `_written`, built on demand
 
@@ -50,11 +50,11 @@ class OverlaidFamily:
         if self._order is not None and key not in self._written:
             self._order.add(key)
         self._written[key] = value
-        if self._gaps.ends:
+        if self._tombstones.ends:
             if value is None:
-                self._gaps.on_delete(key)
+                self._tombstones.on_delete(key)
             else:
-                self._gaps.on_put(key)
+                self._tombstones.on_put(key)
 
     def set_all(self, rows: Mapping[bytes, bytes | None]) -> None:
         """Has the same result as `set` for each row, but is much faster for many rows."""
@@ -64,31 +64,33 @@ class OverlaidFamily:
             return
         self._written.update(rows)
         self._order = None
-        if self._gaps.ends:
-            self._gaps.on_puts(sorted(key for key, value in rows.items() if value is not None))
+        if self._tombstones.ends:
+            self._tombstones.on_puts(
+                sorted(key for key, value in rows.items() if value is not None)
+            )
 
-    def rows(self, start: bytes, end: bytes | None) -> Iterator[Row]:
+    def iter_snapshot(self, start: bytes, end: bytes | None) -> Iterator[Row]:
         """Returns the rows with start <= key < end in key order, as they are at this call. The
         caller must not call `set` while reading the rows."""
         stored, written = self._binding.iterate(self.name, start, end), [*self._changed(start, end)]
         return _laid_over(stored, written) if written else stored
 
-    def rows_now(self, start: bytes, end: bytes | None) -> Iterator[Row]:
-        """Returns the same rows as `rows`, but skips gaps. The caller must finish reading before
-        anything is written."""
-        iterate, name, gaps = self._binding.iterate, self.name, self._gaps
-        pieces = gaps.pieces(start, end)
-        stored = chain.from_iterable(iterate(name, *piece, self._on_gap) for piece in pieces)
+    def iter_live(self, start: bytes, end: bytes | None) -> Iterator[Row]:
+        """Returns the same rows as `iter_snapshot`, but skips tombstone ranges. The caller must
+        finish reading before anything is written."""
+        iterate, name, tombstones = self._binding.iterate, self.name, self._tombstones
+        pieces = tombstones.pieces(start, end)
+        stored = chain.from_iterable(iterate(name, *piece, self._on_tombstones) for piece in pieces)
         return _laid_over(stored, self._changed(start, end)) if self._written else stored
 
     def read(self, start: bytes, end: bytes | None, limit: int) -> list[Row]:
-        """Returns the first rows of `rows_now`, at most `limit`; 0 means no limit."""
+        """Returns the first rows of `iter_live`, at most `limit`; 0 means no limit."""
         if any(True for _ in self._written_keys(start, end)):
-            return list(islice(self.rows_now(start, end), limit or None))
+            return list(islice(self.iter_live(start, end), limit or None))
         found: list[Row] = []
-        for piece in self._gaps.pieces(start, end):
+        for piece in self._tombstones.pieces(start, end):
             left = limit - len(found) if limit else 0
-            rows, _ = self._binding.read(self.name, *piece, self._on_gap, left)
+            rows, _ = self._binding.read(self.name, *piece, self._on_tombstones, left)
             found += rows
             if 0 < limit == len(found):
                 break
@@ -107,7 +109,7 @@ class OverlaidFamily:
                 return key, value
         return row
 
-    def look_for_gap(self, end: bytes) -> None:
+    def look_for_tombstones(self, end: bytes) -> None:
         """Scans the deleted rows from the `end` of the previous call to this one, unless a batch is
         running. Work that deletes many rows in key order must call this method before each slice.
         Otherwise, the next scan would visit all these rows in one step."""
@@ -115,12 +117,12 @@ class OverlaidFamily:
             start, self._looked_to = self._looked_to, end
             self.read(start, end, 1)
 
-    def _on_gap(self, start: bytes, end: bytes) -> None:
+    def _on_tombstones(self, start: bytes, end: bytes) -> None:
         """The database has no row in [start, end), but the running batch may write rows there."""
-        self._gaps.add(start, end)
+        self._tombstones.add(start, end)
         for key in self._written_keys(start, end):
             if self._written[key] is not None:
-                self._gaps.on_put(key)
+                self._tombstones.on_put(key)
 
     def take(self) -> list[Write]:
         """Returns the batch's writes to this family and empties the overlay."""
@@ -154,20 +156,20 @@ def _laid_over(
         last = key
 
 
-class Gaps:
+class TombstoneRanges:
     """Key ranges [start, end) that contain no rows, but in which many rows were deleted.
 
     RocksDB visits every deleted row again in each scan until RocksDB has merged its files. After
-    one scan has crossed such a range, or gap, all later scans can skip the gap. If a gap is
-    forgotten, the only cost is one slow scan. The gaps neither overlap nor touch."""
+    one scan has crossed such a range, all later scans can skip it. If a range is
+    forgotten, the only cost is one slow scan. The ranges neither overlap nor touch."""
 
     __slots__ = ("ends",)
 
     def __init__(self) -> None:
-        self.ends = SortedDict()  # maps each gap's start to its end
+        self.ends = SortedDict()  # maps each range's start to its end
 
     def add(self, start: bytes, end: bytes) -> None:
-        """Adds the gap [start, end), which must not contain any row."""
+        """Adds the range [start, end), which must not contain any row."""
         ends = self.ends
         position = max(0, ends.bisect_right(start) - 1)
         while position < len(ends):
@@ -179,12 +181,12 @@ class Gaps:
                 continue
             start, end = min(start, other_start), max(end, other_end)
             del ends[other_start]
-        if len(ends) >= GAPS_MAX:
+        if len(ends) >= TOMBSTONE_RANGES_MAX:
             ends.popitem(0)
         ends[start] = end
 
     def on_put(self, key: bytes) -> None:
-        """Updates the gaps after a row was written at `key`."""
+        """Updates the ranges after a row was written at `key`."""
         ends = self.ends
         position = ends.bisect_right(key) - 1
         if position < 0:
@@ -194,10 +196,10 @@ class Gaps:
             self._cut(start, key, key)
 
     def on_puts(self, keys: Sequence[bytes]) -> None:
-        """Updates the gaps after rows were written at `keys`, which must be in ascending order.
+        """Updates the ranges after rows were written at `keys`, which must be in ascending order.
 
-        Each gap is cut once, from its first new row to its last. A cut for each row would take
-        longer than the write, and leave many tiny gaps instead of useful ones."""
+        Each range is cut once, from its first new row to its last. A cut for each row would take
+        longer than the write, and leave many tiny ranges instead of useful ones."""
         if not keys:
             return
         ends = self.ends
@@ -208,33 +210,34 @@ class Gaps:
                 self._cut(start, keys[low], keys[high - 1])
 
     def _cut(self, start: bytes, first: bytes, last: bytes) -> None:
-        """Removes the keys from `first` to `last` from the gap that begins at `start`."""
+        """Removes the keys from `first` to `last` from the range that begins at `start`."""
         ends = self.ends
         end = ends.pop(start)
         behind = last + b"\0"  # the smallest key after `last`
         if behind < end:
             ends[behind] = end
-        if start < first and len(ends) < GAPS_MAX:
+        if start < first and len(ends) < TOMBSTONE_RANGES_MAX:
             ends[start] = first
 
     def on_delete(self, key: bytes) -> None:
-        """Updates the gaps after the row at `key` was deleted. Gaps that touch `key` are joined."""
+        """Updates the ranges after the row at `key` was deleted. Ranges that touch `key` are
+        joined."""
         ends, behind = self.ends, key + b"\0"
         position = ends.bisect_right(key) - 1
         if behind in ends or (position >= 0 and ends.peekitem(position)[1] == key):
             self.add(key, behind)
 
     def pieces(self, start: bytes, end: bytes | None) -> Sequence[Piece]:
-        """Returns the parts of [start, end) that are outside the gaps, in key order."""
+        """Returns the parts of [start, end) that are outside the ranges, in key order."""
         ends = self.ends
         pieces: list[Piece] = []
         for position in range(max(0, ends.bisect_right(start) - 1), len(ends)):
-            gap_start, gap_end = ends.peekitem(position)
-            if end is not None and gap_start >= end:
+            tombstones_start, tombstones_end = ends.peekitem(position)
+            if end is not None and tombstones_start >= end:
                 break
-            if start < gap_start:
-                pieces.append((start, gap_start))
-            start = max(start, gap_end)
+            if start < tombstones_start:
+                pieces.append((start, tombstones_start))
+            start = max(start, tombstones_end)
         if end is None or start < end:
             pieces.append((start, end))
         return pieces

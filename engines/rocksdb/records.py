@@ -108,7 +108,7 @@ class ChangeList:
 
     def _rows(self, first: ChangePosition) -> Iterable[Row]:
         self._make_rows()
-        return self._family.rows(change_key(*first), None)
+        return self._family.iter_snapshot(change_key(*first), None)
 
     def _make_rows(self) -> None:
         added = self.added
@@ -197,7 +197,7 @@ class RocksRecords:
     def delete(self, deleted: Sequence[KeyValue], revision: int) -> Sequence[KeyValue]:
         keys = [record[KEY] for record in deleted]
         if revision == self._revision:
-            self._current.look_for_gap(keys[0])
+            self._current.look_for_tombstones(keys[0])
         tombstones = list(map(tombstone, keys, repeat(revision)))
         past: dict[bytes, bytes | None] = {}
         for key, record, newest in zip(keys, deleted, tombstones, strict=True):
@@ -273,7 +273,7 @@ class RocksRecords:
         found: list[KeyValue] = []
         visited = loaded = 0
         past = self._past_at(start, end, revision)
-        merged = _merged(self._current.rows_now(start, end), past)
+        merged = _merged(self._current.iter_live(start, end), past)
         for visited, (key, group) in enumerate(groupby(merged, itemgetter(0)), 1):
             versions = list(group)
             loaded += sum(map(len, map(itemgetter(2), versions)))
@@ -302,7 +302,9 @@ class RocksRecords:
         """Returns all versions as they are at this call, if the call is made between two batches.
         Another thread may then read the result."""
         # Both iterators are created during this call, so that both show the same moment.
-        merged = _merged(self._current.rows(b"", None), self._past.rows(b"", None))
+        merged = _merged(
+            self._current.iter_snapshot(b"", None), self._past.iter_snapshot(b"", None)
+        )
         return (decode_record(data) for _, _, data in merged)
 
     def compact(self, revision: int, changes_max: int) -> tuple[bool, int]:
@@ -313,7 +315,7 @@ class RocksRecords:
         if len(oldest) > MANY:
             (first, _, key, *_), (last, *_) = oldest[0], oldest[-1]
             if first == last:  # many changes in one revision indicate a large delete
-                self._past.look_for_gap(past_start(key))
+                self._past.look_for_tombstones(past_start(key))
         freed = 0
         if processed := list(map(self._detailed, oldest[:changes_max])):
             freed = sum(self._compact_change(change, revision) for change in processed)
@@ -351,7 +353,7 @@ class RocksRecords:
         position: bytes | None = past_start(start) if start else b""
         last = None if end is None else past_start(end)
         while position is not None:
-            rows, position = self._past.rows_now(position, last), None
+            rows, position = self._past.iter_live(position, last), None
             for key, versions in groupby(rows, lambda row: split_past_key(row[0])[0]):
                 # One by one, because the caller's page can end before this key.
                 passed = 0

@@ -22,7 +22,7 @@ from metastore.engines.rocksdb.binding import (
     DEFAULT_FAMILY,
     WAL_LIMITS,
     FailStop,
-    OnGap,
+    OnTombstones,
     Row,
     Write,
     end_iterators,
@@ -97,7 +97,11 @@ class RocksdbModuleBinding(FailStop):
         return value
 
     def iterate(
-        self, family: str, start: bytes, end: bytes | None, on_gap: OnGap | None = None
+        self,
+        family: str,
+        start: bytes,
+        end: bytes | None,
+        on_tombstones: OnTombstones | None = None,
     ) -> Iterator[Row]:
         if end is not None and end <= start:
             return iter(())

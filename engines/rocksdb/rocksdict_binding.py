@@ -35,7 +35,7 @@ from metastore.engines.rocksdb.binding import (
     DEFAULT_FAMILY,
     WAL_LIMITS,
     FailStop,
-    OnGap,
+    OnTombstones,
     Row,
     Write,
     end_iterators,
@@ -44,10 +44,12 @@ from metastore.engines.rocksdb.binding import (
 
 WEAK_FSYNC = "a power loss during a RocksDB compaction can damage the database on macOS"
 FEW_ROWS = 8  # how many rows a scan reads one by one before it switches to a bulk iterator
-SKIPPED_MAX = 250  # a scan calls `on_gap` if it meets more consecutive deleted rows than this
+# A scan calls `on_tombstones` if it meets more consecutive deleted rows than this.
+SKIPPED_MAX = 250
 # Maximum number of deleted rows that `last` skips before it falls back to a forward scan.
 LAST_SKIPPED_MAX = 100
-FAR_END = b"\xff" * 16  # the end passed to `on_gap` if an unbounded scan finds no further row
+# The end passed to `on_tombstones` if an unbounded scan finds no further row.
+FAR_END = b"\xff" * 16
 GAVE_UP = "Result incomplete"
 
 
@@ -93,12 +95,16 @@ class RocksdictBinding(FailStop):
         return value
 
     def iterate(
-        self, family: str, start: bytes, end: bytes | None, on_gap: OnGap | None = None
+        self,
+        family: str,
+        start: bytes,
+        end: bytes | None,
+        on_tombstones: OnTombstones | None = None,
     ) -> Iterator[Row]:
         if end is not None and end <= start:
             return iter(())
         try:
-            scan = _Scan(self._tables[family], end, on_gap)
+            scan = _Scan(self._tables[family], end, on_tombstones)
             rows = _rows(scan.iterator(), scan, start, self.path)
         except Exception as error:
             raise self._not_read(family, error) from error
@@ -111,7 +117,7 @@ class RocksdictBinding(FailStop):
         family: str,
         start: bytes,
         end: bytes | None,
-        on_gap: OnGap | None = None,
+        on_tombstones: OnTombstones | None = None,
         limit: int = 0,
     ) -> tuple[list[Row], bytes | None]:
         if end is not None and end <= start:
@@ -119,7 +125,7 @@ class RocksdictBinding(FailStop):
         found: list[Row] = []
         position: bytes | None = start
         try:
-            scan = _Scan(self._tables[family], end, on_gap)
+            scan = _Scan(self._tables[family], end, on_tombstones)
             while position is not None and not 0 < limit <= len(found):
                 rows, position = scan.read_on(position, limit - len(found) if limit else 0)
                 found += rows
@@ -232,34 +238,35 @@ class _Scan:
     long as the iterator. Without the family, the first seek after the family was dropped would
     crash the process. The options contain the upper bound."""
 
-    def __init__(self, table: Any, end: bytes | None, on_gap: OnGap | None) -> None:
+    def __init__(self, table: Any, end: bytes | None, on_tombstones: OnTombstones | None) -> None:
         self._table = table
         self._end = end
-        self._on_gap = on_gap
-        self._options = _read_options(end, SKIPPED_MAX if on_gap is not None else 0)
+        self._on_tombstones = on_tombstones
+        self._options = _read_options(end, SKIPPED_MAX if on_tombstones is not None else 0)
 
     def iterator(self) -> Any:
         return self._table.iter(self._options)
 
-    def position_after_gap(self, start: bytes) -> bytes | None:
+    def position_after_tombstones(self, start: bytes) -> bytes | None:
         """Returns the key of the next row after an iterator has given up at `start`, or None if
-        there is no such row. Reports the gap, so that later scans do not visit its deleted rows."""
+        there is no such row. Reports the tombstone range, so that later scans do not visit its
+        deleted rows."""
         options = _read_options(self._end)
         iterator = self._table.iter(options)
         iterator.seek(start)
         found: bytes | None = iterator.key() if iterator.valid() else None
         iterator.status()
-        gap_end = found or self._end or FAR_END
-        if self._on_gap is not None and start < gap_end:
-            self._on_gap(start, gap_end)
+        tombstones_end = found or self._end or FAR_END
+        if self._on_tombstones is not None and start < tombstones_end:
+            self._on_tombstones(start, tombstones_end)
         return found
 
     # `keys` and `items` are faster than `iter`, but end at a damaged block as if no row followed.
     # `_position_after` detects such a block.
 
     def read_on(self, start: bytes, limit: int) -> tuple[list[Row], bytes | None]:
-        """Reads the rows from `start` to the next gap, at most `limit`; 0 means no limit. Also
-        returns the position from which to read on, or None if no row is left."""
+        """Reads the rows from `start` to the next tombstone range, at most `limit`; 0 means no
+        limit. Also returns the position from which to read on, or None if no row is left."""
         iterator = self.iterator()
         iterator.seek(start)
         rows: list[Row] = []
@@ -295,7 +302,7 @@ class _Scan:
     def _position_after_end(self, iterator: Any, last: bytes | None, start: bytes) -> bytes | None:
         """Does the same as `_position_after`. `iterator` is no longer valid."""
         if _has_given_up(iterator):
-            return self.position_after_gap(start if last is None else last + b"\0")
+            return self.position_after_tombstones(start if last is None else last + b"\0")
         return None
 
 
@@ -311,7 +318,7 @@ def _rows(iterator: Any, scan: _Scan, start: bytes, path: Path) -> Iterator[Row]
                 iterator.next()
             if not _has_given_up(iterator):
                 break
-            position = scan.position_after_gap(
+            position = scan.position_after_tombstones(
                 position if key is None or key < position else key + b"\0"
             )
     except Exception as error:

@@ -9,7 +9,7 @@ from typing import Any
 
 from integration.support.hardware.open_directories import copy_open_directory
 from metastore.engines.files import Files
-from metastore.engines.rocksdb.binding import Binding, OnGap, Row, Write
+from metastore.engines.rocksdb.binding import Binding, OnTombstones, Row, Write
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.store import RocksStore
 
@@ -53,10 +53,14 @@ class CutBinding:
         self.close = inner.close
 
     def iterate(
-        self, family: str, start: bytes, end: bytes | None, on_gap: OnGap | None = None
+        self,
+        family: str,
+        start: bytes,
+        end: bytes | None,
+        on_tombstones: OnTombstones | None = None,
     ) -> Iterator[Row]:
         self.iterated.append(family)
-        return self.inner.iterate(family, start, end, on_gap)
+        return self.inner.iterate(family, start, end, on_tombstones)
 
     def read(self, family: str, *arguments: Any) -> tuple[list[Row], bytes | None]:
         self.iterated.append(family)

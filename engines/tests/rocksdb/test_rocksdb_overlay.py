@@ -1,5 +1,5 @@
 """A column family with unwritten changes returns the same rows as a sorted dictionary, even if
-scans skip gaps of deleted rows."""
+scans skip tombstone ranges."""
 
 import random
 from pathlib import Path
@@ -23,9 +23,9 @@ def test_a_gap_found_by_a_scan_does_not_hide_a_row_of_the_unwritten_batch(tmp_pa
         family = OverlaidFamily(binding, LOG)
         family.set(deleted[len(deleted) // 2], b"new")
         expected = [(deleted[len(deleted) // 2], b"new")]
-        assert list(family.rows_now(b"", None)) == expected
+        assert list(family.iter_live(b"", None)) == expected
         binding.write(family.take())
-        assert list(family.rows_now(b"", None)) == expected
+        assert list(family.iter_live(b"", None)) == expected
         assert len(family.read(b"0", b"9", 0)) == 1
 
 
@@ -42,7 +42,7 @@ def test_many_rows_that_are_written_into_a_gap_are_found_and_cut_the_gap_once(
         rows = dict.fromkeys(keys[300 : 300 + MANY], b"new")
         family.set_all(rows)
         binding.write(family.take())
-        assert family._gaps.pieces(b"0", b"9") == [(min(rows), max(rows) + b"\0")]
+        assert family._tombstones.pieces(b"0", b"9") == [(min(rows), max(rows) + b"\0")]
         assert dict(family.read(b"0", b"9", 0)) == rows
 
 
@@ -79,12 +79,12 @@ def test_a_family_reads_like_a_sorted_dictionary(
                     family.set_all(changes)
                     expected = {k: v for k, v in (expected | changes).items() if v is not None}
                 case 7:
-                    assert list(family.rows_now(start, end)) == rows
+                    assert list(family.iter_live(start, end)) == rows
                     assert family.read(start, end, 0) == rows
                     assert family.read(start, end, 3) == rows[:3]
                 case _:
                     assert family.last(start, end) == (rows[-1] if rows else None)
-        assert dict(family.rows_now(b"", None)) == expected
+        assert dict(family.iter_live(b"", None)) == expected
 
 
 def test_rows_after_the_largest_possible_gap_end_are_found(tmp_path: Path) -> None:
@@ -94,7 +94,7 @@ def test_rows_after_the_largest_possible_gap_end_are_found(tmp_path: Path) -> No
         binding.write([(LOG, key, None) for key in far[:-1]])
         family = OverlaidFamily(binding, LOG)
         for _ in range(3):
-            assert [key for key, _ in family.rows_now(b"", None)] == [b"a", far[-1]]
+            assert [key for key, _ in family.iter_live(b"", None)] == [b"a", far[-1]]
             assert [key for key, _ in family.read(b"", None, 0)] == [b"a", far[-1]]
 
 

@@ -16,7 +16,7 @@ from metastore.engines.records import at_once
 from metastore.engines.rocksdb import records as records_module
 from metastore.engines.rocksdb import rocksdict_binding
 from metastore.engines.rocksdb.binding import Row
-from metastore.engines.rocksdb.overlay import GAPS_MAX, Gaps
+from metastore.engines.rocksdb.overlay import TOMBSTONE_RANGES_MAX, TombstoneRanges
 from metastore.engines.rocksdb.records import CHANGES_PER_ROW
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.engines.tests.engines_under_test import ALL, read, run
@@ -114,7 +114,8 @@ def test_reading_the_first_key_of_a_queue_does_not_visit_all_deleted_keys(
         (first,) = records.select(b"queue/", b"queue0", 1)
         assert first[0] == name
         delete(records, name, revision)
-    # A scan reports a gap only after SKIPPED_MAX deleted rows. Until then, every scan visits them.
+    # A scan reports a tombstone range only after SKIPPED_MAX deleted rows. Until then, every scan
+    # visits them.
     assert skipped() < DELETED * rocksdict_binding.SKIPPED_MAX
     skipped()
     for _ in range(100):
@@ -157,20 +158,22 @@ def test_reading_the_holder_of_a_lock_does_not_visit_the_keys_of_former_holders(
     assert skipped() < 100 * 10
 
 
-def rest(gaps: Gaps, start: bytes = b"a", end: bytes | None = b"z") -> list[object]:
-    return list(gaps.pieces(start, end))
+def rest(
+    tombstones: TombstoneRanges, start: bytes = b"a", end: bytes | None = b"z"
+) -> list[object]:
+    return list(tombstones.pieces(start, end))
 
 
 def test_the_number_of_gaps_is_limited() -> None:
-    gaps = Gaps()
-    for number in range(2 * GAPS_MAX):
-        gaps.add(b"%03d" % number, b"%03d+" % number)
-    assert len(rest(gaps, b"", None)) == GAPS_MAX + 1
-    gaps = Gaps()
-    gaps.add(b"0", b"9")
-    for number in range(2 * GAPS_MAX):
-        gaps.on_put(b"%03d" % number)
-    assert len(rest(gaps, b"", None)) == GAPS_MAX + 1
+    tombstones = TombstoneRanges()
+    for number in range(2 * TOMBSTONE_RANGES_MAX):
+        tombstones.add(b"%03d" % number, b"%03d+" % number)
+    assert len(rest(tombstones, b"", None)) == TOMBSTONE_RANGES_MAX + 1
+    tombstones = TombstoneRanges()
+    tombstones.add(b"0", b"9")
+    for number in range(2 * TOMBSTONE_RANGES_MAX):
+        tombstones.on_put(b"%03d" % number)
+    assert len(rest(tombstones, b"", None)) == TOMBSTONE_RANGES_MAX + 1
 
 
 def test_a_read_of_an_old_revision_skips_most_versions_of_a_key(

@@ -20,7 +20,7 @@ from metastore.engines.contract import StorageFailed
 from metastore.engines.rocksdb.binding import (
     Binding,
     FailStop,
-    OnGap,
+    OnTombstones,
     Row,
     Write,
     translated,
@@ -64,7 +64,11 @@ class SimulatedBinding(FailStop):
         return self._family(family).get(key)
 
     def iterate(
-        self, family: str, start: bytes, end: bytes | None, on_gap: OnGap | None = None
+        self,
+        family: str,
+        start: bytes,
+        end: bytes | None,
+        on_tombstones: OnTombstones | None = None,
     ) -> Iterator[Row]:
         if end is not None and end <= start:
             return iter(())

@@ -17,7 +17,7 @@ from metastore.base.private_files import temporary_folder
 from metastore.base.system import link_target
 from metastore.engines.contract import RecoveredLog, SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.files import UNFINISHED
-from metastore.engines.rocksdb.binding import Binding, OnGap, Row, Write
+from metastore.engines.rocksdb.binding import Binding, OnTombstones, Row, Write
 from metastore.engines.rocksdb.loading import META, Generations, open_state, stored_generation
 from metastore.engines.rocksdb.log import RocksLog
 from metastore.engines.rocksdb.opening import open_database
@@ -67,7 +67,11 @@ class ReadOnlyBinding(Binding):
             return self._binding.get(family, key)
 
     def iterate(
-        self, family: str, start: bytes, end: bytes | None, on_gap: OnGap | None = None
+        self,
+        family: str,
+        start: bytes,
+        end: bytes | None,
+        on_tombstones: OnTombstones | None = None,
     ) -> Iterator[Row]:
         if family not in self.families():
             return
