@@ -29,7 +29,7 @@ _RUN_NODES = ("local", "serve", "gateway", "etcd")
 _LATE_IMPORTS = (
     "encodings.idna",
     "click._termui_impl",
-    "metastore.offline.etcd.adoption",
+    "metastore.offline.etcd.importing",
     "metastore.engines.rocksdb.rocksdict_binding",
     "metastore.engines.rocksdb.rocksdb_module_binding",
 )

@@ -2,7 +2,7 @@
 
 These functions do not repair or remove anything. A tool that only reads takes a shared lock: no
 node can start meanwhile, but a second tool can read as well. A tool that changes the directory
-takes an exclusive lock with `alone`.
+takes an exclusive lock with `exclusive`.
 """
 
 import os
@@ -34,22 +34,22 @@ class ProtobufMissing(Exception):
 
 LOG_FOLDERS = {"memory": "wal", "rocksdb": "rocksdb"}
 # Raised before any data are read.
-NOT_READ = (DataDirectoryLocked, DataDirectoryUnusable, EngineMissing, ProtobufMissing)
-BAD = (DataDirectoryForeign, StorageDamaged, StorageFailed, OSError, MemoryError)
+OPEN_ERRORS = (DataDirectoryLocked, DataDirectoryUnusable, EngineMissing, ProtobufMissing)
+DATA_ERRORS = (DataDirectoryForeign, StorageDamaged, StorageFailed, OSError, MemoryError)
 
 
 @contextmanager
-def held(path: Path, *, alone: bool = False) -> Iterator[None]:
+def locked(path: Path, *, exclusive: bool = False) -> Iterator[None]:
     """Locks the data directory inside the block. Raises DataDirectoryUnusable if `path` cannot be
     used as a data directory, and DataDirectoryLocked while a node runs in it."""
     if not path.is_dir():
         raise DataDirectoryUnusable(f"{path} is not a directory")
-    descriptor = _open_lock_or_none(path, create=alone)
+    descriptor = _open_lock_or_none(path, create=exclusive)
     if descriptor is None:  # there is no lock file, so no node is running here
         yield
         return
     try:
-        if not file_locks.try_lock(descriptor, shared=not alone):
+        if not file_locks.try_lock(descriptor, shared=not exclusive):
             holder = os.pread(descriptor, 32, 0).decode(errors="replace").strip() or "unknown"
             raise DataDirectoryLocked(
                 f"{path} is in use by process {holder}, so its files can change at any time; stop "

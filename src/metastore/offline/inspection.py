@@ -22,7 +22,7 @@ from metastore.node.member_record import (
 )
 from metastore.node.raft.model import ChangeType, ConfigurationChange, EntryType
 from metastore.offline.contents import Contents, Progress, StoredState
-from metastore.offline.directory import held, identity_of, open_contents
+from metastore.offline.directory import identity_of, locked, open_contents
 from metastore.transport.protocol.auth_ops import (
     AuthChange,
     AuthRead,
@@ -122,7 +122,7 @@ def inspect_directory(path: Path, selection: Selection, progress: Progress) -> I
     """Yields the pieces of the data directory at `path`. Raises DataDirectoryLocked,
     DataDirectoryUnusable, DataDirectoryForeign, EngineMissing, StorageDamaged, StorageFailed or
     OSError."""
-    with held(path):
+    with locked(path):
         identity = identity_of(path)
         yield Listed("identity", asdict(identity))
         with open_contents(path, identity.engine, progress) as contents:

@@ -49,7 +49,7 @@ from metastore.transport.snapshots.partial_file import digest_of
 START_MAX = 1 << 62
 # Temporary files in the data directory, until the store has installed their contents.
 _RESTORED = "restored.state"
-_ADOPTED = "adopted.state"
+_IMPORTED = "adopted.state"
 
 
 class RestoreRefused(Exception):
@@ -118,19 +118,19 @@ def restore(
         with new_data_directory(data_dir, identity) as directory:
             return _fill(directory, backup, start, progress)
     check_protobuf()
-    from metastore.offline.etcd.adoption import adopt_snapshot
+    from metastore.offline.etcd.importing import import_snapshot
 
     if not skip_hash_check:
         check_hash(backup, progress)
     with new_data_directory(data_dir, identity) as directory:
-        adopted_file = data_dir / _ADOPTED
-        adopted = adopt_snapshot(backup, adopted_file, progress)
-        check_header(adopted.header, backup)
-        start = _new_start(adopted.header, backup, members, bump_revision)
+        imported_file = data_dir / _IMPORTED
+        imported = import_snapshot(backup, imported_file, progress)
+        check_header(imported.header, backup)
+        start = _new_start(imported.header, backup, members, bump_revision)
         start = start._replace(keeps_revision=not bump_revision)
-        filled = _fill(directory, adopted_file, start, progress)
-        adopted_file.unlink()
-        return filled._replace(keys_without_lease=adopted.keys_without_lease)
+        filled = _fill(directory, imported_file, start, progress)
+        imported_file.unlink()
+        return filled._replace(keys_without_lease=imported.keys_without_lease)
 
 
 def _fill(

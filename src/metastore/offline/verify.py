@@ -32,12 +32,12 @@ from metastore.offline.contents import (
     StoredState,
 )
 from metastore.offline.directory import (
-    BAD,
+    DATA_ERRORS,
     check_protobuf,
     error_message,
-    held,
     identity_of,
     is_damage,
+    locked,
     log_of,
     open_contents,
 )
@@ -75,7 +75,7 @@ def verify_directory(
 
     Raises DataDirectoryLocked, DataDirectoryUnusable, EngineMissing or OSError if nothing could be
     verified."""
-    with held(path):
+    with locked(path):
         try:
             identity = identity_of(path)
         except (DataDirectoryForeign, FromLaterRelease) as error:
@@ -91,7 +91,7 @@ def verify_directory(
                     yield from _check_log(contents.log())
                 else:
                     yield from _check_contents(contents, identity, progress)
-        except BAD as error:
+        except DATA_ERRORS as error:
             yield _failure("database", error)
 
 
@@ -101,14 +101,14 @@ def verify_file(path: Path, progress: Progress) -> Iterator[CheckedPart]:
     try:
         if is_etcd_snapshot(path):
             check_protobuf()
-            from metastore.offline.etcd.adoption import check_snapshot
+            from metastore.offline.etcd.importing import check_snapshot
 
             check_hash(path, progress)
             origin, header = "from etcd, ", check_snapshot(path, progress)
             check_header(header, path)
         else:
             origin, header = "", check_backup(path, progress)
-    except BAD as error:
+    except DATA_ERRORS as error:
         yield _failure("snapshot", error)
         return
     yield CheckedPart(
@@ -145,7 +145,7 @@ def _check_contents(
     try:
         log = contents.log()
         yield from _check_log(log)
-    except BAD as error:
+    except DATA_ERRORS as error:
         log = None
         yield _failure("log", error)
     saved = SnapshotMeta()
@@ -157,7 +157,7 @@ def _check_contents(
     try:
         state = contents.stored()
         yield CheckedPart(Integrity.OK, "state", check_state(state, progress))
-    except BAD as error:
+    except DATA_ERRORS as error:
         yield _failure("state", error)
     if log is not None and state is not None:
         yield from _check_consistency(log, state, saved, identity)
@@ -192,7 +192,7 @@ def _check_snapshot(snapshot: KeptSnapshot) -> tuple[CheckedPart, SnapshotMeta]:
     try:
         header = snapshot.check()
         membership_of(header.meta, snapshot.path)
-    except BAD as error:
+    except DATA_ERRORS as error:
         return _failure("snapshot", error), SnapshotMeta()
     message = f"{snapshot.path.name}: index {header.meta.index}, revision {header.revision}"
     return CheckedPart(Integrity.OK, "snapshot", message), header.meta

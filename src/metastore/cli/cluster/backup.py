@@ -24,7 +24,7 @@ from metastore.client import ops
 from metastore.client.cluster.backups import BackupFacts, NotCurrent, fetch_backup
 from metastore.client.errors import Unavailable
 from metastore.engines.contract import FromLaterRelease
-from metastore.offline.directory import BAD, is_damage
+from metastore.offline.directory import DATA_ERRORS, is_damage
 from metastore.offline.restore import check_backup
 
 
@@ -130,7 +130,7 @@ def _check(path: Path) -> None:
             "the node runs a later release, whose backup this release cannot verify; make the "
             "backup with the node's release"
         ) from error
-    except BAD as error:
+    except DATA_ERRORS as error:
         if not is_damage(error):  # do not report a local read error as an incomplete backup
             raise
         raise Unavailable(f"the backup is incomplete: {error}") from error

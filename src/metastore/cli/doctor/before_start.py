@@ -27,7 +27,7 @@ from metastore.node.settings.checks import is_loopback
 from metastore.node.settings.schema import NodeSettingsInvalid, PackageMissing, Settings
 from metastore.node.settings.sources import from_flags, unknown_variables
 from metastore.node.storage.identity import DataDirectoryLocked, DataDirectoryUnusable
-from metastore.offline.directory import held
+from metastore.offline.directory import locked
 from metastore.transport.addresses import check_listening, parse_bind_address
 from metastore.transport.errors import ListenFailed, SecretFileInvalid
 
@@ -114,7 +114,7 @@ def check_start(flags: Mapping[str, Any], environment: Mapping[str, str]) -> Ite
 
 def _is_running(data_dir: Path) -> bool:
     try:
-        with held(data_dir):
+        with locked(data_dir):
             return False
     except DataDirectoryLocked:
         return True

@@ -12,7 +12,7 @@ from metastore.health.findings import ERROR, NOTE, WARNING, Finding, duration
 from metastore.node.opening import check_secret
 from metastore.node.settings.schema import NodeSettingsInvalid, Settings
 from metastore.node.storage.identity import IDENTITY_FILE, DataDirectoryForeign, DataDirectoryLocked
-from metastore.offline.directory import NOT_READ, error_message, identity_of
+from metastore.offline.directory import OPEN_ERRORS, error_message, identity_of
 from metastore.offline.etcd.bolt import is_etcd_snapshot
 from metastore.offline.verify import Integrity, verify_directory, verify_file
 
@@ -52,7 +52,7 @@ def check_directory(path: Path, settings: Settings | None = None) -> Iterator[Fi
     except DataDirectoryLocked:
         advice = "check the running node with `metastore doctor`, without arguments"
         yield Finding(NOTE, f"a node is running in {path}, so its files were not checked", advice)
-    except (*NOT_READ, OSError) as error:
+    except (*OPEN_ERRORS, OSError) as error:
         text = f"{path} could not be checked: {error_message(error)}"
         yield Finding(
             ERROR, text, "specify a node's data_dir, and run the command as the node's user"
@@ -113,7 +113,7 @@ def check_backups(folder: Path, age_s_max: float) -> Iterator[Finding]:
         yield Finding(WARNING, text, advice)
     try:
         ((verdict, _, message),) = verify_file(path, _no_progress)
-    except NOT_READ as error:
+    except OPEN_ERRORS as error:
         verdict, message = Integrity.UNREADABLE, error_message(error)
     if verdict is Integrity.DAMAGED:
         advice = "run `metastore backup FILE`, and check the disk and whatever copies the backups"

@@ -17,7 +17,7 @@ from metastore.cli.terminal.outputs import (
 )
 from metastore.cli.terminal.printing import progress_bar
 from metastore.offline.directory import (
-    BAD,
+    DATA_ERRORS,
     ProtobufMissing,
     check_protobuf,
     error_message,
@@ -53,7 +53,7 @@ def convert(ctx: click.Context, backup: Path, target: Path) -> None:
         try:
             with progress_bar() as show:
                 made = export_snapshot(backup, file, show)
-        except BAD as error:
+        except DATA_ERRORS as error:
             click.echo(f"metastore: nothing was converted: {error_message(error)}", err=True)
             # BACKUP exists, so a missing file or folder is that of TARGET.
             is_damaged = is_damage(error) and not isinstance(error, OSError)

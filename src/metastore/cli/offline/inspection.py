@@ -18,7 +18,7 @@ from metastore.cli.terminal.printing import (
     write_item,
 )
 from metastore.node.settings.schema import parse_cluster_id
-from metastore.offline.directory import BAD, NOT_READ, error_message, is_damage
+from metastore.offline.directory import DATA_ERRORS, OPEN_ERRORS, error_message, is_damage
 from metastore.offline.inspection import Selection, abbreviated, inspect_directory, literal
 from metastore.offline.verify import Integrity, verify_directory, verify_file
 
@@ -87,7 +87,7 @@ def _show(data_dir: Path, selection: Selection, output: str) -> None:
                     click.echo(line)
     except BrokenPipeError:
         raise
-    except (*NOT_READ, *BAD) as error:
+    except (*OPEN_ERRORS, *DATA_ERRORS) as error:
         fail(error_message(error), ExitCode.FAILED if is_damage(error) else ExitCode.UNAVAILABLE)
 
 
@@ -131,7 +131,7 @@ def _verify(path: Path, cluster_id: str | None, node_id: int | None, output: str
                     write_item(fields, output)
     except BrokenPipeError:
         raise
-    except (*NOT_READ, OSError) as error:
+    except (*OPEN_ERRORS, OSError) as error:
         fail(f"not verified: {error_message(error)}", ExitCode.UNAVAILABLE)
     if Integrity.DAMAGED in found:
         fail(f"{path} is damaged")

@@ -29,7 +29,7 @@ from metastore.node.settings.schema import NodeSettingsInvalid, Settings, parse_
 from metastore.node.settings.sources import parse_sources, stored
 from metastore.node.settings.values import DEFAULT_CLUSTER
 from metastore.offline import liveness
-from metastore.offline.directory import BAD, NOT_READ, error_message, is_damage
+from metastore.offline.directory import DATA_ERRORS, OPEN_ERRORS, error_message, is_damage
 from metastore.offline.etcd.bolt import is_etcd_snapshot
 from metastore.offline.recover import (
     RecoveryPlan,
@@ -190,7 +190,7 @@ def restore(
     try:
         with progress_bar() as show:
             result = restore_backup(source, data_dir, identity, initial_members, show, **options)
-    except (*NOT_READ, *BAD, RestoreRefused) as error:
+    except (*OPEN_ERRORS, *DATA_ERRORS, RestoreRefused) as error:
         warn(f"nothing was restored: {error_message(error).replace(str(source), str(file))}")
         if folder is not None and (data_dir / "identity").exists():
             warn(
@@ -385,9 +385,9 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
             done = recovery.carry_out()
     except RecoveryUnfinished as error:
         fail(error)
-    except NOT_READ as error:
+    except OPEN_ERRORS as error:
         fail(f"nothing was changed: {error}", ExitCode.UNAVAILABLE)
-    except (*BAD, RecoveryRefused) as error:
+    except (*DATA_ERRORS, RecoveryRefused) as error:
         fail(f"nothing was changed: {error}")
     _note(Path(data_dir), "recover")
     click.echo(

@@ -32,10 +32,10 @@ from metastore.node.tests.data_directories import (
     make_backup,
     quiet,
 )
-from metastore.offline.etcd import adoption, buckets, export
-from metastore.offline.etcd.adoption import adopt_snapshot
+from metastore.offline.etcd import buckets, export, importing
 from metastore.offline.etcd.bolt import BoltReader, BoltWriter, check_hash, is_etcd_snapshot
 from metastore.offline.etcd.export import export_snapshot
+from metastore.offline.etcd.importing import import_snapshot
 from metastore.offline.restore import RestoreRefused, opened_engine
 from metastore.offline.tests import etcd_snapshots as etcd
 from metastore.offline.tests.etcd_snapshots import KEYS, LEASES, make
@@ -114,16 +114,16 @@ def own_backup(path: Path, compacted: int = 2) -> Path:
 def test_a_backup_exported_to_an_etcd_snapshot_can_be_imported_unchanged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, compacted: int, run_bytes: int
 ) -> None:
-    for module in (export, adoption):
+    for module in (export, importing):
         monkeypatch.setattr(
             module, "ExternalSorter", lambda folder: ExternalSorter(folder, run_bytes=run_bytes)
         )
     backup = own_backup(tmp_path / "backup", compacted)
     export_snapshot(backup, tmp_path / "etcd", quiet)
     check_hash(tmp_path / "etcd", quiet)
-    adopted = adopt_snapshot(tmp_path / "etcd", tmp_path / "back", quiet)
+    imported = import_snapshot(tmp_path / "etcd", tmp_path / "back", quiet)
     assert contents(tmp_path / "back") == contents(backup)
-    assert adopted.header.meta == SnapshotMeta(40, 4, Membership().encode())
+    assert imported.header.meta == SnapshotMeta(40, 4, Membership().encode())
     names = {path.name for path in tmp_path.iterdir()}
     assert names == {"backup", "etcd", "back"}
 
@@ -134,7 +134,7 @@ def test_the_backup_of_a_node_keeps_its_keys_and_leases_in_an_etcd_snapshot(
 ) -> None:
     backup = make_backup(tmp_path / "backup", tmp_path / "old", engine)
     export_snapshot(backup, tmp_path / "etcd", quiet)
-    adopt_snapshot(tmp_path / "etcd", tmp_path / "back", quiet)
+    import_snapshot(tmp_path / "etcd", tmp_path / "back", quiet)
     *others, facts = contents(backup)
     without_owners = [(name, value.removesuffix(b"@")) for name, value in facts]  # etcd has none
     assert contents(tmp_path / "back") == (*others, without_owners)
@@ -384,7 +384,7 @@ def test_an_etcd_snapshot_with_too_high_a_log_index_is_refused(tmp_path: Path) -
 def test_more_leases_than_a_cluster_may_have_are_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(adoption, "LEASES_MAX", 1)
+    monkeypatch.setattr(importing, "LEASES_MAX", 1)
     leases = [etcd.lease(1, 10), etcd.lease(2, 10)]
     assert "more than 1 leases" in refused(etcd.write(tmp_path / "e", [], lease=leases), tmp_path)
 

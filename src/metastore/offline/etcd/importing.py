@@ -52,12 +52,12 @@ _META = {buckets.CONSISTENT_INDEX, buckets.TERM, buckets.FINISHED_COMPACT}
 _META.add(buckets.SCHEDULED_COMPACT)
 
 
-class Adopted(NamedTuple):
+class Imported(NamedTuple):
     header: SnapshotHeader
     keys_without_lease: int  # the number of keys whose lease is missing from the etcd snapshot
 
 
-def adopt_snapshot(snapshot: Path, target: Path, progress: Progress) -> Adopted:
+def import_snapshot(snapshot: Path, target: Path, progress: Progress) -> Imported:
     """Writes the content of the etcd snapshot to `target` as a backup. The caller must check the
     hash of the snapshot.
 
@@ -81,11 +81,11 @@ def adopt_snapshot(snapshot: Path, target: Path, progress: Progress) -> Adopted:
         versions = content.versions(by_key.sorted())
         order, meta_rows = _order(by_revision.sorted()), content.meta_rows()
         write_snapshot(target, Files(), header, versions, order, meta_rows)
-    return Adopted(header, content.keys_without_lease)
+    return Imported(header, content.keys_without_lease)
 
 
 def check_snapshot(snapshot: Path, progress: Progress) -> SnapshotHeader:
-    """Reads the same data as `adopt_snapshot`, but writes nothing. Raises the same exceptions."""
+    """Reads the same data as `import_snapshot`, but writes nothing. Raises the same exceptions."""
     with BoltReader(snapshot) as reader:
         content = _EtcdContent(reader, snapshot, progress)
         for _ in content.revisions():
