@@ -34,7 +34,7 @@ class Observed:
     def __init__(self, *, has_leader: bool = True) -> None:
         self.now = 100.0
         self.silence: dict[int, int] = {}
-        self.lossy: list[int] = []
+        self.truncated_peers: list[int] = []
         self.without_address: list[int] = []
         self.core = SimpleNamespace(
             hears_leader=True,
@@ -42,7 +42,7 @@ class Observed:
             term=3,
             role=RaftRole.LEADER,
             id=1,
-            truncated_peers=lambda: self.lossy,
+            truncated_peers=lambda: self.truncated_peers,
         )
         if not has_leader:
             lose_leader(self)
@@ -239,13 +239,13 @@ def test_an_operation_that_changes_a_key_twice_is_logged_once(node: Observed) ->
 def test_a_peer_without_its_acknowledged_entries_is_logged_once_and_reported(
     node: Observed,
 ) -> None:
-    node.lossy = [3]
+    node.truncated_peers = [3]
     assert node.tick() == ["error: acknowledged entries lost node=3"]
     assert node.tick() == []
-    assert node.health.lossy == {3}
-    node.lossy = []
+    assert node.health.truncated_peers == {3}
+    node.truncated_peers = []
     node.tick()
-    assert not node.health.lossy
+    assert not node.health.truncated_peers
 
 
 def test_missing_voters_without_a_known_address_are_logged(node: Observed) -> None:
