@@ -2,7 +2,7 @@
 
 These functions do not repair or remove anything. A tool that only reads takes a shared lock: no
 node can start meanwhile, but a second tool can read as well. A tool that changes the directory
-takes an exclusive lock with `exclusive`.
+takes an exclusive lock.
 """
 
 import os
