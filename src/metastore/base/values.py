@@ -113,7 +113,8 @@ def _in_either_mode(
     A strict model accepts a string for a datetime only in JSON mode. That mode must not come first,
     because it would turn the string "2024" of a `datetime | str` field into a datetime.
     """
+    text = json.dumps(plain)  # now, because a validator may change `plain` in place
     try:
         return validate_python(plain)
     except ValueError:
-        return validate_json(json.dumps(plain))
+        return validate_json(text)
