@@ -241,15 +241,28 @@ def test_a_lambda_can_pass_on_the_stop_event(
     check_success(application, call, functions[receiver], work)
 
 
-def test_a_wait_for_the_stop_can_be_a_task_but_not_a_condition(application: Application) -> None:
+def test_a_wrapped_coroutine_can_leave_a_task_that_waits_for_the_stop(
+    application: Application,
+) -> None:
     work = Work()
 
     async def handle(stop: Any) -> None:
-        with pytest.raises(ClientMisused, match="await"):
-            bool(stop.wait(0))
-        work.waits.append(await asyncio.create_task(stop.wait(0)))
+        await work.await_stop(stop)
+        asyncio.create_task(stop.wait()).cancel()
 
     check_success(application, "consume", lambda message: handle(message.stop), work)
+
+
+def test_a_wrapped_coroutine_fails_if_it_does_not_await_the_stop(application: Application) -> None:
+    waits = []
+
+    async def handle(stop: Any) -> None:
+        waits.append(stop.wait(0))
+
+    has_finished = partial(application.has_finished, "consume")
+    result = application.run("consume", lambda message: handle(message.stop), has_finished)
+    waits.pop().close()
+    assert result == Result("failed", logged=[ClientMisused])
 
 
 def generator(_: object) -> Any:
