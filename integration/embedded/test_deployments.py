@@ -27,12 +27,17 @@ def test_the_client_of_a_copy_never_reaches_the_original(programs: Programs) -> 
     assert original.range("", prefix=True).count == 1
 
 
-def test_a_copy_that_overwrites_an_unused_folder_is_served_at_once(programs: Programs) -> None:
+@pytest.mark.parametrize("is_same_node", [False, True])
+def test_a_copy_that_overwrites_an_unused_folder_is_served_at_once(
+    programs: Programs, is_same_node: bool
+) -> None:
     with programs.open() as store:
         store.put("key", "copied")
-    stop_node(programs.folder)
-    copy = shutil.copytree(programs.folder, programs.root / "copy")
-    with programs.open() as store:
+    if not is_same_node:
+        stop_node(programs.folder)
+    sockets = shutil.ignore_patterns(files.SOCKET, files.STATUS)
+    copy = shutil.copytree(programs.folder, programs.root / "copy", ignore=sockets)
+    with programs.open() as store, store.lock("released"):
         store.put("key", "overwritten")
     shutil.copytree(copy, programs.folder, dirs_exist_ok=True)
     assert programs.open().get("key").text == "copied"

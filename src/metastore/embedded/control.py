@@ -36,6 +36,7 @@ from metastore.client.target import Target
 from metastore.embedded import control_socket, files, messages
 from metastore.embedded.node_machine import Event, NodeStateMachine, State
 from metastore.embedded.permissions import Access
+from metastore.engines.store import Store
 from metastore.health.releases import own_release
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.storage.identity import IDENTITY_FILE
@@ -135,9 +136,12 @@ class Control:
         self._dead: set[AttachedProcess] = set()  # processes whose leases are being revoked
         self._status: StatusServer | None = None
 
-    def serve(self, started: files.LastStart, missing_host: str, board: StatusBoard) -> None:
+    def serve(
+        self, started: files.LastStart, missing_host: str, board: StatusBoard, store: Store
+    ) -> None:
         """Starts serving. Called again if the node is reopened. Raises OSError."""
         self._others, self._board = started.others, board
+        self._store = store
         self._ready = messages.Ready(
             started.address, started.secret_file, started.settings, own_release(), missing_host
         )
@@ -169,9 +173,7 @@ class Control:
         if self._is_needed() or self._machine.state is not State.SERVING:
             return
         if self._identity_file.has_changed():
-            # A process enters the next of `_processes`, `_closed` and `_dead` before it leaves
-            # the previous one, so that the node's loop needs no lock to read them in order.
-            if (self._closed or self._dead) and self._identity_file.has_same_content():
+            if self._has_lease_to_revoke() and self._identity_file.has_same_content():
                 return
             LOG.info("the unused node is exiting, because its files were changed")
             time.sleep(EXIT_DELAY_S)  # the node's loop and the control thread both wait here
@@ -209,6 +211,13 @@ class Control:
 
     def _is_needed(self) -> bool:
         return bool(self._processes or self._others) or self._board.members_count > 1
+
+    def _has_lease_to_revoke(self) -> bool:
+        """Returns whether the store still has a lease of a disconnected or dead process."""
+        # A process enters the next of `_processes`, `_closed` and `_dead` before it leaves the
+        # previous one, so that the node's loop needs no lock to read them in this order.
+        departed = [*self._closed.copy(), *self._dead.copy()]
+        return any(self._store.granted_ttl_s(lease) for one in departed for lease in one.leases)
 
     def _look_after_folder(self) -> None:
         if self._machine.state is not State.SERVING:

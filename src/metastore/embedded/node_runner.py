@@ -193,7 +193,8 @@ class NodeRunner:
             self._serve(self._control)
 
     def _serve(self, control: Control) -> None:
-        control.serve(self._last, self._missing_host, self._loop.node.status_board)
+        node = self._loop.node
+        control.serve(self._last, self._missing_host, node.status_board, node.store)
         # Even an unused node writes, for example when a key expires.
         self._loop.before_turn = control.exit_if_overwritten
 
