@@ -8,6 +8,7 @@ import itertools
 import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from typing import NamedTuple, cast
 
 import zmq
@@ -20,7 +21,6 @@ from metastore.transport.sockets import (
     NOBLOCK,
     NOBLOCK_MORE,
     Context,
-    Socket,
     close_monitor,
     has_message,
     make_dealer,
@@ -70,8 +70,125 @@ class PeerEndpoint(NamedTuple):
     curve: CurveClient | None  # None without encryption
 
 
+class State(Enum):
+    """The state of an attempt, according to the events of its socket."""
+
+    DIALING = auto()  # no TCP connection has been established yet
+    HANDSHAKING = auto()
+    OPEN = auto()
+    # The handshake has failed, or the connection has ended. libzmq may reconnect, but only a
+    # successful handshake leaves this state, so that a failing endpoint keeps the short timeout.
+    FAILED = auto()
+
+
+class Ping:
+    """The timer of an attempt's pings. At most one is unanswered, and any verdict is a pong."""
+
+    def __init__(self, now: float) -> None:
+        self._sent_at = now - PING_INTERVAL_S  # makes the first PING due at once
+        self.has_pong = True
+
+    def is_due(self, now: float) -> bool:
+        return self.has_pong and now - self._sent_at >= PING_INTERVAL_S
+
+    def is_overdue(self, now: float) -> bool:
+        return not self.has_pong and now - self._sent_at >= PONG_TIMEOUT_S
+
+    def on_sent(self, now: float) -> None:
+        self._sent_at, self.has_pong = now, False
+
+    def on_pong(self) -> None:
+        self.has_pong = True
+
+
+class Attempt:
+    """The DEALER socket to one endpoint, its state, and the last verdict that it has received.
+
+    The arguments and errors are as in PeerConnection."""
+
+    def __init__(
+        self,
+        context: Context,
+        header: bytes,
+        endpoint: PeerEndpoint,
+        now: float,
+        on_closed: Callable[[], None],
+        on_opened: Callable[[], None],
+    ) -> None:
+        socket = make_dealer(
+            context,
+            # The id contains the cluster, the incarnation and the dialled node. So neither a
+            # foreign node with the same node id nor this node's link to another node can take over
+            # this connection (ROUTER_HANDOVER).
+            routing_id=header + next(_dial_numbers).to_bytes(8, "big"),
+            frame_bytes_max=limits.PEER_PAYLOAD_BYTES_MAX,
+            send_max=limits.PEER_SEND_QUEUE_MAX,
+            receive_max=limits.VERDICT_QUEUE_MAX,
+            is_encrypted=endpoint.curve is not None,
+        )
+        try:
+            monitor = open_monitor(context, socket, _EVENTS)
+        except zmq.ZMQError:
+            socket.close(0)
+            raise
+        self.socket, self._monitor = socket, monitor
+        self.monitor_descriptor = cast("int", monitor.getsockopt(zmq.FD))
+        self.endpoint = endpoint
+        self.dialing = Dialing(socket, endpoint.address, endpoint.curve)
+        self.state = State.DIALING
+        self.refusal: PeerRefusal | None = None
+        self.ping = Ping(now)
+        self._dialed_at = now
+        self._connected_at = now  # when the connection was last seen open; initially the dial time
+        self._on_closed = on_closed
+        self._on_opened = on_opened
+        self.read_events()  # drain the monitor, because its descriptor is edge-triggered
+
+    def may_skip_check(self, now: float) -> bool:
+        """Returns whether the connection is healthy, and was checked a moment ago."""
+        is_settled = now - self._dialed_at >= SETTLED_S and self.ping.has_pong
+        is_healthy = is_settled and self.state is State.OPEN and self.refusal is None
+        return is_healthy and self._connected_at <= now < self._connected_at + CHECK_EVERY_S
+
+    def restart_timeout(self, now: float) -> None:
+        self._connected_at = now
+
+    def has_timed_out(self, now: float) -> bool:
+        timeout_s = HANDSHAKE_TIMEOUT_S if self.state is State.HANDSHAKING else DIAL_TIMEOUT_S
+        return now - self._connected_at >= timeout_s
+
+    def read_events(self) -> None:
+        """Applies the events of the monitor. No other method changes `state`."""
+        while has_message(self._monitor):
+            event = int.from_bytes(receive(self._monitor)[0][:2], "little")
+            if event == zmq.EVENT_CONNECTED:
+                if self.state is not State.FAILED:
+                    self.state = State.HANDSHAKING
+            elif event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
+                self.state = State.OPEN
+                self._on_opened()
+            else:
+                if self.state is State.OPEN and event == zmq.EVENT_DISCONNECTED:
+                    self._on_closed()
+                self.state = State.FAILED
+                self.refusal = None  # the next connection may reach another node
+
+    def read_verdicts(self) -> None:
+        for _ in range(limits.VERDICT_QUEUE_MAX):
+            if not has_message(self.socket):
+                return
+            # Peers send only verdicts on this connection.
+            with suppress(ValueError):
+                self.refusal = decode_verdict(receive(self.socket))
+                self.ping.on_pong()
+
+    def close(self) -> None:
+        close_monitor(self._monitor)
+        self.socket.close(0)
+
+
 class PeerConnection:
-    """The DEALER socket to one peer, its state, and the peer's last verdict about this node."""
+    """Sends to one peer through the current attempt, and decides when to replace that attempt."""
 
     def __init__(
         self,
@@ -98,45 +215,28 @@ class PeerConnection:
 
     def _dial(self, endpoint: PeerEndpoint, now: float) -> None:
         """Opens new sockets and connects them in the background. Changes nothing if this fails."""
-        socket = make_dealer(
-            self._context,
-            # The id contains the cluster, the incarnation and the dialled node. So neither a
-            # foreign node with the same node id nor this node's link to another node can take over
-            # this connection (ROUTER_HANDOVER).
-            routing_id=self._header + next(_dial_numbers).to_bytes(8, "big"),
-            frame_bytes_max=limits.PEER_PAYLOAD_BYTES_MAX,
-            send_max=limits.PEER_SEND_QUEUE_MAX,
-            receive_max=limits.VERDICT_QUEUE_MAX,
-            is_encrypted=endpoint.curve is not None,
+        self._attempt = Attempt(
+            self._context, self._header, endpoint, now, self._on_closed, self._on_opened
         )
-        try:
-            monitor = open_monitor(self._context, socket, _EVENTS)
-        except zmq.ZMQError:
-            socket.close(0)
-            raise
-        self._socket, self._monitor = socket, monitor
-        self._dialing = Dialing(socket, endpoint.address, endpoint.curve)
-        self._endpoint = endpoint
-        self._dialed_at = now
-        self._connected_at = now  # when the connection was last seen open; initially the dial time
-        # True while a handshake is in progress, which extends the timeout in `tick`. Stays False
-        # if the previous connection failed or was closed.
-        self._is_in_handshake = False
-        self._is_reached = False  # whether a TCP connection was established since this dial
-        self._has_failed = False
-        self._ping_sent_at = now - PING_INTERVAL_S  # makes the first PING due at once
-        self._has_pong = True
-        self.is_connected = False
-        self.refusal: PeerRefusal | None = None
-        self.refused_since = math.inf  # when the peer began refusing this node; inf if not refused
         self._sends_until_check = _SENDS_PER_VERDICT_CHECK
-        self.monitor_descriptor = cast("int", monitor.getsockopt(zmq.FD))
-        self._read_monitor()  # drain the monitor, because its descriptor is edge-triggered
+        self.refused_since = math.inf  # when the peer began refusing this node; inf if not refused
+
+    @property
+    def is_connected(self) -> bool:
+        return self._attempt.state is State.OPEN
+
+    @property
+    def refusal(self) -> PeerRefusal | None:
+        return self._attempt.refusal
+
+    @property
+    def monitor_descriptor(self) -> int:
+        return self._attempt.monitor_descriptor
 
     def is_connected_with(self, curve: CurveClient) -> bool:
         """Returns whether the peer has proved that it listens with this server key."""
         self.check_state()
-        return self.is_connected and self._endpoint.curve == curve
+        return self.is_connected and self._attempt.endpoint.curve == curve
 
     def set_header(self, header: bytes) -> None:
         """Sets the header of all later messages. The connection stays open."""
@@ -152,7 +252,7 @@ class PeerConnection:
         if endpoints == self._endpoints:
             return
         self.check_state()
-        if self._endpoint not in endpoints or not self.is_connected:
+        if self._attempt.endpoint not in endpoints or not self.is_connected:
             self._move_to(endpoints[0], now)
         self._endpoints = endpoints
 
@@ -164,58 +264,57 @@ class PeerConnection:
         cases. libzmq also does not resolve the host name again, which may lead to another node by
         now. `now` is as in the constructor. Raises zmq.ZMQError if the process has no free
         descriptors. The next call then tries again. If `may_ping` is False, no PING is sent."""
-        is_settled = now - self._dialed_at >= SETTLED_S and self._has_pong
-        is_fine = is_settled and self.is_connected and self.refusal is None
-        if is_fine and self._connected_at <= now < self._connected_at + CHECK_EVERY_S:
+        attempt = self._attempt
+        if attempt.may_skip_check(now):
             return
-        self._dialing.proceed()
+        attempt.dialing.proceed()
         self.check_state()
         self.refused_since = min(self.refused_since, now) if self.refusal else math.inf
         is_wrong_peer = self.refusal in WRONG_PEER_REFUSALS
-        is_useless = (is_wrong_peer and len(self._endpoints) > 1) or (
-            self.is_connected and may_ping and not self._is_answering(now)
-        )
-        may_move = is_wrong_peer and self._dialing.has_host_name
-        if self.is_connected and not is_useless and not may_move:
-            self._connected_at = now
+        is_pinging = may_ping and self.is_connected
+        is_unresponsive = is_pinging and attempt.ping.is_overdue(now)
+        if is_unresponsive or (is_wrong_peer and len(self._endpoints) > 1):
+            self._move_to_next(now, is_wrong_peer)
             return
-        timeout_s = HANDSHAKE_TIMEOUT_S if self._is_in_handshake else DIAL_TIMEOUT_S
-        following = self._endpoints[
-            (self._endpoints.index(self._endpoint) + 1) % len(self._endpoints)
-        ]
+        if is_pinging and attempt.ping.is_due(now):
+            attempt.ping.on_sent(now)
+            self.send(PING)  # may find that the connection has closed
+        # The host name may lead to the right node by now, so such an attempt is left to time out.
+        must_resolve_again = is_wrong_peer and attempt.dialing.has_host_name
+        if self.is_connected and not must_resolve_again:
+            attempt.restart_timeout(now)
+        elif attempt.has_timed_out(now) or self._must_try_other_key():
+            self._move_to_next(now, is_wrong_peer)
+
+    def _must_try_other_key(self) -> bool:
         # During a rotation, the other key is tried at once, so that no election timeout passes.
-        is_other_key = self._has_failed and following.curve != self._endpoint.curve
-        if not (is_useless or is_other_key) and now - self._connected_at < timeout_s:
-            return
-        if is_wrong_peer or not self._is_reached:
-            self._dialing.on_unreached()
-        self._move_to(following, now)
+        has_failed = self._attempt.state is State.FAILED
+        return has_failed and self._next_endpoint().curve != self._attempt.endpoint.curve
 
-    def _is_answering(self, now: float) -> bool:
-        """Returns False if the peer has not answered a PING for PONG_TIMEOUT_S seconds.
+    def _next_endpoint(self) -> PeerEndpoint:
+        position = self._endpoints.index(self._attempt.endpoint)
+        return self._endpoints[(position + 1) % len(self._endpoints)]
 
-        Sends the next PING if the last one was sent PING_INTERVAL_S seconds ago and answered."""
-        if not self._has_pong:
-            return now - self._ping_sent_at < PONG_TIMEOUT_S
-        if now - self._ping_sent_at >= PING_INTERVAL_S:
-            self._ping_sent_at, self._has_pong = now, False
-            self.send(PING)
-        return True
+    def _move_to_next(self, now: float, is_wrong_peer: bool) -> None:
+        if is_wrong_peer or self._attempt.state is State.DIALING:
+            self._attempt.dialing.on_unreached()
+        self._move_to(self._next_endpoint(), now)
 
     def _move_to(self, endpoint: PeerEndpoint, now: float) -> None:
         # The old sockets are closed last. Otherwise, waiting clients could take their descriptors,
         # and this connection would have no sockets.
-        socket, monitor = self._socket, self._monitor
+        previous = self._attempt
         self._dial(endpoint, now)
-        _close(socket, monitor)
+        previous.close()
 
     def send(self, payload: bytes) -> str:
         """Passes the payload to libzmq. Returns "" or the reason why the payload was dropped."""
+        socket = self._attempt.socket
         try:
-            self._socket.send(self._header, NOBLOCK_MORE)
-            self._socket.send(payload, NOBLOCK, copy=len(payload) <= _COPY_BYTES_MAX)
+            socket.send(self._header, NOBLOCK_MORE)
+            socket.send(payload, NOBLOCK, copy=len(payload) <= _COPY_BYTES_MAX)
         except zmq.Again:
-            self._read_monitor()
+            self._attempt.read_events()
             return QUEUE_FULL if self.is_connected else NOT_CONNECTED
         self._sends_until_check -= 1
         if self._sends_until_check <= 0:
@@ -224,37 +323,8 @@ class PeerConnection:
 
     def check_state(self) -> None:
         self._sends_until_check = _SENDS_PER_VERDICT_CHECK
-        self._read_monitor()
-        for _ in range(limits.VERDICT_QUEUE_MAX):
-            if not has_message(self._socket):
-                return
-            # Peers send only verdicts on this connection.
-            with suppress(ValueError):
-                self.refusal = decode_verdict(receive(self._socket))
-                self._has_pong = True
-
-    def _read_monitor(self) -> None:
-        while has_message(self._monitor):
-            event = receive(self._monitor)[0]
-            number = int.from_bytes(event[:2], "little")
-            if self.is_connected and number == zmq.EVENT_DISCONNECTED:
-                self._on_closed()
-            self.is_connected = number == zmq.EVENT_HANDSHAKE_SUCCEEDED
-            if self.is_connected:
-                self._on_opened()
-            if number == zmq.EVENT_CONNECTED:
-                self._is_reached = True
-                self._is_in_handshake = not self._has_failed
-                continue
-            self._is_in_handshake = False
-            self._has_failed = not self.is_connected
-            if not self.is_connected:
-                self.refusal = None  # the next connection may reach another node
+        self._attempt.read_events()
+        self._attempt.read_verdicts()
 
     def close(self) -> None:
-        _close(self._socket, self._monitor)
-
-
-def _close(socket: Socket, monitor: Socket) -> None:
-    close_monitor(monitor)
-    socket.close(0)
+        self._attempt.close()

@@ -168,8 +168,8 @@ def test_a_peer_is_reached_though_its_name_led_to_another_node_before(
 
     def is_heard() -> bool:
         nonlocal now, refused
-        if is_refused() and one._links[2]._socket is not refused:
-            refused = one._links[2]._socket
+        if is_refused() and one._links[2]._attempt.socket is not refused:
+            refused = one._links[2]._attempt.socket
             now += DIAL_TIMEOUT_S
         return (1, b"x") in two.drain(100)
 

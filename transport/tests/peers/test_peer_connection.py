@@ -18,6 +18,7 @@ from metastore.transport.peers.peer_connection import (
     PONG_TIMEOUT_S,
     PeerConnection,
     PeerEndpoint,
+    State,
 )
 from metastore.transport.peers.peer_header import ACCEPTED, MAGIC, PeerRefusal
 from metastore.transport.peers.peer_transport import PeerTransport
@@ -46,9 +47,9 @@ def drain_after_send(sender: PeerTransport, to: int, receiver: PeerTransport) ->
     return [payload for _, payload in receiver.drain(100)]
 
 
-def checked(link: PeerConnection) -> PeerConnection:
+def state_of(link: PeerConnection) -> State:
     link.check_state()
-    return link
+    return link._attempt.state
 
 
 def becomes_connected(transport: PeerTransport, peer: int) -> None:
@@ -82,10 +83,10 @@ def test_a_connection_stays_open_while_other_peers_are_added_and_removed(
     pair: tuple[PeerTransport, PeerTransport],
 ) -> None:
     one, two = pair
-    link = one._links[2]._socket
+    link = one._links[2]._attempt.socket
     one.set_members({2: [two.address], 3: [NOWHERE]}, {2: DIRECTORY, 3: 0}, {4})
     one.set_members({2: [NOWHERE, two.address]}, {2: DIRECTORY}, {3, 4})
-    assert one._links[2]._socket is link
+    assert one._links[2]._attempt.socket is link
     assert one.send(2, b"still here")
     assert not one.send(3, b"x")
 
@@ -99,7 +100,7 @@ def test_the_address_search_for_a_peer_does_not_restart_when_another_peer_is_add
     clock.now = DIAL_TIMEOUT_S
     one.tick()
     one.set_members({2: places, 3: [NOWHERE]}, {2: 0, 3: 0}, ())
-    assert one._links[2]._endpoint.address == places[1]
+    assert one._links[2]._attempt.endpoint.address == places[1]
 
 
 def test_the_second_address_is_tried_when_the_first_does_not_answer(
@@ -110,13 +111,13 @@ def test_the_second_address_is_tried_when_the_first_does_not_answer(
     one.set_members({2: [NOWHERE, two.address]}, {2: 0}, ())
     clock.now = DIAL_TIMEOUT_S - 0.01
     one.tick()
-    assert one._links[2]._endpoint.address == NOWHERE
+    assert one._links[2]._attempt.endpoint.address == NOWHERE
     clock.now = DIAL_TIMEOUT_S
     one.tick()
     becomes_connected(one, 2)
     clock.now = 100.0
     one.tick()
-    assert one._links[2]._endpoint.address == two.address
+    assert one._links[2]._attempt.endpoint.address == two.address
     assert eventually("the message arrives", lambda: drain_after_send(one, 2, two))
 
 
@@ -128,7 +129,7 @@ def test_after_the_last_address_of_a_peer_the_first_one_is_tried_again(
     one.set_members({2: places}, {2: 0}, ())
     seen = []
     for number in range(4):
-        seen.append(one._links[2]._endpoint.address)
+        seen.append(one._links[2]._attempt.endpoint.address)
         clock.now = (number + 1) * DIAL_TIMEOUT_S
         one.tick()
     assert seen == [*places, places[0]]
@@ -177,14 +178,14 @@ def test_a_slow_handshake_is_waited_for_before_the_next_address_is_tried(
     with listening() as (address, accept):
         one.set_members({2: [address, NOWHERE]}, {2: 0}, ())
         connection = accept()
-        eventually("the handshake begins", lambda: checked(one._links[2])._is_in_handshake)
+        eventually("the handshake begins", lambda: state_of(one._links[2]) is State.HANDSHAKING)
         clock.now = 2 * DIAL_TIMEOUT_S
         one.tick()
-        assert one._links[2]._endpoint.address == address
+        assert one._links[2]._attempt.endpoint.address == address
         connection.close()
-        eventually("the connection fails", lambda: checked(one._links[2])._has_failed)
+        eventually("the connection fails", lambda: state_of(one._links[2]) is State.FAILED)
         one.tick()
-        assert one._links[2]._endpoint.address == NOWHERE
+        assert one._links[2]._attempt.endpoint.address == NOWHERE
 
 
 def test_a_new_connection_looks_for_a_refusal_at_every_tick() -> None:
@@ -200,7 +201,7 @@ def test_a_new_connection_looks_for_a_refusal_at_every_tick() -> None:
             if not received and peer.poll(0):
                 received.append(peer.recv_multipart())
                 peer.send_multipart([received[0][0], MAGIC, ACCEPTED])
-            return bool(received) and connection.is_connected and connection._has_pong
+            return bool(received) and connection.is_connected and connection._attempt.ping.has_pong
 
         def is_refused() -> bool:
             connection.tick(CHECK_EVERY_S / 2)
@@ -227,7 +228,7 @@ class TwoPeers:
 
     @property
     def connection_id(self) -> bytes:
-        return bytes(self.link._socket.getsockopt(zmq.ROUTING_ID))
+        return bytes(self.link._attempt.socket.getsockopt(zmq.ROUTING_ID))
 
     def wait_heard(self) -> None:
         """Waits until node 2 receives messages. Afterwards no earlier message is in transit."""
@@ -271,22 +272,22 @@ def test_a_connection_whose_messages_the_peer_ignores_is_replaced(peers: TwoPeer
 
 def test_a_peer_that_answers_keeps_its_connection(peers: TwoPeers) -> None:
     peers.wait_heard()
-    before = peers.link._socket
+    before = peers.link._attempt.socket
 
     def has_answered() -> bool:
         assert peers.two.drain(100) == []  # the reply is not a message
         peers.link.check_state()
-        return peers.link._has_pong
+        return peers.link._attempt.ping.has_pong
 
     for _ in range(3):
         peers.now += PING_INTERVAL_S
         peers.one.tick()
-        assert not peers.link._has_pong
+        assert not peers.link._attempt.ping.has_pong
         eventually("the peer replies", has_answered)
         peers.now += PONG_TIMEOUT_S
         peers.one.tick()
         eventually("the peer replies", has_answered)
-    assert peers.link._socket is before
+    assert peers.link._attempt.socket is before
 
 
 def test_a_late_connection_of_a_closed_socket_does_not_replace_the_current_one(
@@ -294,7 +295,7 @@ def test_a_late_connection_of_a_closed_socket_does_not_replace_the_current_one(
 ) -> None:
     peers.wait_heard()
     closed_id = peers.connection_id
-    peers.link._move_to(peers.link._endpoint, peers.now)
+    peers.link._move_to(peers.link._attempt.endpoint, peers.now)
     assert peers.connection_id != closed_id  # the last wait alone could pass after a reconnect
     peers.wait_heard()
     peers.connect_under(closed_id)
@@ -330,7 +331,7 @@ def test_a_peer_is_reached_after_another_program_answered_at_its_only_address(
     meet(one, {2: address})
     with stranger.accept()[0] as connection:
         connection.sendall(GRPC)
-        eventually("the connection fails", lambda: checked(one._links[2])._has_failed)
+        eventually("the connection fails", lambda: state_of(one._links[2]) is State.FAILED)
     stranger.close()
 
     def open_or_none() -> PeerTransport | None:
@@ -353,7 +354,7 @@ def test_a_program_that_never_disconnects_does_not_block_the_next_address_of_a_p
     one.set_members({2: [address_of(stranger), two.address]}, {2: 0}, ())
     with stranger.accept()[0] as connection:
         connection.sendall(HTTP)
-        eventually("the handshake begins", lambda: checked(one._links[2])._is_in_handshake)
+        eventually("the handshake begins", lambda: state_of(one._links[2]) is State.HANDSHAKING)
         now[0] = HANDSHAKE_TIMEOUT_S
         one.tick()
         eventually("the message arrives", lambda: is_heard(one, two))

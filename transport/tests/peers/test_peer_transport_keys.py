@@ -15,7 +15,7 @@ from metastore.transport import limits
 from metastore.transport.encryption.curve_keys import SNAPSHOT_DOMAIN
 from metastore.transport.encryption.secret import new_secret
 from metastore.transport.handshakes import ZapHandler
-from metastore.transport.peers.peer_connection import DIAL_TIMEOUT_S, PeerConnection
+from metastore.transport.peers.peer_connection import DIAL_TIMEOUT_S, PeerConnection, State
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.snapshots.snapshot_sender import SnapshotSender
 from metastore.transport.tests.helpers import NOWHERE, Opener, collect, meet
@@ -39,9 +39,9 @@ def drain_after_send(sender: PeerTransport, to: int, receiver: PeerTransport) ->
     return [payload for _, payload in receiver.drain(100)]
 
 
-def checked(link: PeerConnection) -> PeerConnection:
+def state_of(link: PeerConnection) -> State:
     link.check_state()
-    return link
+    return link._attempt.state
 
 
 def drain_new(receiver: PeerTransport) -> list[tuple[int, bytes]]:
@@ -71,7 +71,7 @@ def test_messages_of_every_size_arrive_whole_and_in_order(pair: Any) -> None:
 def test_a_node_without_the_secret_is_refused(secrets: Any, node: Opener) -> None:
     one = node(1, {2: NOWHERE}, secrets=[OLD])
     two = node(2, {1: one.address}, secrets=secrets)
-    eventually("the connection fails", lambda: checked(two._links[1])._has_failed)
+    eventually("the connection fails", lambda: state_of(two._links[1]) is State.FAILED)
     assert not two.send(1, b"x")
     assert one.drain(10) == []
 
@@ -83,11 +83,11 @@ def test_a_refused_node_connects_after_its_key_is_allowed(node: Opener, allowed:
     now = [0.0]
     two = node(2, {1: one.address}, secrets=[OLD], clock=lambda: now[0])
     link = two._links[1]
-    eventually("the connection fails", lambda: checked(link)._has_failed)
-    refused = link._socket
+    eventually("the connection fails", lambda: state_of(link) is State.FAILED)
+    refused = link._attempt.socket
     allowed.add(OLD.client.keys.public)
     two.tick()
-    assert link._socket is refused  # a refused node must pause before its next attempt
+    assert link._attempt.socket is refused  # a refused node must pause before its next attempt
     now[0] = DIAL_TIMEOUT_S
     assert eventually("the message arrives", lambda: drain_after_send(two, 1, one))
 
