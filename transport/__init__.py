@@ -13,7 +13,9 @@
     poller                   waits until a socket has messages
     addresses                the addresses of nodes, of sockets and of HTTP servers
     encryption/              keys, the cluster secret and tokens
-    handshakes               checks the keys of new connections; connection_guard.py limits them
+    zap                      checks the keys of new connections
+    handshake_monitor        finds failed handshakes; connection_guard.py limits new connections
+    refusals                 counts and logs refused connections
     limits, errors           all limits and exceptions; counters.py counts by peer and reason
 
 This package does not depend on Raft.

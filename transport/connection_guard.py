@@ -1,8 +1,8 @@
 """Closes new connections before they exhaust the file descriptors or the memory of the process.
 
-libzmq accepts every connection, and offers no way to refuse one. Instead, handshakes.py reports
-each accepted connection, and the guard shuts down those above a limit. libzmq then closes them. A
-flood can outrun the guard for a moment, so storage also waits for a descriptor.
+libzmq accepts every connection, and offers no way to refuse one. Instead, handshake_monitor.py
+reports each accepted connection, and the guard shuts down those above a limit. libzmq then closes
+them. A flood can outrun the guard for a moment, so storage also waits for a descriptor.
 """
 
 import os

@@ -16,7 +16,7 @@ from metastore.engines.contract import EntryUnreadable, LogRecord
 from metastore.engines.memory.store import empty_state
 from metastore.engines.tests.state_machine import read_at_once
 from metastore.node.access.admission import operations_to_allow
-from metastore.transport import handshakes, status_socket
+from metastore.transport import status_socket
 from metastore.transport.errors import Malformed
 from metastore.transport.protocol import envelope, member_ops, rules, schema
 from metastore.transport.protocol.auth_ops import (
@@ -72,6 +72,8 @@ from metastore.transport.protocol.operations import (
     SessionOpen,
 )
 from metastore.transport.protocol.results import DeleteOk, GrantOk, PutOk, RangeOk, TxnOk
+from metastore.transport.refusals import Refusals
+from metastore.transport.zap import ZapHandler
 
 KV = (b"a", b"value", 3, 4, 2, 0)
 _MEMBER = (2, "tcp://127.0.0.1:12001", "tcp://127.0.0.1:12002")
@@ -253,12 +255,12 @@ def _is_readable(request: bytes) -> bool:
         return False
 
 
-class _Zap(handshakes.ZapHandler):
+class _Zap(ZapHandler):
     """The handler without its socket and its thread."""
 
     def __init__(self) -> None:
         self._allow = lambda domain, key: "" if key.startswith("a") else "not you"
-        self._refusals = handshakes.Refusals()
+        self._refusals = Refusals()
 
     def asked(self, parts: Parts) -> list[bytes] | None:
         return self._answer_or_none(parts)

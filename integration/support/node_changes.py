@@ -14,7 +14,7 @@ from metastore.node.requests.request_handler import RequestHandler
 from metastore.node.runtime.loop import NodeLoop
 from metastore.node.runtime.node import Node
 from metastore.node.storage.disk import DiskWriter
-from metastore.transport.handshakes import HandshakeMonitor, ZapHandler
+from metastore.transport.handshake_monitor import HandshakeMonitor
 from metastore.transport.protocol import schema, versions
 from metastore.transport.protocol.operations import Operation
 from metastore.transport.protocol.raft_status import RaftStatus
@@ -22,6 +22,7 @@ from metastore.transport.protocol.results import PutOk
 from metastore.transport.protocol.schema import StoreOperation
 from metastore.transport.snapshots.snapshot_receiver import SnapshotReceiver
 from metastore.transport.status_socket import StatusServer
+from metastore.transport.zap import ZapHandler
 
 
 def _breaking(owner: Any, method: str) -> Callable[[], None]:

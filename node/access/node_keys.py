@@ -27,8 +27,9 @@ from metastore.transport.encryption.curve_keys import (
     CurveServer,
 )
 from metastore.transport.encryption.secret import Secret, SecretFile, curves_of
-from metastore.transport.handshakes import HandshakeMonitor, ZapHandler
+from metastore.transport.handshake_monitor import HandshakeMonitor
 from metastore.transport.sockets import MonitorHook
+from metastore.transport.zap import ZapHandler
 
 _NODES_ONLY = frozenset((PEER_DOMAIN, SNAPSHOT_DOMAIN))
 NOT_A_NODE = "its key was not derived from this cluster's secret"

@@ -1,6 +1,6 @@
 """Key pairs, and the options with which sockets encrypt connections (CURVE, curve25519).
 
-sockets.py creates the sockets, and handshakes.py checks which keys may connect. A secret key never
+sockets.py creates the sockets, and zap.py checks which keys may connect. A secret key never
 appears in a repr, an error or a log.
 """
 

@@ -1,4 +1,4 @@
-"""Sockets with keys for the tests of handshakes.py, handshakes.py and the servers."""
+"""Sockets with keys for the tests of zap.py, handshake_monitor.py and the servers."""
 
 from contextlib import suppress
 from functools import partial

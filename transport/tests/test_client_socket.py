@@ -22,13 +22,13 @@ from metastore.transport.client_socket import (
     Delivery,
 )
 from metastore.transport.encryption.curve_keys import CLIENT_DOMAIN, CurveServer, new_keys
-from metastore.transport.handshakes import ZapHandler
 from metastore.transport.limits import LARGE_REPLY_BYTES
 from metastore.transport.poller import Poller
 from metastore.transport.protocol.envelope import Error, Hello, Request, Results, decode_node_frame
 from metastore.transport.sockets import open_router
 from metastore.transport.tests import keyed
 from metastore.transport.tests.helpers import ANY_PORT, collect
+from metastore.transport.zap import ZapHandler
 
 
 @pytest.fixture

@@ -12,28 +12,24 @@ import zmq
 from metastore.testing.waiting import eventually
 from metastore.transport.connection_guard import UNKNOWN_ADDRESS
 from metastore.transport.encryption.curve_keys import new_keys
-from metastore.transport.handshakes import (
-    BROKEN,
+from metastore.transport.handshake_monitor import (
     BROKEN_HANDSHAKE,
-    MALFORMED,
-    NOT_CURVE,
     NOT_ZMTP,
-    OTHER_REASON,
     OTHER_SERVER_KEY,
     PLAINTEXT,
-    ZAP_ENDPOINT,
     HandshakeMonitor,
     MonitoredSocket,
-    Refusals,
-    ZapHandler,
+    MonitorEvent,
 )
 from metastore.transport.limits import (
     REFUSAL_REASONS_MAX,
     REFUSED_SENDERS_FORGOTTEN_SECONDS,
     REFUSED_SENDERS_MAX,
 )
+from metastore.transport.refusals import OTHER_REASON, Refusals
 from metastore.transport.sockets import close_router
 from metastore.transport.tests import keyed
+from metastore.transport.zap import BROKEN, MALFORMED, NOT_CURVE, ZAP_ENDPOINT, ZapHandler
 
 GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x00"
 NULL_GREETING = GREETING + b"NULL".ljust(20, b"\0") + bytes(32)
@@ -192,7 +188,7 @@ def test_closing_the_monitor_does_not_block_while_clients_are_connecting() -> No
 def test_a_monitor_that_fails_is_reported_and_does_not_block_connections(  # H7
     context: zmq.Context[Any], zap: ZapHandler, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def die(*event: object) -> None:
+    def die(*event: object, has_ended: bool) -> None:
         raise RuntimeError("the monitor is broken")
 
     monkeypatch.setattr(MonitoredSocket, "on_event", die)
@@ -222,12 +218,12 @@ def test_a_refused_key_is_not_counted_as_plaintext_when_its_connection_closes_la
     refusals = Refusals()
     monitored = MonitoredSocket(context.socket(zmq.PAIR), "client", refusals)
     stranger, plain = NO_SUCH_DESCRIPTOR, NO_SUCH_DESCRIPTOR + 1
-    monitored.on_event(ACCEPTED, stranger, b"")
-    monitored.on_event(zmq.EVENT_HANDSHAKE_FAILED_AUTH, 400, b"")
-    monitored.on_event(ACCEPTED, plain, b"")
-    monitored.on_event(FAILED, MISMATCH, b"")
-    monitored.on_event(CLOSED, plain, b"")
-    monitored.on_event(CLOSED, stranger, b"")
+    monitored.on_event(MonitorEvent(ACCEPTED, stranger, b""), has_ended=True)
+    monitored.on_event(MonitorEvent(zmq.EVENT_HANDSHAKE_FAILED_AUTH, 400, b""))
+    monitored.on_event(MonitorEvent(ACCEPTED, plain, b""), has_ended=True)
+    monitored.on_event(MonitorEvent(FAILED, MISMATCH, b""))
+    monitored.on_event(MonitorEvent(CLOSED, plain, b""))
+    monitored.on_event(MonitorEvent(CLOSED, stranger, b""))
     assert refusals.as_dict() == {"client": {PLAINTEXT: 1}}
     monitored.guard.close()
 
@@ -239,9 +235,9 @@ def test_a_refusal_without_an_address_is_not_logged_after_one_with_an_address(
     monitored = MonitoredSocket(context.socket(zmq.PAIR), "client", refusals)
 
     def refuse(descriptor: int, endpoint: str) -> None:
-        monitored.on_event(ACCEPTED, descriptor, endpoint.encode())
-        monitored.on_event(FAILED, MISMATCH, b"")
-        monitored.on_event(CLOSED, descriptor, b"")
+        monitored.on_event(MonitorEvent(ACCEPTED, descriptor, endpoint.encode()))
+        monitored.on_event(MonitorEvent(FAILED, MISMATCH, b""))
+        monitored.on_event(MonitorEvent(CLOSED, descriptor, b""))
 
     caplog.set_level("DEBUG", "metastore.transport.handshakes")
     listener = tcp.create_server(("127.0.0.1", 0))

@@ -11,9 +11,9 @@ import zmq
 
 from metastore.transport import limits
 from metastore.transport.encryption.curve_keys import STATUS_DOMAIN, CurveServer
-from metastore.transport.handshakes import ZapHandler
 from metastore.transport.status_socket import StatusServer, UnknownMethod
 from metastore.transport.tests import keyed
+from metastore.transport.zap import ZapHandler
 
 ANSWER = {"node_id": 1, "term": 7}
 

@@ -16,7 +16,6 @@ from metastore.node.membership.registration import (
     RoundFailed,
 )
 from metastore.transport.encryption.curve_keys import CurveServer
-from metastore.transport.handshakes import ZapHandler
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import Hello, Request
 from metastore.transport.protocol.failures import Failure
@@ -24,6 +23,7 @@ from metastore.transport.protocol.member_ops import MemberInfo
 from metastore.transport.protocol.schema import decode_client_request
 from metastore.transport.socket_thread import SocketThread
 from metastore.transport.sockets import open_router
+from metastore.transport.zap import ZapHandler
 
 CLUSTER = 7
 OWN = MemberRecord(4, "learner", "tcp://d:1", "tcp://d:2", "tcp://d:3", "tcp://d:4", 99)

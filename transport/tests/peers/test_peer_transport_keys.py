@@ -14,11 +14,11 @@ from metastore.testing.waiting import eventually
 from metastore.transport import limits
 from metastore.transport.encryption.curve_keys import SNAPSHOT_DOMAIN
 from metastore.transport.encryption.secret import new_secret
-from metastore.transport.handshakes import ZapHandler
 from metastore.transport.peers.peer_connection import DIAL_TIMEOUT_S, PeerConnection, State
 from metastore.transport.peers.peer_transport import PeerTransport
 from metastore.transport.snapshots.snapshot_sender import SnapshotSender
 from metastore.transport.tests.helpers import NOWHERE, Opener, collect, meet
+from metastore.transport.zap import ZapHandler
 
 WAIT_S = 20
 OLD, NEW = new_secret(), new_secret()

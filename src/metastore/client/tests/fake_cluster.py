@@ -15,7 +15,6 @@ from metastore.engines.contract import LogRecord
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.state import State
 from metastore.transport.encryption.curve_keys import Keys
-from metastore.transport.handshakes import ZapHandler
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import (
@@ -36,6 +35,7 @@ from metastore.transport.protocol.operations import (
     SessionOpen,
 )
 from metastore.transport.protocol.results import DeleteOk, PutOk, RangeOk, StoreOk
+from metastore.transport.zap import ZapHandler
 
 
 class FakeCluster:

@@ -16,10 +16,10 @@ from metastore.client.tests.backup_node import DATA, WAIT_S, BackupNode
 from metastore.transport.addresses import address_for_client
 from metastore.transport.encryption.curve_keys import Keys, new_keys
 from metastore.transport.encryption.tokens import Token
-from metastore.transport.handshakes import ZapHandler
 from metastore.transport.limits import BACKUP_PIECE_BYTES_MAX
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import BackupRequest, ErrorCode, ReadLevel
+from metastore.transport.zap import ZapHandler
 
 
 @pytest.fixture
