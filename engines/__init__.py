@@ -9,6 +9,7 @@
     queues                   the claims of messages; queue_search.py finds the free ones
     rate_limits              the counters of rate limits
     leases, sessions, auth/  the other parts of the state, with alarms.py and timeline.py
+    lease_operations         grants, renews, revokes and expires leases
     leased_keys              the keys of each lease, in memory or in a database
     key_listing              lists those keys in slices
     records, meta_rows       what an engine stores: the versions of keys, and all other state

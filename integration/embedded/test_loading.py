@@ -21,7 +21,7 @@ pytestmark = pytest.mark.extended
 SLOW_NODE = """
 import os, signal, sys, time
 if "metastore.embedded.launcher" in sys.orig_argv:
-    from metastore.engines.leases import LeaseOperations
+    from metastore.engines.lease_operations import LeaseOperations
     from metastore.node import opening
     from metastore.node.runtime.effects import Effects
     from metastore.node.runtime.loop import NodeLoop
