@@ -51,7 +51,7 @@ class LeaseOperations:
         self._leases = leases
         self._keys = keys
 
-    def grant(self, operation: LeaseGrant, index: int, position: int) -> Result:
+    def grant(self, operation: LeaseGrant, index: int, position: int, owner: str | None) -> Result:
         """Carries out a LeaseGrant. If the request has no lease id, an id is chosen.
 
         `index` is the index of the log entry. `position` is the operation's position in it.
@@ -67,7 +67,7 @@ class LeaseOperations:
         ttl_s = max(ttl_s, rules.LEASE_TTL_MIN_S)
         if lease == 0:
             lease = self._leases.unused_id(index, position)
-        self._leases.add(lease, ttl_s, index)
+        self._leases.add(lease, ttl_s, index, owner=owner)
         return GrantOk(self._keys.revision, lease, ttl_s)
 
     def revoke(self, operation: LeaseRevoke) -> Sliced[Result]:

@@ -96,7 +96,6 @@ class Leases:
         self.changed_rows: dict[bytes, bytes | None] | None = None
         # A heap that includes every lease that was created for a key's TTL and now has no key.
         self.emptied: list[int] = []
-        self.next_owner: str | None = None  # the owner that new leases will get
         # The leases that the next stamp must examine. None stands for all, and needs no memory.
         self._unstamped: set[int] | None = None
         # Weak references, because the node can abandon a paused read without notice.
@@ -176,10 +175,10 @@ class Leases:
     def is_full(self) -> bool:
         return len(self._leases) >= rules.LEASES_MAX
 
-    def add_own(self, ttl_s: int, revision: int) -> int:
+    def add_implicit(self, ttl_s: int, revision: int, owner: str | None) -> int:
         """Adds the lease for a key with a TTL that is put at `revision`. Returns its id."""
         lease = self.unused_id(revision, -len(self._leases))
-        self.add(lease, max(ttl_s, rules.LEASE_TTL_MIN_S), is_implicit=True)
+        self.add(lease, max(ttl_s, rules.LEASE_TTL_MIN_S), owner=owner, is_implicit=True)
         return lease
 
     def remove_emptied(self, entry_bytes: int) -> None:
@@ -204,11 +203,19 @@ class Leases:
 
     # Methods for the lease operations
 
-    def add(self, lease: int, ttl_s: int, index: int = 0, *, is_implicit: bool = False) -> None:
+    def add(
+        self,
+        lease: int,
+        ttl_s: int,
+        index: int = 0,
+        *,
+        owner: str | None = None,
+        is_implicit: bool = False,
+    ) -> None:
         """Adds a lease. `index` is the index of the entry that grants the lease.
 
         `index` is 0 if no entry of this log granted the lease."""
-        self._leases[lease] = added = StoredLease(ttl_s, index, 0, is_implicit, self.next_owner)
+        self._leases[lease] = added = StoredLease(ttl_s, index, 0, is_implicit, owner)
         added.epoch = self._epoch
         self._note(lease, added)
 

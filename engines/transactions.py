@@ -189,6 +189,7 @@ class TxnKeys(Protocol):
     put_count: int
     compacted_revision: int
     now_ms: int
+    caller: str | None
 
     def put_at(self, operation: Put, revision: int) -> PutOk: ...
     def delete_range_at(self, operation: DeleteRange, revision: int) -> Sliced[DeleteOk]: ...
@@ -366,7 +367,7 @@ def _run(
             results.append(TxnOk(_NO_REVISION, step.succeeded, nested))
         elif isinstance(step, Resolved):
             for write in step.puts:
-                own = leases.add_own(step.ttl_s, revision) if step.ttl_s else 0
+                own = leases.add_implicit(step.ttl_s, revision, keys.caller) if step.ttl_s else 0
                 keys.put_at(structs.replace(write, lease=own) if own else write, revision)
             results.append(structs.replace(step.result, revision=keys.revision))
         elif isinstance(step, Put):
