@@ -8,22 +8,22 @@ import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import heappop, heappush
 from itertools import chain
+from typing import Any
 from weakref import WeakSet
 
 from msgspec import Struct, field
 
-from metastore.engines import leased_keys
 from metastore.engines.contract import FromLaterRelease, LeaseChange, StorageDamaged
 from metastore.engines.key_listing import KeyListing
 from metastore.engines.leased_keys import (
     KEY_OFFSET,
     LEASE_ID,
     LEASED_ROW,
-    LEASED_ROWS_END,
     Attached,
-    KeyList,
+    KeysInDatabase,
+    KeysInMemory,
+    LeasedKeys,
     LeasedRows,
-    leased_row,
 )
 from metastore.engines.meta_rows import MetaRow, decode_owner, encode_owner, in_order
 from metastore.engines.meter import Meter
@@ -58,7 +58,7 @@ class StoredLease(Struct):
     remaining_s: int = 0
     is_implicit: bool = False
     owner: str | None = None
-    keys: KeyList | None = field(default_factory=list)  # None if the keys are only on disk
+    keys: Any = field(default_factory=list)  # a handle for LeasedKeys; see Leases.keys_of
     epoch: int = 0
     stamp: Stamp | None = None
 
@@ -84,7 +84,7 @@ class Leases:
     rows directly, so they are not among the `changed_rows`."""
 
     def __init__(self, stored: LeasedRows | None = None) -> None:
-        self._stored = stored
+        self._keys: LeasedKeys[Any] = KeysInMemory() if stored is None else KeysInDatabase(stored)
         self._leases: dict[int, StoredLease] = {}
         self._epoch = 0
         self.salt = 0  # makes lease IDs differ after a restore, when log indexes can repeat
@@ -116,11 +116,7 @@ class Leases:
         found = self._leases.get(lease)
         if found is None:
             return []
-        if found.keys is None and self._stored is not None:
-            return leased_keys.read_keys(self._stored, lease, start, limit)
-        keys = found.keys or []
-        first, _ = leased_keys.find(keys, start)
-        return keys[first : first + limit if limit else None]
+        return self._keys.read(lease, found.keys, start, limit)
 
     def begin_listing(self, meter: Meter) -> KeyListing:
         self._listings.add(listing := KeyListing(self.keys_of, meter))
@@ -134,7 +130,7 @@ class Leases:
         found = self._leases.get(lease)
         if found is None or not found.is_implicit:
             return False
-        return not (self.keys_of(lease, limit=1) if found.keys is None else found.keys)
+        return self._keys.is_empty(lease, found.keys)
 
     # Methods for the key space
 
@@ -146,30 +142,20 @@ class Leases:
         if self._listings:
             self._tell_listings(lease, (key,), were_attached=False)
         changed = self._copy_on_write(lease)
-        if changed.keys is not None:
-            changed.keys = self._in_memory(leased_keys.with_key(changed.keys, key))
-        if self._stored is not None:
-            self._stored.set(leased_row(lease, key), b"")
+        changed.keys = self._keys.attach(lease, changed.keys, key)
 
     def detach(self, lease: int, keys: Sequence[bytes]) -> None:
         """Detaches at least one key. The keys must be in ascending order."""
         if self._listings:
             self._tell_listings(lease, keys, were_attached=True)
         changed = self._copy_on_write(lease)
-        if changed.keys is not None:
-            changed.keys = leased_keys.without_keys(changed.keys, keys)
-        if self._stored is not None:
-            leased_keys.delete_rows(self._stored, lease, keys)
+        changed.keys = self._keys.detach(lease, changed.keys, keys)
         if self._is_emptied(lease):
             heappush(self.emptied, lease)
 
     def _tell_listings(self, lease: int, keys: Sequence[bytes], *, were_attached: bool) -> None:
         for listing in self._listings:
             listing.note_change(lease, keys, were_attached=were_attached)
-
-    def _in_memory(self, keys: KeyList) -> KeyList | None:
-        """Returns the keys of a lease, or None if they must be read from the database instead."""
-        return keys if self._stored is None or len(keys) <= leased_keys.CACHED_KEYS_MAX else None
 
     @property
     def is_full(self) -> bool:
@@ -285,7 +271,7 @@ class Leases:
         self._leases[lease] = copy = StoredLease(
             kept.ttl_s, kept.renewed_at, kept.remaining_s, kept.is_implicit, kept.owner
         )
-        copy.keys = None if kept.keys is None else kept.keys.copy()
+        copy.keys = self._keys.copy(kept.keys)
         copy.epoch, copy.stamp = self._epoch, kept.stamp
         return copy
 
@@ -304,20 +290,16 @@ class Leases:
         leases = dict(self._leases)
         if not with_keys:
             return _lease_rows(leases)
-        if self._stored is None:
-            return chain(_lease_rows(leases), _leased_rows(leases))
-        return chain(_lease_rows(leases), self._stored.iter_snapshot(LEASED_ROW, LEASED_ROWS_END))
+        return chain(_lease_rows(leases), self._keys.meta_rows(_handles(leases)))
 
     def load(self, meta_rows: Iterable[MetaRow], attached: Attached = ()) -> None:
         """Fills an empty table from meta rows in ascending order, followed by the `stored` ones.
         `attached` replaces the rows of the keys, which a snapshot does not have.
 
         `take_changes` then returns every lease. Raises StorageDamaged if a meta row is invalid."""
-        if self._stored is not None:
-            meta_rows = chain(meta_rows, leased_keys.first_rows(self._stored))
         prefix = b""
         keys: list[bytes] = []
-        for name, value in meta_rows:
+        for name, value in chain(meta_rows, self._keys.first_rows()):
             try:
                 if name.startswith(LEASE_ROW):
                     self._leases[LEASE_ID.unpack(name[len(LEASE_ROW) :])[0]] = _decode(value)
@@ -333,7 +315,7 @@ class Leases:
                 raise StorageDamaged(f"a key refers to lease {lease:x}, which does not exist")
             self._leases[lease].keys = keys
         for kept in self._leases.values():
-            kept.keys = self._in_memory(kept.keys or [])
+            kept.keys = self._keys.handle_for(kept.keys)
         self.changes = {lease: kept.to_live_s for lease, kept in sorted(self._leases.items())}
         self.emptied = [lease for lease in self.changes if self._is_emptied(lease)]
 
@@ -355,10 +337,10 @@ def _lease_rows(leases: Mapping[int, StoredLease]) -> Iterator[MetaRow]:
         yield LEASE_ROW + name, _encode(leases[LEASE_ID.unpack(name)[0]])
 
 
-def _leased_rows(leases: Mapping[int, StoredLease]) -> Iterator[MetaRow]:
+def _handles(leases: Mapping[int, StoredLease]) -> Iterator[tuple[int, Any]]:
     for name in in_order(map(LEASE_ID.pack, leases)):
-        for key in leases[LEASE_ID.unpack(name)[0]].keys or ():
-            yield LEASED_ROW + name + key, b""
+        (lease,) = LEASE_ID.unpack(name)
+        yield lease, leases[lease].keys
 
 
 def _mix(number: int) -> int:
