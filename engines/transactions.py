@@ -24,10 +24,12 @@ from msgspec import structs
 
 from metastore.engines.leases import Leases
 from metastore.engines.meter import OPERATION_PACE, Meter
-from metastore.engines.reading.metered import LocalRecords, MeteredRecords, ReplicatedRecords
+from metastore.engines.reading.local import LocalRecords
+from metastore.engines.reading.metered import MeteredRecords
 from metastore.engines.reading.preview import Preview
 from metastore.engines.reading.range_counts import OldCounts
 from metastore.engines.reading.ranges import read_range
+from metastore.engines.reading.replicated import ReplicatedRecords
 from metastore.engines.records import CREATE, LEASE, MOD, VALUE, VERSION, Records, Sliced
 from metastore.engines.validation import (
     COMPACTED_AWAY,

@@ -9,8 +9,9 @@ from bisect import bisect_left, bisect_right
 from sortedcontainers import SortedList
 
 from metastore.engines.meter import SEARCH_PACE, Meter
-from metastore.engines.reading.metered import Pages, ReplicatedRecords, Revisions
+from metastore.engines.reading.metered import Pages, Revisions
 from metastore.engines.reading.ranges import read_range
+from metastore.engines.reading.replicated import ReplicatedRecords
 from metastore.engines.records import Sliced, end_of
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.operations import Flag, Range

@@ -9,7 +9,7 @@ import pytest
 
 from metastore.base.decoding import unpack
 from metastore.engines.meter import DELETE_PACE, SEARCH_PACE, Meter
-from metastore.engines.reading import metered
+from metastore.engines.reading import local
 from metastore.engines.reading.preview import Preview
 from metastore.engines.records import OldPage
 from metastore.engines.rocksdb.overlay import OverlaidFamily
@@ -157,7 +157,7 @@ def test_a_paused_read_shows_the_state_at_its_start(store: Any, seed: int) -> No
 def test_writers_cannot_keep_a_paused_read_from_ending(
     store: Any, monkeypatch: Any, prefix: bytes
 ) -> None:
-    monkeypatch.setattr(metered, "VISITED_AT_ONCE", 20)
+    monkeypatch.setattr(local, "VISITED_AT_ONCE", 20)
     run(store, *[put(b"k%03d" % number, b"") for number in range(150)], put(b"kz", b""))
     operation = range_(b"k", b"l", keys_only=True)
     expected = read(store, operation)
@@ -208,8 +208,8 @@ def test_a_large_range_is_counted_in_slices_while_clients_write(
     store: Any, monkeypatch: Any
 ) -> None:
     """One call of the node's loop must not count a million keys."""
-    monkeypatch.setattr(metered, "FEW_CHANGES", 20)
-    monkeypatch.setattr(metered, "FEW_KEYS", 5)
+    monkeypatch.setattr(local, "FEW_CHANGES", 20)
+    monkeypatch.setattr(local, "FEW_KEYS", 5)
     run(store, *[put(b"%03d" % number, b"") for number in range(200)])
     old = store.revision
     records = store._state.keys.records
@@ -240,7 +240,7 @@ def test_a_page_of_an_old_revision_is_read_in_slices_if_most_keys_are_newer(
     store: Any, monkeypatch: Any
 ) -> None:
     for limit, value in {"FEW_CHANGES": 3, "FEW_KEYS": 5, "VISITED_AT_ONCE": 10}.items():
-        monkeypatch.setattr(metered, limit, value)
+        monkeypatch.setattr(local, limit, value)
     run(store, put(b"100", b"old"), put(b"200", b"old"), put(b"300", b"old"))
     old = store.revision
     run(store, *[put(b"%03d+" % number, b"") for number in range(250)])
@@ -261,8 +261,8 @@ def test_a_page_of_an_old_revision_has_the_count_of_that_revision(
     slices.
     """
     changes, keys = few
-    monkeypatch.setattr(metered, "FEW_CHANGES", changes or 1)
-    monkeypatch.setattr(metered, "FEW_KEYS", keys)
+    monkeypatch.setattr(local, "FEW_CHANGES", changes or 1)
+    monkeypatch.setattr(local, "FEW_KEYS", keys)
     for number in range(6):
         run_each(store, put(b"%d" % number, b""), put(b"%d" % (number // 2), b"again"))
         run_each(store, delete_range(b"%d" % (number - 2)))
@@ -275,7 +275,7 @@ def test_a_page_of_an_old_revision_has_the_count_of_that_revision(
 def test_a_range_that_is_read_in_pages_at_an_old_revision_is_read_once(
     store: Any, monkeypatch: Any
 ) -> None:
-    monkeypatch.setattr(metered, "FEW_CHANGES", 10)
+    monkeypatch.setattr(local, "FEW_CHANGES", 10)
     run(store, *[put(b"%03d" % number, b"") for number in range(200)])
     records, selected = store._state.keys.records, []
     select_at = records.select_at
@@ -398,14 +398,14 @@ def test_an_old_count_is_charged_for_the_values_that_it_loads_after_a_snapshot(
     open_store: OPEN, tmp_path: Path, monkeypatch: Any
 ) -> None:
     """The changes in a snapshot do not say whether they have created their key."""
-    monkeypatch.setattr(metered, "FREE_COUNTS", 0)
+    monkeypatch.setattr(local, "FREE_COUNTS", 0)
     source, store = open_store("source"), open_store(engine="rocksdb")
     run_each(source, put(b"a", b""), *[put(b"k", bytes(LARGE))] * 4, put(b"k", b""))
     run(source, put(b"b", b""), delete_range(b"k"))
     install(source, store, tmp_path / "snapshot")
     records = store._state.keys.records
     assert records.added_keys(b"a", None, (3, 0), store.revision, 1_000) == (1, (4, 0))
-    monkeypatch.setattr(metered, "FEW_KEYS", 0)
+    monkeypatch.setattr(local, "FEW_KEYS", 0)
     count = range_(b"a", b"z", revision=2, count_only=True)
     assert work_of(store, count)[0] > 8 * LARGE
     assert read(store, count)[4] == 1
