@@ -17,6 +17,8 @@
     snapshots/               snapshot files, and hashes and digests of the whole state
     files                    the file operations on which durability depends
     watches                  decides which events each watch gets next
+    watched_ranges           finds the watched ranges that contain a key
+    watch_frames             cuts the events of a watch into frames
 
 This package imports no code of the node or of Raft.
 """

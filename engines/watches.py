@@ -15,21 +15,15 @@ exceed the limits falls behind, and catches up in later calls.
 """
 
 from bisect import bisect_left
-from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
-from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple
 
 from metastore.engines.contract import Event, KeySpan
-from metastore.engines.records import KEY, MOD, NO_END, is_tombstone, record_bytes
+from metastore.engines.records import KEY, MOD, NO_END
+from metastore.engines.watch_frames import EventPiece, Position, View, cut, event_bytes, read_slice
+from metastore.engines.watched_ranges import Range, WatchedRanges, overlaps
 
-T = TypeVar("T")
-Range: TypeAlias = tuple[bytes, bytes]
-"""(key, range_end), as in the operation Range."""
-
-
-# The target size of a frame; a revision is split across frames if its events exceed this size.
-FRAME_BYTES: Final = 1 << 20
 TOGETHER_MAX: Final = 1_024  # maximum number of watches that share one read of the history
 # Once a call of `publish` exceeds this many comparisons of keys with watched ranges and prefixes,
 # the affected watches read the events from the history instead.
@@ -37,140 +31,8 @@ COMPARISONS_MAX: Final = 100_000
 # Once a call has processed this many events for its watches, the remaining watches catch up later,
 # unless they can share frames that are already built.
 CUT_EVENTS_MAX: Final = 20_000
-PREFIX_BYTES_MAX: Final = 256  # maximum length of an indexed prefix; bounds the lookups per key
 # When the work of reading the history is measured, this many bytes count as one extra event.
 EVENT_BYTES: Final = 8 << 10
-
-
-def normal_range_or_none(key: bytes, range_end: bytes) -> Range | None:
-    """Returns the range in its normal form, or None if no key can be in it. An empty key is
-    replaced by the smallest key."""
-    key = key or b"\x00"
-    if range_end and range_end != NO_END and range_end <= key:
-        return None
-    return (key, range_end)
-
-
-def is_in_range(key: bytes, watched: Range) -> bool:
-    start, range_end = watched
-    if not range_end:
-        return key == start
-    return start <= key and (range_end == NO_END or key < range_end)
-
-
-def overlaps(watched: Range, first: bytes, last: bytes) -> bool:
-    """Returns whether the range contains a key from `first` to `last`, both included."""
-    return first <= watched[0] <= last or is_in_range(first, watched)
-
-
-class WatchedRanges(Generic[T]):
-    """Stores one value per range, and finds the ranges with a key without checking all of them.
-
-    A dict finds single keys. Other ranges are grouped by the common prefix of their two bounds. A
-    key is only compared with the groups that are a prefix of it, which are usually few.
-    `comparisons` counts the prefixes and ranges that `find` has examined."""
-
-    __slots__ = ("_groups", "_keys", "_lengths", "comparisons")
-
-    def __init__(self) -> None:
-        self._keys: dict[bytes, T] = {}
-        # Ranges, grouped by the common prefix of their bounds. No group is empty.
-        self._groups: dict[bytes, dict[Range, T]] = {}
-        self._lengths: Counter[int] = Counter()  # prefix length -> number of such prefixes
-        self.comparisons = 0
-
-    def __iter__(self) -> Iterator[T]:
-        yield from self._keys.values()
-        for group in self._groups.values():
-            yield from group.values()
-
-    def get(self, watched: Range) -> T | None:
-        if not watched[1]:
-            return self._keys.get(watched[0])
-        return self._groups.get(_prefix(watched), {}).get(watched)
-
-    def put(self, watched: Range, value: T) -> None:
-        if not watched[1]:
-            self._keys[watched[0]] = value
-            return
-        prefix = _prefix(watched)
-        if prefix not in self._groups:
-            self._groups[prefix] = {}
-            self._lengths[len(prefix)] += 1
-        self._groups[prefix][watched] = value
-
-    def remove(self, watched: Range) -> None:
-        if not watched[1]:
-            del self._keys[watched[0]]
-            return
-        prefix = _prefix(watched)
-        group = self._groups[prefix]
-        del group[watched]
-        if not group:
-            del self._groups[prefix]
-            self._lengths[len(prefix)] -= 1
-            if not self._lengths[len(prefix)]:
-                del self._lengths[len(prefix)]
-
-    def find(self, key: bytes) -> Sequence[T]:
-        """Returns the values of all ranges that contain the key."""
-        found = [self._keys[key]] if key in self._keys else []
-        self.comparisons += len(self._lengths)
-        for length in self._lengths:
-            group = self._groups.get(key[:length]) if length <= len(key) else None
-            if group is not None:
-                self.comparisons += len(group)
-                found += [value for watched, value in group.items() if is_in_range(key, watched)]
-        return found
-
-
-def _prefix(watched: Range) -> bytes:
-    """Returns the common prefix of both bounds, up to PREFIX_BYTES_MAX. `watched` must have a
-    range_end."""
-    start, range_end = watched[0][:PREFIX_BYTES_MAX], watched[1]
-    if range_end == NO_END:
-        return b""
-    differences = (index for index, byte in enumerate(start) if range_end[index] != byte)
-    return start[: next(differences, len(start))]
-
-
-class View(NamedTuple):
-    """Selects which events of its range a watch gets, and in which form."""
-
-    with_previous: bool = False
-    without_puts: bool = False
-    without_deletes: bool = False
-
-
-class Position(NamedTuple):
-    """The next revision that a watch needs. A large revision is read and sent in parts. The watch
-    then needs none of its first `skipped` events, of any key. Of the later events that its range
-    and view select, the first `sent` have already been sent."""
-
-    revision: int
-    skipped: int = 0
-    sent: int = 0
-
-
-class EventPiece:
-    """The content of one frame. The last piece of a large revision can be without events."""
-
-    __slots__ = ("_encoded", "end", "events", "is_fragment", "revision")
-
-    def __init__(self, events: Sequence[Event], end: Position) -> None:
-        self.events = events
-        self.end = end  # the position of the watch after this piece
-        # With this piece, the watch has all events up to this revision.
-        self.revision = end.revision - 1
-        self.is_fragment = bool(end.skipped or end.sent)  # True if the piece ends within a revision
-        self._encoded: bytes | None = None
-
-    def encoded(self, encode: Callable[[Sequence[Event]], bytes]) -> bytes:
-        """Returns the encoded events. The first call encodes the events for all watches that share
-        this piece."""
-        if self._encoded is None:
-            self._encoded = encode(self.events)
-        return self._encoded
 
 
 class PendingEvents(NamedTuple):
@@ -328,7 +190,7 @@ class WatchTable:
         for watch in islice(within, TOGETHER_MAX):
             by_watchers.setdefault(watch.watched_range, []).append(watch)
         pending = self._cut_for(by_watchers.items(), _EventIndex(events).select, start, end)
-        return pending, len(events) + sum(map(_event_bytes, events)) // EVENT_BYTES
+        return pending, len(events) + sum(map(event_bytes, events)) // EVENT_BYTES
 
     def _cut_for(
         self,
@@ -381,92 +243,3 @@ def _is_within(position: Position, start: Position, end: Position) -> bool:
     if position.revision == start.revision:
         return position.skipped == start.skipped
     return not position.skipped and start.revision < position.revision < end.revision
-
-
-def read_slice(
-    history: Iterable[Event],
-    events_max: int,
-    start: Position,
-    end: int,
-    bytes_max: int = 4 * FRAME_BYTES,
-) -> tuple[Sequence[Event], Position]:
-    """Reads at most `events_max` events or about `bytes_max` bytes, from the position `start` on.
-    Returns the events and the position after them, which is the revision `end` if `history` has no
-    more events. The slice ends within a revision only if it contains no other one."""
-    events: list[Event] = []
-    size = whole_count = 0
-    revision = start.revision
-    for event in history:
-        if event[0][MOD] != revision:
-            revision, whole_count = event[0][MOD], len(events)
-        if len(events) >= events_max or size >= bytes_max:
-            if revision == start.revision:
-                return events, Position(revision, start.skipped + len(events))
-            return events[:whole_count], Position(revision)
-        events.append(event)
-        size += _event_bytes(event)
-    return events, Position(end)
-
-
-def _event_bytes(event: Event) -> int:
-    previous = event[1]
-    return record_bytes(event[0]) + (record_bytes(previous) if previous is not None else 0)
-
-
-def cut(
-    events: Sequence[Event], view: View, start: Position, end: Position
-) -> tuple[Sequence[EventPiece], Position]:
-    """Cuts the events of one range into pieces, from `start` up to `end`. Returns the pieces and
-    the position of the watch after them. The pieces contain only the events that `view` selects.
-    A revision is split only if it is too large for one frame, or if `end` lies within it."""
-    if end <= start:  # the watch starts at a future revision
-        return (), start
-    pieces: list[EventPiece] = []
-    filling: list[Event] = []
-    size = 0
-
-    def close(end: Position) -> None:
-        nonlocal filling, size
-        if filling:
-            pieces.append(EventPiece(filling, end))
-        filling, size = [], 0
-
-    runs = _runs(events, view, start.revision)
-    if start.sent:
-        run = runs.get(start.revision, [])
-        if end.revision == start.revision:
-            end = end._replace(sent=max(0, start.sent - len(run)))
-        del run[: start.sent]
-    for revision, run in runs.items():
-        run_size = sum(map(_event_bytes, run))
-        if filling and size + run_size > FRAME_BYTES:
-            close(Position(revision))
-        if run_size <= FRAME_BYTES:
-            filling += run
-            size += run_size
-            continue
-        _, skipped, first = start if revision == start.revision else Position(revision)
-        for sent, event in enumerate(run, first):
-            if filling and size + _event_bytes(event) > FRAME_BYTES:
-                close(Position(revision, skipped, sent))
-            filling.append(event)
-            size += _event_bytes(event)
-    close(end)
-    if start.skipped and not pieces and end.revision > start.revision:
-        # The client may hold fragments of a revision, so an empty piece marks the revision as
-        # complete.
-        pieces.append(EventPiece((), end))
-    return pieces, end
-
-
-def _runs(events: Sequence[Event], view: View, first: int) -> dict[int, list[Event]]:
-    """Returns each revision from `first` on, with those events that `view` selects."""
-    by_revision: dict[int, list[Event]] = {}
-    for record, previous in events:
-        if record[MOD] < first:
-            continue
-        if view.without_deletes if is_tombstone(record) else view.without_puts:
-            continue
-        event = (record, previous if view.with_previous else None)
-        by_revision.setdefault(record[MOD], []).append(event)
-    return by_revision

@@ -7,22 +7,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from metastore.engines import watches
+from metastore.engines import watch_frames, watched_ranges, watches
 from metastore.engines.contract import Event
 from metastore.engines.records import tombstone
-from metastore.engines.watches import (
-    EventPiece,
-    PendingEvents,
-    Position,
-    Range,
-    View,
-    WatchedRanges,
-    WatchTable,
-    cut,
-    is_in_range,
-    normal_range_or_none,
-    read_slice,
-)
+from metastore.engines.watch_frames import EventPiece, Position, View, cut, read_slice
+from metastore.engines.watched_ranges import Range, WatchedRanges, is_in_range, normal_range_or_none
+from metastore.engines.watches import PendingEvents, WatchTable
 
 EVERYTHING: Range = (b"\0", b"\0")
 
@@ -46,7 +36,7 @@ def keys_of(piece: EventPiece) -> bytes:
 def test_a_piece_contains_whole_revisions_up_to_the_size_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(watches, "FRAME_BYTES", 3 * 65)
+    monkeypatch.setattr(watch_frames, "FRAME_BYTES", 3 * 65)
     events = [event(b"a", 2), event(b"b", 3), event(b"c", 3), event(b"d", 4), event(b"e", 9)]
     pieces = cut(events, View(), Position(2), Position(12))[0]
     assert [keys_of(piece) for piece in pieces] == [b"abc", b"de"]
@@ -57,7 +47,7 @@ def test_a_piece_contains_whole_revisions_up_to_the_size_limit(
 def test_a_watch_can_continue_at_the_end_position_of_any_fragment(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(watches, "FRAME_BYTES", 2 * 65)
+    monkeypatch.setattr(watch_frames, "FRAME_BYTES", 2 * 65)
     keys = [b"b", b"c", b"d", b"e", b"f"]
     events = [event(b"a", 2), *(event(key, 3) for key in keys), event(b"g", 4)]
     view = View()
@@ -79,7 +69,7 @@ def test_previous_versions_are_included_only_on_request_and_count_towards_the_si
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     events = [event(b"a", 2, old=b"x" * 200), event(b"b", 3, old=b"y" * 200)]
-    monkeypatch.setattr(watches, "FRAME_BYTES", 300)
+    monkeypatch.setattr(watch_frames, "FRAME_BYTES", 300)
     (piece,) = cut(events, View(), Position(2), Position(4))[0]
     assert [previous for _, previous in piece.events] == [None, None]
     pieces = cut(events, View(with_previous=True), Position(2), Position(4))[0]
@@ -111,7 +101,7 @@ def test_all_pieces_together_contain_every_event_once(seed: int) -> None:
     seen: list[Event] = []
     start = position = Position(rng.randint(1, 4))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(watches, "FRAME_BYTES", 500)
+        patch.setattr(watch_frames, "FRAME_BYTES", 500)
         while pieces := cut(events, view, position, Position(20))[0]:
             for piece in pieces[: rng.randint(1, 2)]:
                 seen += piece.events
@@ -312,7 +302,7 @@ def test_finding_the_ranges_of_a_key_does_not_examine_all_ranges(
         compared.append(watched)
         return is_in_range(key, watched)
 
-    monkeypatch.setattr(watches, "is_in_range", counting)
+    monkeypatch.setattr(watched_ranges, "is_in_range", counting)
     for number in range(1_000):
         another = (b"%s%03d/x" % (prefix, number), b"z")
         ranges.put(another, another)
@@ -326,7 +316,7 @@ def test_long_prefixes_of_many_lengths_need_few_lookups() -> None:
     for length in range(1, 1_000):
         ranges.put((b"a" * length, b"a" * length + b"b"), length)
     assert ranges.find(b"c" * 1_000) == []
-    assert ranges.comparisons <= watches.PREFIX_BYTES_MAX
+    assert ranges.comparisons <= watched_ranges.PREFIX_BYTES_MAX
     assert sorted(ranges.find(b"a" * 500)) == list(range(1, 501))
 
 

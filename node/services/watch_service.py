@@ -13,14 +13,9 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, TypeAlias
 
 from metastore.engines.store import Store
-from metastore.engines.watches import (
-    PendingEvents,
-    Position,
-    Range,
-    View,
-    WatchTable,
-    normal_range_or_none,
-)
+from metastore.engines.watch_frames import Position, View
+from metastore.engines.watched_ranges import Range, normal_range_or_none
+from metastore.engines.watches import PendingEvents, WatchTable
 from metastore.engines.watches import WatchCursor as TableWatch
 from metastore.transport.client_socket import Delivery
 from metastore.transport.protocol.envelope import (

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 import pytest
 
-from metastore.engines import mvcc, watches
+from metastore.engines import mvcc, watch_frames
 from metastore.engines.contract import Event, LogRecord
 from metastore.engines.records import MOD, at_once
 from metastore.node.services import watch_service
@@ -249,7 +249,7 @@ def test_a_requested_progress_notification_waits_while_the_queue_of_the_client_i
 def test_past_events_are_split_into_frames_of_about_the_size_limit(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watches, "FRAME_BYTES", 1_000)
+    monkeypatch.setattr(watch_frames, "FRAME_BYTES", 1_000)
     bench.commit(*(put(b"k", bytes([48 + n]) * 300) for n in range(6)))
     bench.watch(1, start=2)
     bench.flush()
@@ -261,7 +261,7 @@ def test_past_events_are_split_into_frames_of_about_the_size_limit(
 def test_a_revision_above_the_size_limit_is_split_into_fragments(
     bench: Bench, monkeypatch: pytest.MonkeyPatch, start: int, credit: int
 ) -> None:
-    monkeypatch.setattr(watches, "FRAME_BYTES", 1_000)
+    monkeypatch.setattr(watch_frames, "FRAME_BYTES", 1_000)
 
     def watch() -> None:
         bench.watch(1, *ALL, start=start, credit=credit)

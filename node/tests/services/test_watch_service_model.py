@@ -12,9 +12,9 @@ from typing import Any, cast
 
 import pytest
 
-from metastore.engines import mvcc, watches
+from metastore.engines import mvcc, watch_frames
 from metastore.engines.memory.store import MemoryStore
-from metastore.engines.watches import is_in_range
+from metastore.engines.watched_ranges import is_in_range
 from metastore.node.services import watch_service
 from metastore.node.tests.watchers import PROGRESS_TICKS, Bench, commit, install
 from metastore.transport.protocol.envelope import (
@@ -275,7 +275,7 @@ def same(left: list[WatchEvent], right: list[WatchEvent]) -> bool:
 def test_every_watch_receives_each_event_once_or_is_canceled_by_a_compaction(
     first_seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watches, "FRAME_BYTES", 400)
+    monkeypatch.setattr(watch_frames, "FRAME_BYTES", 400)
     monkeypatch.setattr(watch_service, "FLUSH_EVENTS_MAX", 20)
     monkeypatch.setattr(watch_service, "SLICE_EVENTS_MAX", (1, 2, 5, 5)[first_seed // 10])
     monkeypatch.setattr(mvcc, "EVENTS_MAX", first_seed // 10)
