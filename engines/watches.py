@@ -134,44 +134,39 @@ class WatchTable:
         the pieces of each watch with new events in its range. The caller must then call
         `reschedule` or `wait` for each returned watch."""
         first = self.published + 1
+        self.published = revision
         if unreported is not None:
             # A large delete. Watches of other keys must not wait until its events have been read.
             touched = (one for one in self._watched_ranges if overlaps(one.watched, *unreported))
-            self._fall_behind(touched, revision)
+            self._fall_behind(touched, first)
         elif not events or events[0][0][MOD] != first or events[-1][0][MOD] != revision:
             # A snapshot was installed. Only the history contains the events in between, so the
             # synced watches must catch up.
-            self._fall_behind(self._watched_ranges, revision)
+            self._fall_behind(self._watched_ranges, first)
             return ()
         by_range: dict[WatchedRange, list[Event]] = {}
         ranges = self._watched_ranges
         ranges.comparisons = 0
         for event in events:
             if ranges.comparisons > COMPARISONS_MAX:
-                self._leave_to_history(events, first, revision)
+                self._fall_behind(self._synced_ranges_with(events), first)
                 return ()
             for watched_range in ranges.find(event[0][KEY]):
                 if watched_range.synced:
                     by_range.setdefault(watched_range, []).append(event)
-        self.published = revision
         synced = ((watched_range, list(watched_range.synced)) for watched_range in by_range)
         return self._cut_for(synced, by_range.__getitem__, Position(first), Position(revision + 1))
 
-    def _leave_to_history(self, events: Sequence[Event], first: int, revision: int) -> None:
-        """Lets the synced watches of these events, which begin at `first`, fall behind."""
-        # `publish` advances `published` early for a large delete. Reset it, so that the watches
-        # resume at `first` and do not skip these events.
-        self.published = first - 1
+    def _synced_ranges_with(self, events: Sequence[Event]) -> Iterable[WatchedRange]:
+        """Finds the ranges with events by one search per range, instead of one per event."""
         index = _EventIndex(events)
-        touched = (one for one in self._watched_ranges if one.synced and index.span(one.watched))
-        self._fall_behind(touched, revision)
+        return (one for one in self._watched_ranges if one.synced and index.span(one.watched))
 
-    def _fall_behind(self, ranges: Iterable[WatchedRange], revision: int) -> None:
+    def _fall_behind(self, ranges: Iterable[WatchedRange], first: int) -> None:
+        """Lets the synced watches of the ranges read the history from the revision `first` on."""
         synced = [watch for watched_range in ranges for watch in watched_range.synced]
-        positions = [self.position_of(watch) for watch in synced]
-        self.published = revision
-        for watch, position in zip(synced, positions, strict=True):
-            self.reschedule(watch, position)
+        for watch in synced:
+            self.reschedule(watch, max(watch.position, Position(first)))
 
     def catch_up(
         self, history: Iterable[Event], events_max: int
