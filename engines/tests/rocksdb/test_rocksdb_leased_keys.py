@@ -59,7 +59,7 @@ def test_a_start_reads_only_the_first_keys_of_each_lease(
         monkeypatch.setattr(OverlaidFamily, method.__name__, observed)
 
     observe(OverlaidFamily.read)
-    observe(OverlaidFamily.rows)
+    observe(OverlaidFamily.iter_snapshot)
     with closing(RocksStore(tmp_path, node_id=1)) as store:
         assert len(seen) == len(LEASES) * (CACHED_KEYS_MAX + 1)
         assert read(store, LeaseTimeToLive(-1, True))[-1] == tuple(KEYS[3::4])
