@@ -1,4 +1,4 @@
-"""A SnapshotManager with a real store and in-memory log, and a sender that sends nothing."""
+"""The snapshot components with a real store and log, and a sender that sends nothing."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -15,14 +15,11 @@ from metastore.node.raft.model import Entry
 from metastore.node.services.capacity import LOG_BYTES_MAX, Capacity
 from metastore.node.settings.sources import load
 from metastore.node.storage.recovery import InMemoryLog
+from metastore.node.storage.snapshot_installer import SnapshotInstaller
 from metastore.node.storage.snapshot_policy import SnapshotPolicy
-from metastore.node.storage.snapshots import (
-    Saved,
-    Sent,
-    SnapshotManager,
-    SnapshotReceived,
-    Unusable,
-)
+from metastore.node.storage.snapshot_reports import Saved, Sent, SnapshotReceived, Unusable
+from metastore.node.storage.snapshot_saver import SnapshotSaver
+from metastore.node.storage.snapshot_transfers import SnapshotTransfers
 from metastore.node.tests.bootstrap import bootstrapped_by, snapshot_of
 from metastore.transport.protocol import schema
 
@@ -51,7 +48,7 @@ class CountingStore(MemoryStore):
 
 
 class Node:
-    """A SnapshotManager with a real store and in-memory log. `apply` does the work of the loop."""
+    """The snapshot components with a real store and log. `apply` does the work of the loop."""
 
     def __init__(self, folder: Path, supported_bytes: int | None = 0, **limits: int | None) -> None:
         self.reports: Queue[Saved | Sent | SnapshotReceived | Unusable] = Queue()
@@ -65,14 +62,11 @@ class Node:
         limited = replace(settings, **{f"snapshot_{name}": size for name, size in sizes.items()})
         policy = SnapshotPolicy(limited, self.store, LOG_BYTES_MAX)
         capacity = Capacity(0, supported_bytes=supported_bytes or 0)
-        self.manager = SnapshotManager(
-            limited,
-            policy,
-            self.store,
-            self.in_memory_log,
-            self.reports.put,
-            Files(),
-            capacity.has_room_for,
+        store, log, report = self.store, self.in_memory_log, self.reports.put
+        self.transfers = SnapshotTransfers(limited, policy, store, log, report)
+        self.saver = SnapshotSaver(policy, store, log, self.transfers, report)
+        self.installer = SnapshotInstaller(
+            limited.node_id, store, self.saver, report, Files(), capacity.has_room_for
         )
 
     def apply(self, count: int, value: bytes = b"v") -> None:
@@ -82,8 +76,8 @@ class Node:
             entry = Entry(1, index, data=schema.encode_batch([request]))
             self.in_memory_log.append([entry])
             self.store.apply([entry])
-            self.manager.note_applied(len(entry.data))
-            self.manager.maybe_save()
+            self.saver.note_applied(len(entry.data))
+            self.saver.maybe_save()
 
     def saved(self) -> Saved:
         report = self.reports.get(timeout=10)
@@ -93,7 +87,7 @@ class Node:
     def save_now(self) -> SnapshotMeta:
         """Applies entries until a snapshot is saved, and processes the report about it."""
         self.apply(10)
-        meta = self.manager.on_saved(self.saved())
+        meta = self.saver.on_saved(self.saved())
         assert meta is not None
         return meta
 
@@ -132,8 +126,8 @@ def received_from(sender_node: Node, folder: Path, **changes: object) -> Snapsho
     """Returns what a node receives when `sender_node` sends its newest snapshot. `changes` replaces
     some of the metadata."""
     meta, sender = sender_node.save_now(), Sender()
-    sender_node.manager.send(message_for(2, meta), ADDRESS, sender)
-    sender_node.manager.on_sent(2, False)
+    sender_node.transfers.send(message_for(2, meta), ADDRESS, sender)
+    sender_node.transfers.on_sent(2, False)
     [started] = sender.started
     folder.mkdir()
     copy = folder / "file"

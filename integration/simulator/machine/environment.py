@@ -58,7 +58,7 @@ from metastore.node.storage.disk import (
     Durable,
 )
 from metastore.node.storage.identity import Identity, OtherBootstrap
-from metastore.node.storage.snapshots import SnapshotReceived
+from metastore.node.storage.snapshot_reports import SnapshotReceived
 from metastore.transport.errors import Malformed
 from metastore.transport.lease_marks import RecordLocksInterface
 from metastore.transport.peers.peer_header import BootstrapId

@@ -237,7 +237,7 @@ class SimulatedNode:
             # deletes one key.
             loop.node.replication.effects.applying_s_per_turn = 0.0
             loop.node.replication.effects.slice_keys = 1
-        policy, scale = loop.node.replication.snapshots.policy, self._processor.floors_scale
+        policy, scale = loop.node.replication.snapshot_saver.policy, self._processor.floors_scale
         policy.replay_s_min *= scale
         policy.stop_gain_s_min *= scale
         loop.node.services.retention.limit_bytes_min *= scale

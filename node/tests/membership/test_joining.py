@@ -28,7 +28,7 @@ from metastore.node.raft.model import (
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.recovery import recover
-from metastore.node.storage.snapshots import SnapshotReceived
+from metastore.node.storage.snapshot_reports import SnapshotReceived
 from metastore.node.tests.bootstrap import bootstrapped_by, initial_members
 from metastore.node.tests.data_directories import ENGINES
 from metastore.node.tests.driven_node import Runtime, ask, put
@@ -201,7 +201,7 @@ def hand_over_snapshot(leader: Runtime, joiner: Runtime) -> None:
     assert done.get(timeout=10) is None
     metadata = {"message_term": message.term, "index": meta.index, "term": meta.term}
     metadata["configuration"] = meta.configuration
-    received = joiner.snapshots.to_message(
+    received = joiner.snapshot_installer.to_message(
         SnapshotReceived(1, metadata, leader.store.export_snapshot(meta))
     )
     assert received is not None

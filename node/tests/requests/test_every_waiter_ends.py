@@ -15,7 +15,7 @@ from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, Hear
 from metastore.node.raft.model import RaftError, RaftFailed, RaftRole
 from metastore.node.requests.read_requests import READ_TIMEOUT_TICKS, ReadRequests
 from metastore.node.requests.request_handler import RequestHandler
-from metastore.node.storage.snapshots import SnapshotReceived
+from metastore.node.storage.snapshot_reports import SnapshotReceived
 from metastore.node.tests.driven_node import ELECTION_TICKS, Runtime, ask, put
 from metastore.node.tests.driven_node import get as get_request
 from metastore.node.tests.leader_messages import normal
@@ -126,13 +126,13 @@ def receive(node: Runtime, folder: Path) -> None:
     folder.mkdir()
     sent = received_from(Node(folder / "of 2"), folder / "received")
     received = SnapshotReceived(2, sent.metadata, sent.path)
-    node.snapshots.prepare(received.sender, received.metadata, received.path)
-    message = node.snapshots.to_message(received)
+    node.snapshot_installer.prepare(received.sender, received.metadata, received.path)
+    message = node.snapshot_installer.to_message(received)
     assert message is not None
     assert message.snapshot.index > node.core.last_index
     node.core.step(message)
     node.carry_out()
-    node.snapshots.discard_unused()
+    node.snapshot_installer.discard_unused()
 
 
 def test_a_write_whose_entry_a_snapshot_replaced_ends_with_an_unknown_outcome(

@@ -29,7 +29,7 @@ from metastore.node.raft.model import (
 from metastore.node.requests.write_requests import Proposal
 from metastore.node.runtime import effects
 from metastore.node.storage.disk import Append
-from metastore.node.storage.snapshots import Saved, SnapshotReceived
+from metastore.node.storage.snapshot_reports import Saved, SnapshotReceived
 from metastore.node.tests.bootstrap import record_of
 from metastore.node.tests.driven_node import CLIENT, Runtime
 from metastore.node.tests.leader_messages import append, normal, put
@@ -174,7 +174,7 @@ def received_file(folder: Path, index: int) -> SnapshotReceived:
 
 def received_snapshot(node: Runtime, folder: Path, index: int) -> InstallSnapshot:
     """Returns the core's message for `received_file`, as in the loop."""
-    message = node.snapshots.to_message(received_file(folder, index))
+    message = node.snapshot_installer.to_message(received_file(folder, index))
     assert message is not None
     return message
 
@@ -186,8 +186,8 @@ def test_a_snapshot_that_needs_the_memory_of_the_state_waits_until_that_state_is
     node.step(append([normal(i, put(b"k")) for i in range(2, 5)], commit=4))
     node.settle()
     saved = node.inbox.get(timeout=10)
-    node.snapshots._has_room_for = lambda store, file_bytes: False
-    node.snapshots.prepare(received.sender, received.metadata, received.path)
+    node.snapshot_installer._has_room_for = lambda store, file_bytes: False
+    node.snapshot_installer.prepare(received.sender, received.metadata, received.path)
     node.inbox.put(received)
     node.pass_ticks(2)
     assert node.store.last_applied == 4

@@ -10,7 +10,7 @@ from metastore.base.decoding import unpack
 from metastore.node.raft.messages import AppendEntriesReply, Heartbeat, HeartbeatReply
 from metastore.node.raft.model import RaftRole
 from metastore.node.runtime.loop import NodeLoop
-from metastore.node.storage.snapshots import Saved, SnapshotReceived
+from metastore.node.storage.snapshot_reports import Saved, SnapshotReceived
 from metastore.node.tests.driven_node import ELECTION_TICKS, Runtime, ask, get, put, results
 from metastore.node.tests.leader_messages import append, normal
 from metastore.transport.protocol import schema
@@ -104,7 +104,7 @@ def test_reads_and_backups_wait_for_the_end_of_a_delete(deleting: Runtime) -> No
     ask(node, 2, get(), ReadLevel.LOCAL)
     ask(node, 3, put(1))
     node.reads.serve()
-    assert (node.snapshots.save_now(), node.answers()) == (None, [])
+    assert (node.snapshot_saver.save_now(), node.answers()) == (None, [])
     node.turn()
     assert results(node) == [1, 2]
     assert node.inbox.get(timeout=30) == Saved(None)
@@ -261,7 +261,7 @@ def test_a_node_does_not_end_its_watches_because_a_delete_takes_long(deleting: R
 def test_a_report_about_a_snapshot_does_not_finish_a_delete_in_one_step(
     deleting: Runtime, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, kind: str
 ) -> None:
-    monkeypatch.setattr(deleting.snapshots, "to_message", lambda received: object())
+    monkeypatch.setattr(deleting.snapshot_installer, "to_message", lambda received: object())
     report = Saved(None) if kind == "saved" else SnapshotReceived(2, {}, tmp_path)
     loop = NodeLoop(deleting)
     loop._on_item(report)

@@ -22,7 +22,7 @@ from metastore.node.runtime.node import Node
 from metastore.node.runtime.status import details_of
 from metastore.node.runtime.system_environment import ThreadDied
 from metastore.node.runtime.voting_rules import TERM_LEAP_MAX
-from metastore.node.storage.snapshots import Saved, Sent, SnapshotReceived, Unusable
+from metastore.node.storage.snapshot_reports import Saved, Sent, SnapshotReceived, Unusable
 from metastore.node.tests.driven_node import Runtime, Sockets
 from metastore.node.tests.leader_messages import append
 from metastore.node.tests.sole_node import Bench
@@ -143,7 +143,7 @@ def test_entries_are_applied_before_the_core_receives_a_snapshot(node: Runtime) 
     entry = Entry(1, index, EntryType.NORMAL, schema.encode_batch([]))
     node.effects._unapplied.append(StorageApply(entries=(entry,)))
     message = InstallSnapshot(sender=2, to=1, term=9, snapshot=Snapshot(50, 1))
-    node.snapshots.to_message = lambda _: message
+    node.snapshot_installer.to_message = lambda _: message
     node.core.step = lambda _: applied.append(node.store.last_applied)
     node.loop._on_item(SnapshotReceived(2, {}, Path()))
     assert applied == [index]

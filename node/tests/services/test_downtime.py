@@ -104,8 +104,10 @@ def test_many_short_runs_add_up_across_snapshots(machine: Machine) -> None:
     for _ in range(7):
         machine.restart(0.4)
         machine.bench.do(ops.put("other", "v"))
-        machine.bench.node.replication.snapshots.save_now()
-        machine.bench.run_until(lambda: machine.bench.node.replication.snapshots._saving is None)
+        machine.bench.node.replication.snapshot_saver.save_now()
+        machine.bench.run_until(
+            lambda: machine.bench.node.replication.snapshot_saver._saving is None
+        )
     assert machine.bench.node.store.latest_snapshot() is not None
     assert machine.bench.keys() == [b"key", b"other"]
     machine.restart(0.4)

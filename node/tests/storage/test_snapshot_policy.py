@@ -20,7 +20,7 @@ class Driver(Node):
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder, entries=None, bytes=None)
-        self.manager.policy.replay_s_min /= 100
+        self.saver.policy.replay_s_min /= 100
         self.log_bytes = 0
 
     def do(self, *operations: Operation) -> None:
@@ -29,28 +29,28 @@ class Driver(Node):
         self.in_memory_log.append([entry])
         self.store.apply([entry])
         self.log_bytes += len(data) + ENTRY_DISK_BYTES
-        self.manager.note_applied(len(data))
+        self.saver.note_applied(len(data))
 
     def rest(self) -> None:
         for _ in range(300):
-            self.manager.policy.on_tick()
+            self.saver.policy.on_tick()
 
     def entries_until_saved(self, value: bytes = b"") -> int:
         """Overwrites one key, without a history, until a snapshot begins."""
         asked, first = len(self.store.asked), self.store.last_applied
         while len(self.store.asked) == asked:
             self.do(schema.put(b"key", value), Compact(self.store.revision + 1, True))
-            self.manager.maybe_save()
+            self.saver.maybe_save()
         return self.store.last_applied - first
 
     def finish(self) -> None:
-        assert self.manager.on_saved(self.saved()) is not None
+        assert self.saver.on_saved(self.saved()) is not None
 
     def fill(self, count: int, value: bytes = b"") -> None:
         """Adds keys, and takes a snapshot of them."""
         for start in range(0, count, 100):
             self.do(*(schema.put(b"fill/%d" % (start + one), value) for one in range(100)))
-        self.manager.save_now()
+        self.saver.save_now()
         self.finish()
         self.rest()
 
@@ -77,7 +77,7 @@ def test_a_small_store_takes_snapshots_often_and_a_large_one_rarely(node: Driver
 
 
 def test_a_busy_node_waits_until_the_log_has_used_up_its_memory(node: Driver) -> None:
-    node.manager.policy.bytes_max = MIB
+    node.saver.policy.bytes_max = MIB
     node.entries_until_saved()
     node.finish()
     count = node.entries_until_saved(bytes(1000))
@@ -90,7 +90,7 @@ def test_a_snapshot_that_was_postponed_begins_without_new_entries(node: Driver) 
     node.apply(2 * due, bytes(100))
     assert len(node.store.asked) == 1
     for _ in range(20):
-        node.manager.on_tick(had_requests=True)
+        node.saver.on_tick(had_requests=True)
     assert len(node.store.asked) == 2
 
 
@@ -102,16 +102,16 @@ def test_only_an_idle_node_spends_all_its_time_on_a_due_snapshot(
 ) -> None:
     def tick() -> None:
         node.apply(entries)
-        node.manager.on_tick(had_requests=had_requests)
+        node.saver.on_tick(had_requests=had_requests)
 
     due = node.entries_until_saved()
     tick()
     tick()
     assert node.store.may_be_slow() != is_idle
-    node.manager.on_tick(had_requests=True)
+    node.saver.on_tick(had_requests=True)
     assert node.store.may_be_slow()
     node.finish()
-    node.manager.policy.on_begun()
+    node.saver.policy.on_begun()
     node.apply(2 * due, bytes(100))
     tick()
     tick()
@@ -119,7 +119,7 @@ def test_only_an_idle_node_spends_all_its_time_on_a_due_snapshot(
 
 
 def test_a_throttled_snapshot_hurries_before_the_log_runs_away(node: Driver) -> None:
-    node.manager.policy.replay_s_min = 0.05
+    node.saver.policy.replay_s_min = 0.05
     due = node.entries_until_saved()
     node.apply(due)
     assert node.store.may_be_slow()
@@ -138,59 +138,59 @@ def test_the_limit_on_written_bytes_postpones_a_snapshot(node: Driver) -> None:
 @pytest.mark.parametrize("floor_s", [0.005, 100], ids=["long replay", "short replay"])
 def test_small_entries_are_limited_by_their_memory(node: Driver, floor_s: float) -> None:
     node.fill(100, bytes(4000))
-    policy = node.manager.policy
+    policy = node.saver.policy
     policy.replay_s_min, policy.bytes_max = floor_s, node.store.size_bytes // 4
     assert node.entries_until_saved() * ENTRY_MEMORY_BYTES <= policy.bytes_max
 
 
 def test_a_log_of_large_values_is_limited_although_its_replay_is_quick(node: Driver) -> None:
-    node.manager.policy.replay_s_min = 0.5
+    node.saver.policy.replay_s_min = 0.5
     assert node.entries_until_saved(bytes(MIB)) == 16
 
 
 def test_one_small_entry_that_deletes_many_keys_is_worth_a_snapshot_at_a_stop(node: Driver) -> None:
     node.fill(25_000)
     node.do(schema.put(b"key", b""))
-    assert not node.manager.policy.is_due_at_stop()
+    assert not node.saver.policy.is_due_at_stop()
     node.do(schema.delete_range(b"fill/", b"fill0"))
-    assert node.manager.save_before_stop()
+    assert node.saver.save_before_stop()
     assert node.store.pause_s() == 0
     node.finish()
-    assert not node.manager.save_before_stop()
+    assert not node.saver.save_before_stop()
 
 
 def test_a_stop_waits_for_a_snapshot_that_has_already_begun(node: Driver) -> None:
     node.apply(1)
-    node.manager.save_now()
-    assert not node.manager.policy.is_due_at_stop()
-    assert node.manager.save_before_stop()
+    node.saver.save_now()
+    assert not node.saver.policy.is_due_at_stop()
+    assert node.saver.save_before_stop()
     assert node.store.pause_s() == 0
     node.finish()
-    assert not node.manager.save_before_stop()
+    assert not node.saver.save_before_stop()
 
 
 def test_a_stop_takes_only_one_snapshot_while_entries_keep_arriving(node: Driver) -> None:
-    node.manager.policy.replay_s_min = 100
+    node.saver.policy.replay_s_min = 100
     node.apply(3000)
-    assert node.manager.save_before_stop()
+    assert node.saver.save_before_stop()
     node.apply(3000)
     node.finish()
-    assert not node.manager.save_before_stop()
+    assert not node.saver.save_before_stop()
 
 
 @pytest.mark.parametrize(("count", "size", "floor_s"), [(5000, 0, 0.005), (100, 200_000, 0.5)])
 def test_a_drained_store_replaces_its_large_snapshot_without_more_log(
     node: Driver, count: int, size: int, floor_s: float
 ) -> None:
-    node.manager.policy.replay_s_min = floor_s
+    node.saver.policy.replay_s_min = floor_s
     node.do(schema.put(b"stays", bytes(10_000)))
     node.fill(count, bytes(size))
     node.do(schema.delete_range(b"fill/", b"fill0"))
-    node.manager.save_now()
+    node.saver.save_now()
     node.finish()
     node.rest()
     compact(node)
-    node.manager.on_tick(had_requests=True)
+    node.saver.on_tick(had_requests=True)
     assert node.store.asked[-1] == node.store.last_applied
 
 
@@ -200,9 +200,9 @@ def test_a_leader_keeps_the_entries_that_a_follower_lacks_since_the_previous_sna
 ) -> None:
     node.fill(1000)
     node.apply(50)
-    node.manager.save_now()
+    node.saver.save_now()
     last = node.store.last_applied
-    node.manager.on_saved(node.saved(), {1: last, 2: last - behind})
+    node.saver.on_saved(node.saved(), {1: last, 2: last - behind})
     assert node.in_memory_log.first_index() == last - kept + 1
 
 
@@ -210,21 +210,21 @@ def save_after(node: Driver, count: int, follower_index: int) -> int:
     """Takes a snapshot after more entries. Returns the index up to which the log is compacted."""
     for _ in range(count):
         node.do(schema.put(b"key", bytes(1000)))
-    node.manager.save_now()
-    node.manager.on_saved(node.saved(), {2: follower_index})
+    node.saver.save_now()
+    node.saver.on_saved(node.saved(), {2: follower_index})
     return node.in_memory_log.first_index() - 1
 
 
 def send_slowly(node: Driver) -> int:
     """Sends a snapshot while the log grows beyond its limit. Returns the index of the snapshot."""
-    node.manager.policy.bytes_max = 50_000
+    node.saver.policy.bytes_max = 50_000
     node.fill(1000)
     meta = node.store.latest_snapshot()
     assert meta is not None
-    node.manager.send(message_for(2, meta), ADDRESS, Sender())
+    node.transfers.send(message_for(2, meta), ADDRESS, Sender())
     for _ in range(3):
         save_after(node, 30, 0)
-    node.manager.on_sent(2, True)
+    node.transfers.on_sent(2, True)
     return meta.index
 
 

@@ -12,7 +12,8 @@ from metastore.node.codec import MalformedMessage
 from metastore.node.member_record import Membership
 from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.storage.recovery import to_meta
-from metastore.node.storage.snapshots import NotNow, Saved, Sent, SnapshotReceived, Unusable
+from metastore.node.storage.snapshot_installer import NotNow
+from metastore.node.storage.snapshot_reports import Saved, Sent, SnapshotReceived, Unusable
 from metastore.node.tests.bootstrap import snapshot_of
 from metastore.node.tests.snapshot_keeping import (
     ADDRESS,
@@ -44,7 +45,7 @@ def test_a_save_starts_when_the_log_has_grown_by_enough_entries(node: Node) -> N
 def test_a_save_starts_when_the_log_has_grown_by_enough_bytes(tmp_path: Path) -> None:
     node = Node(tmp_path, bytes=1000)
     node.apply(2, b"x" * 600)
-    meta = node.manager.on_saved(node.saved())
+    meta = node.saver.on_saved(node.saved())
     assert meta == to_meta(snapshot_of(3, 1, BOOTSTRAPPED))
     node.apply(1, b"x" * 600)
     assert node.store.asked == [3], "the byte count must restart at each snapshot"
@@ -68,24 +69,24 @@ def test_a_save_is_slow_until_the_next_one_is_due(tmp_path: Path, count: int, va
 def test_a_save_is_not_slow_while_a_backup_waits(node: Node) -> None:
     node.apply(11)
     assert node.store.may_be_slow()
-    assert node.manager.save_now() is None
+    assert node.saver.save_now() is None
     assert not node.store.may_be_slow()
-    node.manager.on_saved(node.saved())
-    assert node.manager.save_now() is None
+    node.saver.on_saved(node.saved())
+    assert node.saver.save_now() is None
     assert not node.store.may_be_slow()
-    node.manager.on_saved(node.saved())
+    node.saver.on_saved(node.saved())
     node.apply(10)
     assert node.store.may_be_slow()
 
 
 def test_a_save_is_not_slow_while_an_idle_stop_waits(node: Node) -> None:
-    assert not node.manager.finish_soon()
+    assert not node.saver.finish_soon()
     node.apply(10)
     assert node.store.may_be_slow()
-    assert node.manager.finish_soon()
+    assert node.saver.finish_soon()
     assert not node.store.may_be_slow()
-    node.manager.on_saved(node.saved())
-    assert not node.manager.finish_soon()
+    node.saver.on_saved(node.saved())
+    assert not node.saver.finish_soon()
 
 
 def test_a_saved_snapshot_compacts_the_log_down_to_the_trailing_entries(node: Node) -> None:
@@ -107,16 +108,16 @@ def test_trailing_entries_are_also_bounded_by_their_bytes(tmp_path: Path) -> Non
     """Five thousand entries of one megabyte each would exceed the data of many nodes."""
     node = Node(tmp_path, trailing_entries=100, entries=10, bytes=100_000)
     node.apply(10, b"x" * 9_000)
-    node.manager.on_saved(node.saved())
+    node.saver.on_saved(node.saved())
     assert (node.in_memory_log.first_index(), node.in_memory_log.last_index()) == (10, 11)
 
 
 def test_entries_that_follow_a_snapshot_under_way_to_a_peer_are_kept(node: Node) -> None:
     """Otherwise, continuous writes would require one snapshot after another (D7)."""
-    node.manager.send(message_for(2, node.save_now()), ADDRESS, Sender())
+    node.transfers.send(message_for(2, node.save_now()), ADDRESS, Sender())
     node.save_now()
     assert node.in_memory_log.first_index() == 12
-    node.manager.on_sent(2, False)
+    node.transfers.on_sent(2, False)
     node.save_now()
     assert node.in_memory_log.first_index() == 29
 
@@ -127,7 +128,7 @@ def test_a_save_that_ends_after_a_newer_snapshot_was_installed_changes_nothing(n
     installed = snapshot_of(50, 2, BOOTSTRAPPED)
     node.in_memory_log.apply_snapshot(installed)
     node.in_memory_log.newest = installed
-    assert node.manager.on_saved(saved) is None
+    assert node.saver.on_saved(saved) is None
     assert node.in_memory_log.newest == installed
 
 
@@ -137,7 +138,7 @@ def test_a_failed_save_compacts_nothing_and_is_tried_again_later(node: Node) -> 
     """
     node.apply(10)
     node.saved()
-    assert node.manager.on_saved(Saved(OSError(28, "full"))) is None
+    assert node.saver.on_saved(Saved(OSError(28, "full"))) is None
     assert (node.in_memory_log.newest, node.in_memory_log.first_index()) == (FIRST, 2)
     node.apply(9)
     assert node.store.asked == [11]
@@ -150,7 +151,7 @@ def test_a_failed_save_compacts_nothing_and_is_tried_again_later(node: Node) -> 
 
 def test_a_snapshot_is_sent_with_its_metadata_and_its_outcome_reported(node: Node) -> None:
     meta, sender = node.save_now(), Sender()
-    node.manager.send(message_for(2, meta), ADDRESS, sender)
+    node.transfers.send(message_for(2, meta), ADDRESS, sender)
     [(to, address, metadata, find_path, on_done)] = sender.started
     assert (to, address, find_path()) == (2, ADDRESS, node.store.export_snapshot(meta))
     configuration = BOOTSTRAPPED.encode()
@@ -169,7 +170,7 @@ def test_a_missing_snapshot_file_raises_an_error_in_the_transfer_and_not_in_the_
     node: Node,
 ) -> None:
     sender = Sender()
-    node.manager.send(message_for(2, SnapshotMeta(1, 1)), ADDRESS, sender)
+    node.transfers.send(message_for(2, SnapshotMeta(1, 1)), ADDRESS, sender)
     [started] = sender.started
     with pytest.raises(FileNotFoundError):
         started.find_path()
@@ -180,7 +181,7 @@ def test_only_the_missing_file_of_the_bootstrap_snapshot_is_no_reason_for_a_warn
     node: Node, index: int, reason: str
 ) -> None:
     sender = Sender()
-    node.manager.send(message_for(2, SnapshotMeta(index, 1)), ADDRESS, sender)
+    node.transfers.send(message_for(2, SnapshotMeta(index, 1)), ADDRESS, sender)
     [(*_, find_path, on_done)] = sender.started
     with pytest.raises(FileNotFoundError):
         find_path()
@@ -200,7 +201,7 @@ def test_damage_that_is_found_while_a_snapshot_is_sent_stops_the_node(
         raise error
 
     monkeypatch.setattr(node.store, "export_snapshot", export)
-    node.manager.send(message_for(2, SnapshotMeta(1, 1)), ADDRESS, sender)
+    node.transfers.send(message_for(2, SnapshotMeta(1, 1)), ADDRESS, sender)
     with pytest.raises(StorageDamaged):
         sender.started[0].find_path()
     assert node.reports.get_nowait() == Unusable(error)
@@ -213,24 +214,24 @@ def test_a_new_snapshot_is_saved_soon_if_a_peer_needs_one_and_there_is_no_file(
     snapshot."""
     sender = Sender()
     node.apply(1)
-    node.manager.send(message_for(2, to_meta(node.in_memory_log.newest)), ADDRESS, sender)
+    node.transfers.send(message_for(2, to_meta(node.in_memory_log.newest)), ADDRESS, sender)
     with pytest.raises(FileNotFoundError):
         sender.started[0].find_path()
-    node.manager.maybe_save()
+    node.saver.maybe_save()
     assert node.store.asked == [2]
 
 
 def test_a_save_is_not_slow_while_a_peer_has_no_file_to_receive(node: Node) -> None:
     sender = Sender()
     node.apply(11)
-    node.manager.send(message_for(2, to_meta(node.in_memory_log.newest)), ADDRESS, sender)
+    node.transfers.send(message_for(2, to_meta(node.in_memory_log.newest)), ADDRESS, sender)
     assert node.store.may_be_slow()
     with pytest.raises(FileNotFoundError):
         sender.started[0].find_path()
-    node.manager.maybe_save()  # as the loop does when the transfer has ended
+    node.saver.maybe_save()  # as the loop does when the transfer has ended
     assert not node.store.may_be_slow()
-    node.manager.on_saved(node.saved())
-    node.manager.maybe_save()
+    node.saver.on_saved(node.saved())
+    node.saver.maybe_save()
     assert node.store.asked == [11, 12]
     assert not node.store.may_be_slow()
 
@@ -242,16 +243,16 @@ def test_a_damaged_snapshot_that_a_peer_needs_is_saved_again_without_new_writes(
     unusable snapshot.
     """
     meta, sender = node.save_now(), Sender()
-    node.manager.send(message_for(2, meta), ADDRESS, sender)
+    node.transfers.send(message_for(2, meta), ADDRESS, sender)
     find_path = sender.started[0].find_path
     whole = find_path().read_bytes()
     find_path().write_bytes(whole[:-1])
     with pytest.raises(FileNotFoundError, match="end of file"):
         find_path()
-    node.manager.maybe_save()
-    node.manager.on_saved(node.saved())
+    node.saver.maybe_save()
+    node.saver.on_saved(node.saved())
     assert find_path().read_bytes() == whole
-    node.manager.maybe_save()
+    node.saver.maybe_save()
     assert node.store.asked == [11, 11]
 
 
@@ -259,15 +260,15 @@ def test_a_missing_snapshot_that_cannot_be_saved_is_not_tried_again_immediately(
     """Each attempt copies the list of keys, and a peer asks ten times a second."""
     sender = Sender()
     node.apply(1)
-    node.manager.send(message_for(2, to_meta(node.in_memory_log.newest)), ADDRESS, sender)
+    node.transfers.send(message_for(2, to_meta(node.in_memory_log.newest)), ADDRESS, sender)
     with pytest.raises(FileNotFoundError):
         sender.started[0].find_path()
-    node.manager.maybe_save()
+    node.saver.maybe_save()
     node.saved()
-    node.manager.on_saved(Saved(OSError(28, "full")))
+    node.saver.on_saved(Saved(OSError(28, "full")))
     with pytest.raises(FileNotFoundError):
         sender.started[0].find_path()
-    node.manager.maybe_save()
+    node.saver.maybe_save()
     assert node.store.asked == [2]
     node.apply(1)
     assert node.store.asked == [2, 3]
@@ -277,24 +278,24 @@ def test_a_missing_snapshot_is_not_saved_again_if_there_is_a_newer_one(node: Nod
     node.save_now()
     node.apply(1)
     sender = Sender()
-    node.manager.send(message_for(2, SnapshotMeta(3, 1)), ADDRESS, sender)
+    node.transfers.send(message_for(2, SnapshotMeta(3, 1)), ADDRESS, sender)
     with pytest.raises(FileNotFoundError):
         sender.started[0].find_path()
-    node.manager.maybe_save()
+    node.saver.maybe_save()
     assert node.store.asked == [11]
 
 
 def test_a_snapshot_to_a_node_without_an_address_is_reported_as_failed(node: Node) -> None:
     sender = Sender()
-    node.manager.send(message_for(9, node.save_now()), None, sender)
+    node.transfers.send(message_for(9, node.save_now()), None, sender)
     assert node.reports.get_nowait() == Sent(9, False, "no snapshot address")
-    assert (sender.started, node.manager._sending) == ([], {})
+    assert (sender.started, node.transfers._sending) == ([], {})
 
 
 def test_each_peer_gets_one_transfer_at_a_time(node: Node) -> None:
     meta, sender = node.save_now(), Sender()
     for to in (2, 2, 3):
-        node.manager.send(message_for(to, meta), ADDRESS, sender)
+        node.transfers.send(message_for(to, meta), ADDRESS, sender)
     assert [started[0] for started in sender.started] == [2, 3]
 
 
@@ -303,9 +304,9 @@ def test_each_peer_gets_one_transfer_at_a_time(node: Node) -> None:
 
 def test_a_snapshot_for_a_backup_contains_all_applied_entries(node: Node) -> None:
     node.apply(2)
-    assert node.manager.save_now() is None
-    assert node.manager.on_saved(node.saved()) == to_meta(snapshot_of(3, 1, BOOTSTRAPPED))
-    assert node.manager.save_now() == to_meta(snapshot_of(3, 1, BOOTSTRAPPED)), (
+    assert node.saver.save_now() is None
+    assert node.saver.on_saved(node.saved()) == to_meta(snapshot_of(3, 1, BOOTSTRAPPED))
+    assert node.saver.save_now() == to_meta(snapshot_of(3, 1, BOOTSTRAPPED)), (
         "the existing snapshot must be reused"
     )
     assert node.store.asked == [3]
@@ -314,12 +315,12 @@ def test_a_snapshot_for_a_backup_contains_all_applied_entries(node: Node) -> Non
 def test_a_backup_starts_no_second_save_while_one_is_under_way(node: Node) -> None:
     node.apply(10)
     node.apply(1)
-    assert node.manager.save_now() is None
+    assert node.saver.save_now() is None
     assert node.store.asked == [11]
 
 
 def prepare(follower: Node, received: SnapshotReceived) -> None:
-    follower.manager.prepare(received.sender, received.metadata, received.path)
+    follower.installer.prepare(received.sender, received.metadata, received.path)
 
 
 @pytest.fixture
@@ -332,15 +333,15 @@ def test_a_received_snapshot_is_passed_to_the_core_and_then_installed(
 ) -> None:
     received = received_from(node, tmp_path / "received")
     prepare(follower, received)
-    message = follower.manager.to_message(received)
+    message = follower.installer.to_message(received)
     assert message == InstallSnapshot(
         sender=1, to=2, term=5, snapshot=snapshot_of(11, 1, BOOTSTRAPPED)
     )
-    meta = follower.manager.install(message.snapshot)
+    meta = follower.installer.install(message.snapshot)
     assert meta == to_meta(message.snapshot)
     assert follower.store.last_applied == 11
     assert items_of(follower.store) == items_of(node.store)
-    follower.manager.discard_unused()
+    follower.installer.discard_unused()
     assert follower.store.export_snapshot(meta).exists()
 
 
@@ -352,10 +353,10 @@ def test_a_snapshot_that_the_core_ignores_does_not_stay_in_memory(
     *_, loaded = follower.store._prepared  # type: ignore[attr-defined]
     state = weakref.ref(loaded.state)
     del loaded
-    assert follower.manager.to_message(received) is not None
+    assert follower.installer.to_message(received) is not None
     gc.disable()  # a node excludes lasting objects from garbage collection
     try:
-        follower.manager.discard_unused()
+        follower.installer.discard_unused()
         follower.store.close()  # waits for the thread that frees the records
         assert state() is None
     finally:
@@ -396,22 +397,22 @@ def test_a_snapshot_is_loaded_beside_the_store_only_if_both_fit_into_memory(
     monkeypatch.setattr(follower.store, "prepare_snapshot", lambda *given: calls.append(given[2]))
     prepare(follower, received_from(node, tmp_path / "received"))
     assert calls == [has_room]
-    assert not follower.manager.must_save_first()
+    assert not follower.installer.must_save_first()
     follower.apply(10)
-    assert follower.manager.must_save_first() == (not has_room)
-    follower.manager.on_saved(follower.saved())
-    assert not follower.manager.must_save_first()
+    assert follower.installer.must_save_first() == (not has_room)
+    follower.saver.on_saved(follower.saved())
+    assert not follower.installer.must_save_first()
 
 
 def test_an_installed_snapshot_resets_the_byte_count_that_starts_the_next_save(
     node: Node, tmp_path: Path
 ) -> None:
     follower = Node(tmp_path / "follower", bytes=1000)
-    follower.manager.note_applied(900)
+    follower.saver.note_applied(900)
     received = received_from(node, tmp_path / "received")
-    message = follower.manager.to_message(received)
+    message = follower.installer.to_message(received)
     assert message is not None
-    follower.manager.install(message.snapshot)
+    follower.installer.install(message.snapshot)
     follower.in_memory_log.apply_snapshot(message.snapshot)
     follower.in_memory_log.newest = message.snapshot
     follower.apply(1, b"x" * 200)
@@ -440,7 +441,7 @@ def test_a_snapshot_with_malformed_metadata_is_refused_and_deleted(
     node: Node, follower: Node, tmp_path: Path, name: str, value: object
 ) -> None:
     received = received_from(node, tmp_path / "received", **{name: value})
-    assert follower.manager.to_message(received) is None
+    assert follower.installer.to_message(received) is None
     assert not received.path.exists()
 
 
@@ -450,7 +451,7 @@ def test_a_snapshot_with_missing_metadata_is_refused_and_deleted(
 ) -> None:
     received = received_from(node, tmp_path / "received")
     del received.metadata[name]
-    assert follower.manager.to_message(received) is None
+    assert follower.installer.to_message(received) is None
     assert not received.path.exists()
 
 
@@ -458,8 +459,8 @@ def test_a_received_snapshot_that_the_core_ignores_is_deleted(
     node: Node, follower: Node, tmp_path: Path
 ) -> None:
     received = received_from(node, tmp_path / "received")
-    assert follower.manager.to_message(received) is not None
-    follower.manager.discard_unused()
+    assert follower.installer.to_message(received) is not None
+    follower.installer.discard_unused()
     assert not received.path.exists()
 
 
@@ -488,10 +489,10 @@ def test_a_received_snapshot_is_refused_until_the_previous_one_is_installed(
     prepare(follower, first)
     with pytest.raises(NotNow):
         prepare(follower, second)
-    message = follower.manager.to_message(first)
+    message = follower.installer.to_message(first)
     assert message is not None
-    follower.manager.install(message.snapshot)
-    follower.manager.discard_unused()
+    follower.installer.install(message.snapshot)
+    follower.installer.discard_unused()
     prepare(follower, second)
 
 

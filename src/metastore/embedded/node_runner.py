@@ -200,7 +200,7 @@ class NodeRunner:
 
     def _finish_snapshot(self) -> bool:
         """Stops throttling the snapshot that is being saved. Returns whether there is one."""
-        return self._loop.node.replication.snapshots.finish_soon()
+        return self._loop.node.replication.snapshot_saver.finish_soon()
 
     def _differs(self, start: Start) -> bool:
         """Returns whether the settings of a user change those of the node."""
