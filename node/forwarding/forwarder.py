@@ -25,7 +25,7 @@ from metastore.transport.protocol.envelope import ErrorCode, Request
 UNANSWERED_BYTES_MAX = 2 << 20
 HEARTBEATS_MISSED_MAX = 3  # if more heartbeats than this are missed, the leader may be down
 ASK_TICKS = 5  # how often to ask the leader whether all forwarded requests have arrived
-REPLY_TICKS_MAX = 50  # the reply timeout; equals READ_TIMEOUT_TICKS in read_requests.py
+REPLY_TICKS_MAX = 50  # the reply timeout; equals READ_TIMEOUT_TICKS in pending_reads.py
 FORMER_LEADER_TICKS = 5  # how long to keep waiting for replies from a former leader
 
 

@@ -13,7 +13,8 @@ import pytest
 
 from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, HeartbeatReply
 from metastore.node.raft.model import RaftError, RaftFailed, RaftRole
-from metastore.node.requests.read_requests import READ_TIMEOUT_TICKS, ReadRequests
+from metastore.node.requests.pending_reads import READ_TIMEOUT_TICKS
+from metastore.node.requests.read_requests import ReadRequests
 from metastore.node.requests.request_handler import RequestHandler
 from metastore.node.storage.snapshot_reports import SnapshotReceived
 from metastore.node.tests.driven_node import ELECTION_TICKS, Runtime, ask, put

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from metastore.node.requests import read_requests
-from metastore.node.requests.read_requests import (
+from metastore.node.requests.pending_reads import (
     LONG_READS_MAX,
     OLDEST_TICKS_MAX,
     RUNNING_TICKS_MAX,
@@ -103,7 +103,7 @@ def test_an_old_read_gives_way_only_if_another_read_waits_for_its_place(
     replies.clear()
     for number in range(LONG_READS_MAX):
         bench.send(request(*[COUNT] * 50, request_id=number))
-    bench.run_until(lambda: len(reads.pending.running) == LONG_READS_MAX)
+    bench.run_until(lambda: len(reads.pending.long.running) == LONG_READS_MAX)
     bench.node.ticks.count += RUNNING_TICKS_MAX
     reads.expire()
     bench.send(request(*[COUNT] * 3, request_id=99))
@@ -122,11 +122,11 @@ def test_even_the_oldest_read_does_not_run_forever(
     slow_down(bench, monkeypatch)
     pending = bench.node.serving.reads.pending
     bench.send(request(*[COUNT] * 50))
-    bench.run_until(lambda: bool(pending.running))
-    end_tick = pending.running[0].arrival_tick + OLDEST_TICKS_MAX
+    bench.run_until(lambda: bool(pending.long.running))
+    end_tick = pending.long.running[0].arrival_tick + OLDEST_TICKS_MAX
     assert not pending.take_expired(end_tick - 1)
     assert len(pending.take_expired(end_tick)) == 1
-    assert not pending.running
+    assert not pending.long.running
 
 
 def test_the_transactions_of_a_request_are_limited_together(bench: Bench) -> None:

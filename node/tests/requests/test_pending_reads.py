@@ -6,8 +6,8 @@ from collections.abc import Iterable
 import pytest
 
 from metastore.node.replies import DecodedRequest
-from metastore.node.requests import read_requests
-from metastore.node.requests.read_requests import READ_TIMEOUT_TICKS, PendingReads
+from metastore.node.requests import pending_reads
+from metastore.node.requests.pending_reads import READ_TIMEOUT_TICKS, PendingReads
 from metastore.node.tests.scripted_barrier import ScriptedBarrier
 
 
@@ -84,13 +84,13 @@ def test_a_long_read_delays_no_other_read_and_keeps_its_deadline(reads: PendingR
     for name in ("long", "short"):
         reads.add_ready(read(name), 3)
     tick, request = next(iter(reads.take_ready()))
-    reads.add_long(request, tick)
+    reads.long.add_waiting(request, tick)
     assert served(reads) == ["short"]
     assert reads.take_expired(READ_TIMEOUT_TICKS + 2) == []
     assert names(reads.take_expired(READ_TIMEOUT_TICKS + 3)) == ["long"]
     assert not reads.has_long
-    reads.add_long(request, tick)
-    assert reads.take_long_or_none() == (3, read("long"))
+    reads.long.add_waiting(request, tick)
+    assert reads.long.take_next(start=lambda _: iter(()))[:2] == (3, read("long"))
     assert len(reads) == 0
 
 
@@ -109,7 +109,7 @@ def test_reads_expire_in_every_stage(reads: PendingReads, barrier: ScriptedBarri
 def test_the_total_size_of_waiting_reads_is_limited(
     reads: PendingReads, barrier: ScriptedBarrier, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
-    monkeypatch.setattr(read_requests, "READS_BYTES_MAX", 10)
+    monkeypatch.setattr(pending_reads, "READS_BYTES_MAX", 10)
     large = read("a", b"1234567890")
     assert reads.has_capacity(large)
     reads.add(large, 0)

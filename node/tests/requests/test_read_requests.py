@@ -12,13 +12,10 @@ from metastore.node.raft.messages import (
     Heartbeat,
     HeartbeatReply,
 )
-from metastore.node.requests import read_requests
-from metastore.node.requests.read_requests import (
-    HASHES_MAX,
-    READ_TIMEOUT_TICKS,
-    READING_S_PER_TURN,
-    Hashed,
-)
+from metastore.node.requests import pending_reads, read_requests
+from metastore.node.requests.hash_requests import HASHES_MAX, Hashed
+from metastore.node.requests.pending_reads import READ_TIMEOUT_TICKS
+from metastore.node.requests.read_requests import READING_S_PER_TURN
 from metastore.node.tests.driven_node import Runtime, ask, errors, get, put, results
 from metastore.transport.limits import UNSENT_BYTES_MAX
 from metastore.transport.protocol import envelope, schema
@@ -104,7 +101,7 @@ def test_simultaneous_hash_requests_beyond_the_limit_are_refused(
     [error] = errors(alone)
     assert (error.request_id, error.code) == (HASHES_MAX, ErrorCode.UNAVAILABLE)
     question = (0, alone.store.last_applied)
-    alone.reads.on_hashed(Hashed(question, schema.encode_results([])))
+    alone.serving.hashes.on_hashed(Hashed(question, schema.encode_results([])))
     ask(alone, 99, hash_request(99), ReadLevel.LOCAL)
     assert results(alone) == [0], "expected only the result of the finished hash"
 
@@ -117,7 +114,7 @@ def test_simultaneous_requests_for_the_same_hash_share_one_computation(
     question = (0, alone.store.last_applied)
     for number in range(HASHES_MAX + 1):
         ask(alone, number, hash_request(), ReadLevel.LOCAL)
-    alone.reads.on_hashed(Hashed(question, schema.encode_results([])))
+    alone.serving.hashes.on_hashed(Hashed(question, schema.encode_results([])))
     assert begun == [0]
     assert results(alone) == list(range(HASHES_MAX + 1))
     ask(alone, 99, hash_request(), ReadLevel.LOCAL)
@@ -140,7 +137,7 @@ def test_hashes_of_different_revisions_or_states_are_computed_separately(
 def test_reads_are_refused_while_too_many_bytes_wait(
     leader: Runtime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(read_requests, "READS_BYTES_MAX", 2 * len(get()))
+    monkeypatch.setattr(pending_reads, "READS_BYTES_MAX", 2 * len(get()))
     for number in range(3):
         ask(leader, number, get())
     [refused] = errors(leader)
@@ -201,7 +198,7 @@ def test_every_kind_of_read_is_answered_without_a_log_entry(
     node = make_runtime(THREE)
     ask(node, 1, request(*header, operation), ReadLevel.LOCAL)
     if operation == HASH:
-        node.reads.on_hashed(node.inbox.get(timeout=10))
+        node.serving.hashes.on_hashed(node.inbox.get(timeout=10))
     [result] = answered(node)
     assert result[0] == Code.OK
     assert len(node.writes.pending) == 0
