@@ -18,7 +18,7 @@ from metastore.node.member_record import (
     encode_edits,
     first_membership,
 )
-from metastore.node.membership import registration
+from metastore.node.membership import registration_request
 from metastore.node.raft import messages as m
 from metastore.node.raft.model import (
     Change,
@@ -232,5 +232,5 @@ def _membership_targets() -> Sequence[Target]:
             (ValueError,),
             lambda change: (change.encode(),),
         ),
-        Target("join answer", each(*_ANSWERS), one(registration.decode_result_or_none)),
+        Target("join answer", each(*_ANSWERS), one(registration_request.decode_result_or_none)),
     )

@@ -8,6 +8,7 @@
     follower_reports      reports which nodes must not lead yet, and which have watches
     address_book          the addresses of all members
     enrollment            assigns a member ID to an empty node, in a new or a running cluster
+    registration_request  encodes a registration or an enrollment, and interprets the reply
     registration          registers this node with the leader, in its own thread
     split_brain_guard     refuses clients while this node may be a copy or cause a split brain
 

@@ -24,15 +24,19 @@ import zmq
 from msgspec import Struct
 
 from metastore.node import logs
-from metastore.node.member_record import MemberRecord
-from metastore.node.membership.enrollment import Enrolled, enrolled_or_none, list_digest
-from metastore.node.settings.values import NODE_ID_MAX
+from metastore.node.membership.enrollment import Enrolled
+from metastore.node.membership.registration_request import (
+    EnrollmentRequest,
+    NotAccepted,
+    PermanentRefusal,
+    Registered,
+    RegistrationRequest,
+    decode_probe_reply_or_none,
+    encode_change,
+    shortened,
+)
 from metastore.node.storage.identity import (
     JoinRefused,
-    LostData,
-    OtherBootstrap,
-    RemovedByRecovery,
-    RemovedFromCluster,
 )
 from metastore.node.wake_queue import WakeQueue
 from metastore.transport.addresses import address_for_client
@@ -40,143 +44,13 @@ from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import BadAddress
 from metastore.transport.limits import HANDSHAKE_SLOW_S
 from metastore.transport.peers.peer_header import BootstrapId
-from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import Error, ErrorCode, Results, Welcome
-from metastore.transport.protocol.failures import DetailedFailure, Reason
 from metastore.transport.protocol.member_ops import (
-    Enrollment,
-    EnrollmentOk,
-    JoinRequest,
-    MemberChange,
-    MemberInfo,
-    MembersOk,
     Probe,
-    ProbeOk,
     ProbeReply,
-    Role,
-    member_change,
 )
-from metastore.transport.protocol.operations import Success
-from metastore.transport.protocol.results import Code, Failure
 from metastore.transport.request_client import HandshakeEvent, RequestClient, connect_to_node
 from metastore.transport.sockets import Context
-
-_PREFIX = "metastore: "
-TEXT_CHARACTERS_MAX = 1000  # text from other nodes is truncated to this length in logs and errors
-
-
-class Registered(Struct, frozen=True):
-    """The leader's member list contains this node with its current addresses. `members` are all
-    members."""
-
-    members: tuple[MemberInfo, ...]
-    leader_id: int
-    index: int = 0  # log index of the last change of the member list
-
-
-class RegistrationRequest:
-    """Encodes a node's request to the cluster and interprets the replies.
-
-    `listed` is None for an enrolled node. Otherwise, the node requests a member ID, and `listed`
-    contains the members with which it may bootstrap a cluster. `own.node_id` is then the ID that
-    the node requires, or 0, and `position` is its ID according to the `members` setting."""
-
-    def __init__(
-        self, own: MemberRecord, listed: Sequence[MemberRecord] | None = None, position: int = 0
-    ) -> None:
-        self.own = own
-        self._listed = listed
-        self.position = position
-
-    @property
-    def is_enrollment(self) -> bool:
-        return self._listed is not None
-
-    def encode(self, bootstrap: BootstrapId | None) -> bytes:
-        """Returns the request. `bootstrap` identifies the store of the node, if it has one."""
-        own = self.own
-        sender = (own.node_id, Role(own.role), *own.addresses, own.directory_id)
-        change: MemberChange
-        if self._listed is None:
-            change = JoinRequest(
-                *sender, own.name, own.client_urls, own.peer_urls, own.version_max, bootstrap
-            )
-        else:
-            change = Enrollment(*sender, self.position, list_digest(self._listed))
-        return schema.encode_request([member_change([change])])
-
-    def understand(self, data: bytes) -> Registered | Enrolled | Exception | str:
-        """Returns the successful result, the error that must stop the node, or the reason to
-        retry."""
-        answer = decode_result_or_none(data)
-        if isinstance(answer, Failure):
-            is_temporary = self.is_enrollment and not _is_final_for_applicant(answer)
-            error = None if is_temporary else final_error_or_none(answer, self.own.node_id)
-            return error or shortened(answer.message.removeprefix(_PREFIX))
-        success = answer if self._listed is None else self._enrolled_or_none(self._listed, data)
-        return success or "its reply could not be decoded"
-
-    def _enrolled_or_none(self, listed: Sequence[MemberRecord], data: bytes) -> Enrolled | None:
-        found = _result_or_none(EnrollmentOk, data)
-        if not isinstance(found, EnrollmentOk):
-            return None
-        # Checked by hand, because msgspec constraints cannot express such a high limit.
-        if any(node_id > NODE_ID_MAX for node_id, _ in found.directories):
-            return None
-        bootstrap = BootstrapId(*found.bootstrap)
-        return enrolled_or_none(listed, self.own.directory_id, bootstrap, dict(found.directories))
-
-
-def _is_final_for_applicant(failure: Failure) -> bool:
-    """Other refusals depend on which members run, so they can end without a new start."""
-    return failure.code == Code.INVALID_ARGUMENT or failure.reason is Reason.REMOVED
-
-
-def decode_result_or_none(data: bytes) -> Registered | Failure | None:
-    """Returns the result of a registration, or None if `data` is not such a result."""
-    found = _result_or_none(MembersOk, data)
-    if isinstance(found, MembersOk):
-        return Registered(found.members, found.leader_id, found.index)
-    return found
-
-
-def _result_or_none(kind: type[Success], data: bytes) -> Success | Failure | None:
-    try:
-        return schema.decode_only_result(kind, data)
-    except schema.MalformedResults:
-        return None
-
-
-def encode_probe(probe: Probe) -> bytes:
-    return schema.encode_request([member_change([probe])])
-
-
-def decode_probe_reply_or_none(data: bytes) -> ProbeReply | None:
-    found = _result_or_none(ProbeOk, data)
-    return found.answer if isinstance(found, ProbeOk) else None
-
-
-def final_error_or_none(failure: Failure, node_id: int) -> Exception | None:
-    """Returns the error for which the node must stop, or None if the same request may succeed
-    later.
-
-    OtherBootstrap is valid only for the node that replied. A single such reply must not stop this
-    node, because either of the two bootstraps may be the mistake."""
-    text = shortened(failure.message.removeprefix(_PREFIX))
-    if failure.reason is Reason.REMOVED:
-        if isinstance(failure, DetailedFailure) and len(failure.numbers) == 2:
-            return RemovedByRecovery(node_id, *failure.numbers)
-        return RemovedFromCluster(node_id)
-    if failure.reason is Reason.LOST_DATA:
-        return LostData(text)
-    if failure.reason is Reason.OTHER_BOOTSTRAP:
-        return OtherBootstrap(text)
-    return None if failure.code == Code.RESOURCE_EXHAUSTED else JoinRefused(text)
-
-
-def shortened(text: str) -> str:
-    return text if len(text) <= TEXT_CHARACTERS_MAX else text[:TEXT_CHARACTERS_MAX] + "..."
-
 
 BACKOFF_S = 0.025  # the delay after the first round of attempts; doubles with each round
 BACKOFF_S_MAX = 1.0
@@ -214,12 +88,6 @@ ONLY_FOREIGN = (
 _FOREIGN = (ErrorCode.WRONG_CLUSTER, ErrorCode.WRONG_VERSION)
 
 
-class PermanentRefusal(Struct, frozen=True):
-    """A permanent refusal: RemovedFromCluster, LostData, OtherBootstrap or JoinRefused."""
-
-    error: Exception
-
-
 class RoundFailed(Struct, frozen=True):
     """Reports that every known address was asked once more, without success."""
 
@@ -244,20 +112,11 @@ class _Redirect(Struct, frozen=True):
     reason: str
 
 
-class _NotAccepted(Struct, frozen=True):
-    """This address did not accept the registration. A later attempt may succeed."""
-
-    reason: str
-    is_foreign: bool = False  # whether the reply came from another cluster
-    # Set if the replying leader was bootstrapped separately.
-    other_bootstrap: OtherBootstrap | None = None
-
-
 class _OwnAddress:
     """This node itself listens at the address, so the reply contains no new information."""
 
 
-Retryable: TypeAlias = _Redirect | _NotAccepted | _OwnAddress
+Retryable: TypeAlias = _Redirect | NotAccepted | _OwnAddress
 Outcome: TypeAlias = Final | Retryable
 
 
@@ -310,9 +169,7 @@ class Registrar:
         # The CURVE keys of the last successful handshake, which are tried first next time.
         self._accepted_curve: CurveClient | None = None
         self._logged_reasons: set[str] = set()
-        # Set if a separately bootstrapped cluster has refused this node in the current round.
-        self._other_bootstrap: OtherBootstrap | None = None
-        self._log = logs.get_logger(node_id=registration.own.node_id or registration.position)
+        self._log = logs.get_logger(node_id=registration.logged_id)
         self._inbox: WakeQueue[_Task] = WakeQueue()
         self._thread = threading.Thread(target=self._run, name="registration", daemon=True)
 
@@ -365,27 +222,25 @@ class Registrar:
     def _register(self) -> Final:
         self._logged_reasons.clear()
         backoff_s, timeout_s, began_s = BACKOFF_S, TIMEOUT_S, time.monotonic()
-        backoff_s_max = (
-            ENROLLMENT_BACKOFF_S_MAX if self._registration.is_enrollment else BACKOFF_S_MAX
-        )
+        is_enrollment = isinstance(self._registration, EnrollmentRequest)
+        backoff_s_max = ENROLLMENT_BACKOFF_S_MAX if is_enrollment else BACKOFF_S_MAX
         while True:
-            self._other_bootstrap = None
             outcome = self._round(timeout_s)
-            if not isinstance(outcome, str):
+            if not isinstance(outcome, RoundFailed):
                 return outcome
-            self._report(RoundFailed(outcome))
+            self._report(outcome)
             # A registration can wait for a leader without end, but a short one has precedence.
             if self._probes and backoff_s == backoff_s_max:
                 self._send_probe()
-            if time.monotonic() - began_s >= QUIET_S or KEY_REFUSED in outcome:
-                self._log_reason(outcome)
+            if time.monotonic() - began_s >= QUIET_S or KEY_REFUSED in outcome.reasons:
+                self._log_reason(outcome.reasons)
             self._sleep(backoff_s)
             backoff_s = min(2 * backoff_s, backoff_s_max)
             timeout_s = min(2 * timeout_s, TIMEOUT_S_MAX)
 
     def _send_probe(self) -> None:
         probe, addresses = self._probes.popleft()
-        request = encode_probe(probe)
+        request = encode_change(probe)
         answers = {at: one for at in addresses if (one := self._answer_or_none(at, request))}
         self._report(Probed(probe, answers))
 
@@ -399,9 +254,8 @@ class Registrar:
                     return decode_probe_reply_or_none(reply.results)
         return None
 
-    def _round(self, timeout_s: float) -> Final | str:
-        """Asks each address once and follows redirects. Returns the result, or the reasons why no
-        node accepted the registration."""
+    def _round(self, timeout_s: float) -> Final | RoundFailed:
+        """Asks each address once and follows redirects."""
         queue = deque(self._candidates())
         outcomes: dict[str, Retryable] = {}
         while queue and len(outcomes) < ADDRESSES_MAX:
@@ -411,23 +265,10 @@ class Registrar:
             outcome = self._try_address(address, timeout_s)
             if isinstance(outcome, Final):
                 return outcome
-            if isinstance(outcome, _NotAccepted) and outcome.other_bootstrap is not None:
-                self._other_bootstrap = outcome.other_bootstrap
             outcomes[address] = outcome
             if isinstance(outcome, _Redirect) and outcome.address:
                 queue.appendleft(outcome.address)
-        answers = {address: o for address, o in outcomes.items() if not isinstance(o, _OwnAddress)}
-        reasons = _summary({address: outcome.reason for address, outcome in answers.items()})
-        # A former address of this cluster may belong to another cluster now, so a single foreign
-        # answer is ignored.
-        if answers and all(_is_foreign(outcome, outcomes) for outcome in answers.values()):
-            if self._other_bootstrap is not None:
-                return PermanentRefusal(self._other_bootstrap)
-            # The settings of a node that was never registered are wrong. A member continues. Its
-            # cluster may have left all addresses that the node knows.
-            if not self._was_member:
-                return PermanentRefusal(JoinRefused(f"{ONLY_FOREIGN} (replies: {reasons})"))
-        return reasons
+        return _conclude_round(outcomes, was_member=self._was_member)
 
     def _candidates(self) -> list[str]:
         """Returns the addresses to ask, without duplicates. If the leader is known, its address is
@@ -452,10 +293,10 @@ class Registrar:
                         return self._on_error(greeting)
                     return self._on_welcome(greeting, client)
             except BadAddress:
-                return _NotAccepted("the address is not valid")
+                return NotAccepted("the address is not valid")
             except zmq.ZMQError as error:  # usually because the process is out of file descriptors
-                return _NotAccepted(f"this node cannot open a connection ({error.strerror})")
-        return _NotAccepted(reason)
+                return NotAccepted(f"this node cannot open a connection ({error.strerror})")
+        return NotAccepted(reason)
 
     def _ordered_curves(self) -> list[CurveClient | None]:
         if self._curves is None:
@@ -465,9 +306,7 @@ class Registrar:
 
     def _on_welcome(self, welcome: Welcome, client: RequestClient) -> Outcome:
         if welcome.cluster_id != self._cluster_id:
-            return _NotAccepted(
-                f"the node belongs to cluster {welcome.cluster_id}", is_foreign=True
-            )
+            return NotAccepted(f"the node belongs to cluster {welcome.cluster_id}", is_foreign=True)
         known = {m.node_id: m.client for m in welcome.members[:ADDRESSES_MAX] if m.client}
         # A node without a leader may know few members, so keep the addresses from earlier replies.
         if not welcome.leader_id:
@@ -477,12 +316,14 @@ class Registrar:
         if welcome.leader_id not in (0, welcome.node_id) and welcome.leader_id in self._clients:
             return self._redirect(welcome.leader_id)
         is_own = self._registration.own.node_id == welcome.node_id != welcome.leader_id
-        if is_own and not self._registration.is_enrollment:
+        if is_own and not isinstance(self._registration, EnrollmentRequest):
             return _OwnAddress()
         answer = client.request(self._request, DECISION_S_MAX)
         if answer is None:
-            return _NotAccepted("it did not reply to the registration")
-        return self._on_error(answer) if isinstance(answer, Error) else self._on_results(answer)
+            return NotAccepted("it did not reply to the registration")
+        if isinstance(answer, Error):
+            return self._on_error(answer)
+        return self._registration.interpret(answer.results)
 
     def _on_error(self, error: Error) -> Outcome:
         if error.code == ErrorCode.NOT_LEADER:
@@ -490,20 +331,12 @@ class Registrar:
         text = shortened(error.message or error.code)
         if error.code == ErrorCode.INVALID:
             return PermanentRefusal(JoinRefused(text))
-        return _NotAccepted(text, is_foreign=error.code in _FOREIGN)
+        return NotAccepted(text, is_foreign=error.code in _FOREIGN)
 
     def _redirect(self, leader_id: int) -> Outcome:
         self._leader_id = leader_id
         reason = f"node {leader_id} is the leader" if leader_id else "there is no leader"
         return _Redirect(self._clients.get(leader_id, ""), reason)
-
-    def _on_results(self, results: Results) -> Outcome:
-        answer = self._registration.understand(results.results)
-        if isinstance(answer, OtherBootstrap):
-            return _NotAccepted(str(answer), is_foreign=True, other_bootstrap=answer)
-        if isinstance(answer, Exception):
-            return PermanentRefusal(answer)
-        return _NotAccepted(answer) if isinstance(answer, str) else answer
 
     def _log_reason(self, reason: str) -> None:
         if reason not in self._logged_reasons and len(self._logged_reasons) < REASONS_MAX:
@@ -547,12 +380,31 @@ def _failure_or_none(found: HandshakeEvent | None) -> str | None:
     return KEY_REFUSED if found.event == zmq.EVENT_HANDSHAKE_FAILED_AUTH else HANDSHAKE_FAILS
 
 
+def _conclude_round(
+    outcomes: Mapping[str, Retryable], *, was_member: bool
+) -> RoundFailed | PermanentRefusal:
+    """Decides whether the node tries again after a round in which no address accepted it."""
+    answers = {address: o for address, o in outcomes.items() if not isinstance(o, _OwnAddress)}
+    reasons = _summary({address: outcome.reason for address, outcome in answers.items()})
+    # A former address of this cluster may belong to another cluster now, so a single foreign
+    # answer is ignored.
+    if answers and all(_is_foreign(outcome, outcomes) for outcome in answers.values()):
+        for outcome in reversed(answers.values()):
+            if isinstance(outcome, NotAccepted) and outcome.other_bootstrap is not None:
+                return PermanentRefusal(outcome.other_bootstrap)
+        # The settings of a node that was never registered are wrong. A member continues. Its
+        # cluster may have left all addresses that the node knows.
+        if not was_member:
+            return PermanentRefusal(JoinRefused(f"{ONLY_FOREIGN} (replies: {reasons})"))
+    return RoundFailed(reasons)
+
+
 def _is_foreign(outcome: Retryable, outcomes: Mapping[str, Retryable]) -> bool:
     """Returns whether the reply came from another cluster, or from a node that follows a foreign
     leader."""
     if isinstance(outcome, _Redirect):
         outcome = outcomes.get(outcome.address, outcome)
-    return isinstance(outcome, _NotAccepted) and outcome.is_foreign
+    return isinstance(outcome, NotAccepted) and outcome.is_foreign
 
 
 def _summary(reasons: Mapping[str, str]) -> str:

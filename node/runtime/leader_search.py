@@ -15,7 +15,11 @@ from metastore.node.codec import MalformedMessage, decode_messages
 from metastore.node.member_record import MemberRecord
 from metastore.node.membership.address_book import AddressBook, own_record, to_record
 from metastore.node.membership.enrollment import HAS_NO_DATA, InitialMembers
-from metastore.node.membership.registration import RegistrationRequest
+from metastore.node.membership.registration_request import (
+    EnrollmentRequest,
+    MemberRequest,
+    RegistrationRequest,
+)
 from metastore.node.raft.messages import AppendEntries, Heartbeat
 from metastore.node.raft.node import RaftCore
 from metastore.node.runtime.environment import AllSockets, Registrations
@@ -60,13 +64,13 @@ def make_registrar(resources: Resources, book: AddressBook, sockets: AllSockets)
     ID."""
     settings, identity = resources.settings, resources.identity
     own = _own_record(resources, sockets)
-    registration = RegistrationRequest(own)
+    registration: RegistrationRequest = MemberRequest(own)
     # A node that leads or is the only member registers with itself, so this address comes last.
     bound = sockets.clients.address
     last = [str(parse_bind_address(bound).seen_from_here) if settings.has_network else bound]
     if is_enrolling(identity, book):
         listed, last = [to_record(member) for member in settings.initial_members], []
-        registration = RegistrationRequest(
+        registration = EnrollmentRequest(
             replace(own, node_id=identity.node_id), listed, own.node_id
         )
 

@@ -35,13 +35,15 @@ from metastore.node.membership.registration import (
     NO_NODE_REPLIES,
     PROBE_S,
     Final,
-    PermanentRefusal,
     Probed,
-    RegistrationRequest,
     Report,
     RoundFailed,
+)
+from metastore.node.membership.registration_request import (
+    NotAccepted,
+    RegistrationRequest,
     decode_probe_reply_or_none,
-    encode_probe,
+    encode_change,
 )
 from metastore.node.monitoring.status_board import StatusBoard
 from metastore.node.raft.config import RandomSource
@@ -57,7 +59,7 @@ from metastore.node.storage.disk import (
     DiskWriter,
     Durable,
 )
-from metastore.node.storage.identity import Identity, OtherBootstrap
+from metastore.node.storage.identity import Identity
 from metastore.node.storage.snapshot_reports import SnapshotReceived
 from metastore.transport.errors import Malformed
 from metastore.transport.lease_marks import RecordLocksInterface
@@ -110,7 +112,7 @@ class SimulatedRegistrar:
     def probe(self, probe: Probe, addresses: Sequence[str]) -> None:
         name = f"node {self._machine}"
         channels = {at: self._network.connect(name, at, self._machine) for at in addresses}
-        frame = envelope.Request(1, ReadLevel.LINEARIZABLE, encode_probe(probe)).encode()
+        frame = envelope.Request(1, ReadLevel.LINEARIZABLE, encode_change(probe)).encode()
 
         def send() -> None:
             for channel in channels.values():
@@ -198,13 +200,16 @@ class SimulatedRegistrar:
             self._reported_addresses = list(dict.fromkeys(addresses))
         if not isinstance(frame, envelope.Results | envelope.Error) or frame.request_id != _JOIN:
             return False
-        understand = self._registration.understand
-        answer = frame.message if isinstance(frame, envelope.Error) else understand(frame.results)
-        if isinstance(answer, str | OtherBootstrap):
-            self._reason = str(answer)
+        outcome = (
+            NotAccepted(frame.message)
+            if isinstance(frame, envelope.Error)
+            else self._registration.interpret(frame.results)
+        )
+        if isinstance(outcome, NotAccepted):
+            self._reason = outcome.reason
             self._next()
         else:
-            self._end(PermanentRefusal(answer) if isinstance(answer, Exception) else answer)
+            self._end(outcome)
         return True
 
     def _end(self, outcome: Final) -> None:

@@ -9,12 +9,8 @@ from typing import Any
 import zmq
 
 from metastore.node.member_record import MemberRecord
-from metastore.node.membership.registration import (
-    Registrar,
-    RegistrationRequest,
-    Report,
-    RoundFailed,
-)
+from metastore.node.membership.registration import Registrar, Report, RoundFailed
+from metastore.node.membership.registration_request import MemberRequest
 from metastore.transport.encryption.curve_keys import CurveServer
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import Hello, Request
@@ -143,7 +139,7 @@ class Asking:
         self.registrar = Registrar(
             self.context,
             CLUSTER,
-            RegistrationRequest(OWN),
+            MemberRequest(OWN),
             lambda: self.addresses,
             self._report,
             self.deaths.put,

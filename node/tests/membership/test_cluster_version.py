@@ -4,7 +4,7 @@ import pytest
 from msgspec import structs
 
 from metastore.node.member_record import Membership
-from metastore.node.membership.registration import RegistrationRequest
+from metastore.node.membership.registration_request import MemberRequest
 from metastore.node.tests.membership.member_plans import made, refusal
 from metastore.node.tests.membership.member_records import (
     awaiting,
@@ -43,7 +43,7 @@ def test_the_versions_survive_a_snapshot() -> None:
 @pytest.mark.parametrize("has_log", [False, True])
 def test_the_registration_of_an_upgraded_member_raises_its_version(has_log: bool) -> None:
     upgraded = record(3, version_max=2)
-    request = RegistrationRequest(upgraded).encode(three().bootstrap if has_log else None)
+    request = MemberRequest(upgraded).encode(three().bootstrap if has_log else None)
     _, put = made(three(), *decode_client_request(request)[0].changes)
     assert put == [upgraded]
 

@@ -10,7 +10,7 @@ import pytest
 import zmq
 
 from metastore.node.membership import registration
-from metastore.node.membership.registration import PermanentRefusal, Registered
+from metastore.node.membership.registration_request import PermanentRefusal, Registered
 from metastore.node.storage.identity import (
     JoinRefused,
     LostData,

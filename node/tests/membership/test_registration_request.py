@@ -6,9 +6,9 @@ import msgpack
 import pytest
 
 from metastore.node.member_record import MemberRecord
-from metastore.node.membership.registration import (
+from metastore.node.membership.registration_request import (
     TEXT_CHARACTERS_MAX,
-    RegistrationRequest,
+    MemberRequest,
     decode_result_or_none,
     final_error_or_none,
 )
@@ -24,7 +24,7 @@ INFO = (4, "learner", "member", *PLACES, 99, 0, *REPORTED)
 
 
 def test_an_encoded_join_request_decodes_to_the_same_fields() -> None:
-    (change,) = decode_client_request(RegistrationRequest(OWN).encode(None))[0].changes
+    (change,) = decode_client_request(MemberRequest(OWN).encode(None))[0].changes
     assert change == JoinRequest(4, "learner", *PLACES, 99, *REPORTED, 1, None)
 
 
