@@ -151,7 +151,7 @@ class SimulatedNodes:
             return False
         if raft.pending_change_index > raft.log.last_applied:
             return False  # the pending change may reduce three voters to two
-        record = leader.real.cluster.address_book.membership.get(node.node_id)
+        record = leader.real.cluster.own_membership.applied.get(node.node_id)
         if record is None or record.directory_id != node.directory_id:
             return False  # the cluster would not detect that the node returns with another disk
         return not self.misses_a_disk() and node.node_id in configuration.voters
@@ -170,7 +170,7 @@ class SimulatedNodes:
         node = self.nodes.get(self.lost_disk)
         if node is None or node.loop is None or node.directory_id == self.lost_directory:
             return node is None
-        record = leader.real.cluster.address_book.membership.get(self.lost_disk)
+        record = leader.real.cluster.own_membership.applied.get(self.lost_disk)
         if record is not None and record.directory_id == self.lost_directory:
             return False  # the leader's match index is still that of the lost disk
         votes = self.lost_disk in leader.real.core.raft.configuration.voters

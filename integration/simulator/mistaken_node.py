@@ -95,11 +95,11 @@ class MistakenNodeWatcher:
         self._origin = 0
 
     def on_start(self, node: SimulatedNode) -> None:
-        bootstrap = node.real.cluster.address_book.bootstrap
+        bootstrap = node.real.cluster.own_membership.log_bootstrap
         self._origin = bootstrap.origin if bootstrap is not None else 0
 
     def on_turn(self, node: SimulatedNode) -> None:
-        core, bootstrap = node.real.core, node.real.cluster.address_book.bootstrap
+        core, bootstrap = node.real.core, node.real.cluster.own_membership.log_bootstrap
         if bootstrap is None or bootstrap.origin != self._origin:
             raise Violation(f"node {node.node_id} took the log of another bootstrap")
         voters = core.raft.configuration.all_voters

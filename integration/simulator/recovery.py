@@ -135,7 +135,7 @@ class Recovery:
         leader = self._cluster.leader_or_none()
         if leader is None:
             return list(self._cluster.nodes)
-        members = {m.node_id for m in leader.real.cluster.address_book.membership.members}
+        members = {m.node_id for m in leader.real.cluster.own_membership.applied.members}
         running = {node.node_id for node in self._cluster.running()}
         return sorted(members ^ running)
 

@@ -6,6 +6,7 @@
     succession_policy     chooses learners to promote, and the next leader
     leadership_transfer   transfers the leadership
     follower_reports      reports which nodes must not lead yet, and which have watches
+    own_membership        this node's member list, and what it says about the node itself
     address_book          the addresses of all members
     enrollment            assigns a member ID to an empty node, in a new or a running cluster
     registration_request  encodes a registration or an enrollment, and interprets the reply

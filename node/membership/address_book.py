@@ -10,11 +10,10 @@ Both use the members that the leader sent when they registered.
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from metastore.node.member_record import MemberRecord, Membership
+from metastore.node.member_record import MemberRecord
+from metastore.node.membership.own_membership import OwnMembership
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import ListedMember
-from metastore.node.storage.identity import Identity
-from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol import versions
 from metastore.transport.protocol.envelope import MemberAddresses
 from metastore.transport.protocol.member_ops import MemberInfo, MemberState
@@ -48,42 +47,28 @@ class _Move(NamedTuple):
 
 
 class AddressBook:
-    """The current members and their addresses. The caller replaces `membership` and
-    `leader_members` when they change. All other values are computed from these two."""
+    """The addresses of the current members. Peer addresses have this order of precedence:
+
+    1. the setting `dial`, which excludes all other addresses;
+    2. a new address that the member itself has reported (`note_move`);
+    3. the member list: the leader's while it is newer (`note_leader_members`), or else our own;
+    4. the setting `members` (`hints`)."""
 
     def __init__(
-        self,
-        own_id: int,
-        membership: Membership,
-        hints: Sequence[MemberRecord],
-        dial: Mapping[int, str],
-        committed: Membership | None = None,
-        identity: Identity | None = None,
+        self, own: OwnMembership, hints: Sequence[MemberRecord], dial: Mapping[int, str]
     ) -> None:
-        """`dial` contains members that this node can reach only at the given address. `committed`
-        is the member list after the entries that were committed before this start."""
-        self._own_id = own_id
+        self.own = own
+        self._own_id = own.node_id
         self._dial = dial
-        self._identity = identity
         self._hints = {hint.node_id: hint for hint in hints}
-        self.membership = membership
-        self._committed = committed or membership
         self._moves: dict[int, _Move] = {}
-        # Sent by the leader when this node registered.
         self.leader_members: Sequence[MemberInfo] = ()
-        self.leader_members_index = 0
-        self.asked_first: Sequence[str] = ()  # addresses that the next registration tries first
+        self._leader_members_index = 0
 
-    @property
-    def membership(self) -> Membership:
-        """The member list of this node. Each request needs `has_data`, so it is set together
-        with the list."""
-        return self._membership
-
-    @membership.setter
-    def membership(self, membership: Membership) -> None:
-        self._membership = membership
-        self.has_data = bool(membership.index)
+    def note_leader_members(self, members: Sequence[MemberInfo], index: int) -> None:
+        """Records the list that the leader sent when this node registered, and its log index."""
+        self.leader_members = tuple(members)
+        self._leader_members_index = index
 
     @property
     def _members(self) -> Sequence[MemberRecord | MemberInfo]:
@@ -92,45 +77,12 @@ class AddressBook:
         The members that the leader sent are used while the member list of this node is older. The
         old list may lack the leader, or contain it with a former data directory. The node would
         then refuse its leader and never get a newer list."""
-        active = self.membership.active_ids
+        active = self.own.applied.active_ids
         by_id: dict[int, MemberRecord | MemberInfo]
-        by_id = {m.node_id: m for m in self.membership.members if m.node_id in active}
-        if self.membership.index < self.leader_members_index:
+        by_id = {m.node_id: m for m in self.own.applied.members if m.node_id in active}
+        if self.own.applied.index < self._leader_members_index:
             by_id |= {i.node_id: i for i in self.leader_members if i.state != MemberState.AWAITED}
         return list(by_id.values())
-
-    @property
-    def newest(self) -> Membership:
-        """Returns the newest member list that is committed. After a start, `membership` goes
-        through older lists again while the node applies its log."""
-        return max(self.membership, self._committed, key=lambda membership: membership.index)
-
-    @property
-    def is_before_own_entry(self) -> bool:
-        """Returns whether this node has joined a cluster, but its log does not reach that point
-        yet. Until then, its ID refers to a lost directory, which may have been the only voter."""
-        if self._identity is None or self._identity.joined is None:
-            return False
-        own = self.newest.get(self._own_id)
-        return own is None or own.directory_id != self._identity.directory_id
-
-    @property
-    def is_sole_member(self) -> bool:
-        return self.newest.active_ids == {self._own_id} and not self.is_before_own_entry
-
-    @property
-    def store(self) -> BootstrapId | None:
-        """Returns the bootstrap of the store to which this node belongs, also without a log, or
-        None if the node is not enrolled yet."""
-        if self._identity is not None and self.is_before_own_entry:
-            # The entries received so far may contain an outdated bootstrap ID.
-            return self._identity.joined
-        return self.newest.bootstrap if self.newest.index else None
-
-    @property
-    def bootstrap(self) -> BootstrapId | None:
-        """Returns the bootstrap of this node's log, or None if the node has no log."""
-        return self.store if self.membership.index else None
 
     def peer_addresses(self) -> dict[int, list[str]]:
         """Returns the peer addresses of each other member, the most likely one first."""
@@ -161,7 +113,7 @@ class AddressBook:
 
         The new address is used before the member list contains it. Only a leader can change the
         list, and the election of a leader may need this member."""
-        member = self.membership.get(node_id)
+        member = self.own.applied.get(node_id)
         if member is None or directory_id == 0 or member.directory_id != directory_id:
             return False
         move = _Move(member.peer, peer)
@@ -176,7 +128,7 @@ class AddressBook:
         return {member.node_id: member.directory_id for member in others}
 
     def snapshot_address_or_none(self, node_id: int) -> str | None:
-        member = self.membership.get(node_id)
+        member = self.own.applied.get(node_id)
         return member.snapshot if member is not None else None
 
     def snapshot_addresses(self) -> dict[int, str]:

@@ -15,6 +15,7 @@ from metastore.node.codec import MalformedMessage, decode_messages
 from metastore.node.member_record import MemberRecord
 from metastore.node.membership.address_book import AddressBook, own_record, to_record
 from metastore.node.membership.enrollment import HAS_NO_DATA, InitialMembers
+from metastore.node.membership.own_membership import OwnMembership
 from metastore.node.membership.registration_request import (
     EnrollmentRequest,
     MemberRequest,
@@ -35,9 +36,9 @@ from metastore.transport.protocol.rules import FIRST_REVISION
 LEADERLESS_TIMEOUTS = 2  # election timeouts without a leader before a node registers again
 
 
-def is_enrolling(identity: Identity, book: AddressBook) -> bool:
+def is_enrolling(identity: Identity, own: OwnMembership) -> bool:
     """Returns whether the node has neither a log nor a member ID."""
-    return not (identity.joined or book.membership.index)
+    return not (identity.joined or own.applied.index)
 
 
 def _own_record(resources: Resources, sockets: AllSockets) -> MemberRecord:
@@ -50,7 +51,7 @@ def make_applicant_handler(
     resources: Resources, book: AddressBook, sockets: AllSockets
 ) -> Callable[[Enrollment], str]:
     """Returns the function that replies to other empty nodes, while this node has no log."""
-    if not is_enrolling(resources.identity, book):
+    if not is_enrolling(resources.identity, book.own):
         return lambda applicant: HAS_NO_DATA
     own = _own_record(resources, sockets)
     listed = [to_record(member) for member in resources.settings.initial_members]
@@ -59,25 +60,30 @@ def make_applicant_handler(
     ).on_applicant
 
 
-def make_registrar(resources: Resources, book: AddressBook, sockets: AllSockets) -> Registrations:
+def make_registrar(
+    resources: Resources,
+    book: AddressBook,
+    sockets: AllSockets,
+    asked_first: Callable[[], Sequence[str]],
+) -> Registrations:
     """Returns the registrar of a node. If the node is not enrolled, the registrar requests a member
-    ID."""
+    ID. Its thread calls `asked_first` for the addresses that precede all others."""
     settings, identity = resources.settings, resources.identity
     own = _own_record(resources, sockets)
     registration: RegistrationRequest = MemberRequest(own)
     # A node that leads or is the only member registers with itself, so this address comes last.
     bound = sockets.clients.address
     last = [str(parse_bind_address(bound).seen_from_here) if settings.has_network else bound]
-    if is_enrolling(identity, book):
+    if is_enrolling(identity, book.own):
         listed, last = [to_record(member) for member in settings.initial_members], []
         registration = EnrollmentRequest(
             replace(own, node_id=identity.node_id), listed, own.node_id
         )
 
     def addresses() -> Sequence[str]:
-        if book.is_sole_member:
+        if book.own.is_sole_member:
             return last  # the cluster has no other member, so the node registers with itself
-        return [*book.asked_first, *settings.join, *book.client_addresses(), *last]
+        return [*asked_first(), *settings.join, *book.client_addresses(), *last]
 
     return resources.environment.make_registrar(
         settings.cluster_id, registration, addresses, resources.inbox, resources.security
@@ -90,16 +96,17 @@ class LeaderSearch:
     def __init__(
         self,
         core: RaftCore,
-        address_book: AddressBook,
+        own: OwnMembership,
         registrar: Registrations,
         peers: PeerTransportInterface,
         store: Store,
         election_timeout_ticks: int,
     ) -> None:
         self._core = core
-        self._address_book = address_book
+        self._own = own
         self._registrar = registrar
         self._registered_as: BootstrapId | None = None
+        self.asked_first: Sequence[str] = ()  # addresses that the next registration tries first
         self._peers = peers
         self._store = store
         self._timeout_ticks = election_timeout_ticks
@@ -124,12 +131,12 @@ class LeaderSearch:
 
     def on_members_changed(self) -> None:
         """Passes a new seal to a registration that still runs, or the cluster would refuse it."""
-        before, now = self._registered_as, self._address_book.bootstrap
+        before, now = self._registered_as, self._own.log_bootstrap
         if before is not None and now is not None and not before.fits(now):
             self._register()
 
     def _register(self) -> None:
-        self._registered_as = self._address_book.store
+        self._registered_as = self._own.store_bootstrap
         self._registrar.ask(self._registered_as)
 
     def on_tick(self) -> None:
@@ -163,13 +170,12 @@ class LeaderSearch:
 
         After `metastore recover` on one node, the other nodes can return and form a second cluster.
         They must stop, because the operator has chosen the first one."""
-        book = self._address_book
         refusing = [
             n for n, reason in self._peers.refusals.items() if reason == PeerRefusal.REMOVED
         ]
-        members = map(book.membership.get, refusing)
-        book.asked_first = [member.client for member in members if member is not None]
-        if book.asked_first:
+        members = map(self._own.applied.get, refusing)
+        self.asked_first = [member.client for member in members if member is not None]
+        if self.asked_first:
             self._register()
 
     def _check_foreign_leader(self, sender: int, payload: bytes) -> None:

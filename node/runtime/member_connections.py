@@ -40,15 +40,14 @@ class MemberConnections:
     def follow(self, membership: Membership) -> None:
         """Passes a new member list to all parts. Raises BadAddress if an address in it is invalid.
         planning.py accepts no such address."""
-        self._address_book.membership = membership
+        self._address_book.own.follow(membership)
         self._publish_members(membership.infos())
         self._set_members()
 
     def on_leader_members(self, members: Sequence[MemberInfo], index: int) -> None:
         """Stores the members that the leader sent. `index` is the log index of the leader's member
         list, which can be newer than the list of this node."""
-        self._address_book.leader_members = tuple(members)
-        self._address_book.leader_members_index = index
+        self._address_book.note_leader_members(members, index)
         self._set_members()
 
     def on_join(self, node_id: int, directory_id: int, peer: str) -> None:
@@ -59,7 +58,7 @@ class MemberConnections:
 
     def _set_members(self) -> None:
         book = self._address_book
-        bootstrap = book.bootstrap
+        bootstrap = book.own.log_bootstrap
         self._sockets.peers.set_bootstrap(bootstrap)
         self._sockets.receiver.set_bootstrap(bootstrap)
         # `bootstrap` is None while the node has no log, and therefore no snapshot to send.
@@ -68,7 +67,7 @@ class MemberConnections:
         if self._is_isolated():
             return
         directories = book.directories()
-        removed = frozenset(book.membership.removed)
+        removed = frozenset(book.own.applied.removed)
         self._sockets.peers.set_members(book.peer_addresses(), directories, removed)
         self._sockets.receiver.set_members(directories, removed)
 

@@ -40,10 +40,13 @@ class ClusterParts:
         self._resources = resources
         self._is_disk_hanging = is_disk_hanging
         self.address_book = address_book
+        self.own_membership = address_book.own
         self.own_addresses = NodeAddress(*sockets.with_ports(settings.own_member.addresses))
-        self.registrar = make_registrar(resources, address_book, sockets)
-        self.leader_search = LeaderSearch(
-            core, address_book, self.registrar, sockets.peers, store, timeout_ticks
+        self.registrar = make_registrar(
+            resources, address_book, sockets, lambda: self.leader_search.asked_first
+        )
+        self.leader_search: LeaderSearch = LeaderSearch(
+            core, self.own_membership, self.registrar, sockets.peers, store, timeout_ticks
         )
         self.follower_reports = FollowerReports(
             core, store, has_watches, sockets.peers.send, timeout_ticks
@@ -57,7 +60,7 @@ class ClusterParts:
         self.members = MembershipManager(
             core,
             settings.cluster_id,
-            address_book.membership,
+            self.own_membership.applied,
             replies,
             self.connections,
             election_timeout_ticks=timeout_ticks,
@@ -79,7 +82,7 @@ class ClusterParts:
             note_confirmed=note_confirmed,
             logger=resources.log,
         )
-        self.connections.follow(address_book.membership)
+        self.connections.follow(self.own_membership.applied)
 
     def _unfit(self) -> Collection[int]:
         """Returns the nodes that must not lead: quarantined ones, those that are stopping or still

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.membership.address_book import AddressBook, own_record
+from metastore.node.membership.own_membership import OwnMembership
 from metastore.node.raft.model import ConfigurationState
 from metastore.node.settings.sources import load
 from metastore.transport.protocol.member_ops import MemberInfo
@@ -21,7 +22,9 @@ THREE = first_membership([record(1), record(2), record(3)], index=1)
 
 
 def test_recorded_peer_addresses_are_tried_before_configured_ones() -> None:
-    address_book = AddressBook(1, THREE, [record(2, place="moved"), record(3)], dial={})
+    address_book = AddressBook(
+        OwnMembership(1, THREE), [record(2, place="moved"), record(3)], dial={}
+    )
     assert address_book.peer_addresses() == {
         2: ["tcp://here:20", "tcp://moved:20"],
         3: ["tcp://here:30"],
@@ -30,12 +33,14 @@ def test_recorded_peer_addresses_are_tried_before_configured_ones() -> None:
 
 def test_a_configured_address_that_another_member_has_is_not_tried() -> None:
     shifted = [replace(record(3), node_id=2), replace(record(1), node_id=3)]
-    addresses = AddressBook(1, THREE, shifted, dial={}).peer_addresses()
+    addresses = AddressBook(OwnMembership(1, THREE), shifted, dial={}).peer_addresses()
     assert addresses == {2: ["tcp://here:20"], 3: ["tcp://here:30"]}
 
 
 def test_a_dial_setting_replaces_all_other_addresses_of_a_peer() -> None:
-    address_book = AddressBook(1, THREE, [record(2, place="moved")], dial={2: "tcp://tunnel:1"})
+    address_book = AddressBook(
+        OwnMembership(1, THREE), [record(2, place="moved")], dial={2: "tcp://tunnel:1"}
+    )
     assert address_book.peer_addresses()[2] == ["tcp://tunnel:1"]
 
 
@@ -43,8 +48,13 @@ def test_members_without_an_address_are_found_unless_the_settings_name_it() -> N
     restored = first_membership(
         [MemberRecord(n, "voter", "", "", "", "") for n in (1, 2, 3)], index=1
     )
-    assert AddressBook(1, restored, [], dial={}).without_address() == [2, 3]
-    assert AddressBook(1, restored, [record(2)], dial={3: "tcp://tunnel:1"}).without_address() == []
+    assert AddressBook(OwnMembership(1, restored), [], dial={}).without_address() == [2, 3]
+    assert (
+        AddressBook(
+            OwnMembership(1, restored), [record(2)], dial={3: "tcp://tunnel:1"}
+        ).without_address()
+        == []
+    )
 
 
 def test_clients_get_the_addresses_from_the_settings_for_a_member_without_any() -> None:
@@ -52,7 +62,7 @@ def test_clients_get_the_addresses_from_the_settings_for_a_member_without_any() 
         [record(1), *(MemberRecord(n, "voter", "", "", "", "") for n in (2, 3))], index=1
     )
     hints = [record(1, place="moved"), record(2)]
-    assert AddressBook(1, restored, hints, dial={}).shown_to_clients() == [
+    assert AddressBook(OwnMembership(1, restored), hints, dial={}).shown_to_clients() == [
         (1, record(1).client, record(1).status),
         (2, record(2).client, record(2).status),
         (3, "", ""),
@@ -60,13 +70,13 @@ def test_clients_get_the_addresses_from_the_settings_for_a_member_without_any() 
 
 
 def test_nodes_that_only_the_settings_list_are_not_peers() -> None:
-    address_book = AddressBook(1, THREE, [record(4)], dial={5: "tcp://tunnel:1"})
+    address_book = AddressBook(OwnMembership(1, THREE), [record(4)], dial={5: "tcp://tunnel:1"})
     assert set(address_book.peer_addresses()) == set(address_book.directories()) == {2, 3}
 
 
 def test_a_member_that_has_not_joined_is_neither_dialled_nor_accepted() -> None:
     awaited = replace(THREE, configuration=ConfigurationState(voters=(1, 2)))
-    address_book = AddressBook(1, awaited, [], dial={})
+    address_book = AddressBook(OwnMembership(1, awaited), [], dial={})
     assert set(address_book.peer_addresses()) == set(address_book.directories()) == {2}
 
 
@@ -74,37 +84,39 @@ def test_the_expected_data_directory_of_each_peer_comes_from_the_record() -> Non
     membership = THREE.changed(
         THREE.configuration, put=[replace(record(2), directory_id=77)], index=5
     )
-    assert AddressBook(1, membership, [], dial={}).directories() == {2: 77, 3: 0}
+    assert AddressBook(OwnMembership(1, membership), [], dial={}).directories() == {2: 77, 3: 0}
 
 
 def test_a_node_without_a_record_uses_the_members_that_the_leader_reported() -> None:
-    address_book = AddressBook(4, Membership(), [], dial={})
+    address_book = AddressBook(OwnMembership(4, Membership()), [], dial={})
     assert address_book.peer_addresses() == {}
     reported = first_membership([record(1), record(2)], index=1).infos()
     own = MemberInfo(4, "voter", "joining", *record(4).addresses, 9, 0, "", "", "")
     awaited = MemberInfo(5, "voter", "awaited", *record(5).addresses, 0, 0, "", "", "")
-    address_book.leader_members, address_book.leader_members_index = [*reported, own, awaited], 1
+    address_book.note_leader_members([*reported, own, awaited], 1)
     assert set(address_book.peer_addresses()) == {1, 2}
-    address_book.membership = THREE
+    address_book.own.follow(THREE)
     assert set(address_book.peer_addresses()) == {1, 2, 3}
 
 
 def test_a_newer_member_list_from_the_leader_overrides_an_old_record() -> None:
     """The leader may have joined, or its disk may have been replaced, while this node was down."""
-    address_book = AddressBook(1, THREE, [], dial={})
+    address_book = AddressBook(OwnMembership(1, THREE), [], dial={})
     replaced = replace(record(3), directory_id=33)
     newer = THREE.changed(
         ConfigurationState(voters=(1, 2, 3, 4)), put=[replaced, record(4)], index=9
     )
-    address_book.leader_members, address_book.leader_members_index = newer.infos(), 9
+    address_book.note_leader_members(newer.infos(), 9)
     assert set(address_book.peer_addresses()) == {2, 3, 4}
     assert address_book.directories()[3] == 33
-    address_book.membership = newer.changed(newer.configuration, put=[record(3)], index=10)
+    address_book.own.follow(newer.changed(newer.configuration, put=[record(3)], index=10))
     assert address_book.directories()[3] == 0
 
 
 def test_the_list_of_client_addresses_leaves_out_the_node_itself() -> None:
-    address_book = AddressBook(1, THREE, [record(1), record(2, place="moved")], dial={})
+    address_book = AddressBook(
+        OwnMembership(1, THREE), [record(1), record(2, place="moved")], dial={}
+    )
     assert address_book.client_addresses() == ["tcp://here:21", "tcp://here:31", "tcp://moved:21"]
 
 
@@ -130,17 +142,19 @@ def test_the_own_record_of_a_node_contains_its_settings_and_bound_addresses() ->
 def test_a_reported_new_address_is_dialled_first_until_the_record_changes() -> None:
     known = replace(record(2), directory_id=77)
     membership = first_membership([record(1), known], index=1)
-    address_book = AddressBook(1, membership, [], dial={})
+    address_book = AddressBook(OwnMembership(1, membership), [], dial={})
     assert address_book.note_move(2, 77, "tcp://new:1")
     assert not address_book.note_move(2, 77, "tcp://new:1"), "a known address is not a move"
     assert address_book.peer_addresses() == {2: ["tcp://new:1", known.peer]}
 
     moved = replace(known, peer="tcp://newer:1")
-    address_book.membership = membership.changed(membership.configuration, put=[moved], index=2)
+    address_book.own.follow(membership.changed(membership.configuration, put=[moved], index=2))
     assert address_book.peer_addresses() == {2: ["tcp://newer:1"]}
 
 
 def test_a_reported_move_without_the_recorded_data_directory_is_ignored() -> None:
-    address_book = AddressBook(1, first_membership([record(1), record(2)], index=1), [], dial={})
+    address_book = AddressBook(
+        OwnMembership(1, first_membership([record(1), record(2)], index=1)), [], dial={}
+    )
     for node_id, directory_id in ((2, 0), (2, 77), (3, 77)):
         assert not address_book.note_move(node_id, directory_id, "tcp://new:1")

@@ -5,6 +5,7 @@ from typing import Any
 
 from metastore.node.member_record import MemberRecord, first_membership
 from metastore.node.membership.address_book import AddressBook
+from metastore.node.membership.own_membership import OwnMembership
 from metastore.node.runtime.member_connections import MemberConnections
 from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol.member_ops import MemberInfo
@@ -53,7 +54,7 @@ def record(node_id: int, role: str = "voter", directory_id: int = 0) -> MemberRe
 
 
 def following(own_id: int, recorded: Any) -> MemberConnections:
-    address_book = AddressBook(own_id, first_membership([], 0), (), {})
+    address_book = AddressBook(OwnMembership(own_id, first_membership([], 0)), (), {})
     return MemberConnections(address_book, recorded, recorded.show)
 
 

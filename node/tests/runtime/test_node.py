@@ -55,7 +55,7 @@ def test_a_sole_member_registers_only_with_itself(
     node = Runtime(load(["--data-dir", str(tmp_path), "--node-id", "1"], {}), tmp_path)
     (addresses,) = sources
     own = addresses()
-    node.cluster.address_book.asked_first = ["tcp://former-member:1"]
+    node.cluster.leader_search.asked_first = ["tcp://former-member:1"]
     assert addresses() == own
 
 

@@ -59,7 +59,7 @@ def partition_at_random(cluster: SimulatedNodes, rng: random.Random) -> None:
 
 
 def bootstraps(cluster: SimulatedNodes) -> set[object]:
-    return {node.real.cluster.address_book.bootstrap for node in cluster.running()} - {None}
+    return {node.real.cluster.own_membership.log_bootstrap for node in cluster.running()} - {None}
 
 
 @pytest.mark.parametrize("seed", SEEDS)

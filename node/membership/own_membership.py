@@ -1,0 +1,60 @@
+"""This node's member list, and what it says about the node itself."""
+
+from metastore.node.member_record import Membership
+from metastore.node.storage.identity import Identity
+from metastore.transport.peers.peer_header import BootstrapId
+
+
+class OwnMembership:
+    """`applied` is the member list at the last applied entry, and `has_data` says whether the node
+    has a log. Only `follow` changes them. All other values are derived."""
+
+    def __init__(
+        self,
+        node_id: int,
+        applied: Membership,
+        committed: Membership | None = None,
+        identity: Identity | None = None,
+    ) -> None:
+        """`committed` is the member list after the entries committed before this start."""
+        self.node_id = node_id
+        self._committed = committed or applied
+        self._identity = identity
+        self.follow(applied)
+
+    def follow(self, applied: Membership) -> None:
+        self.applied = applied
+        self.has_data = bool(applied.index)  # not a property, because every request reads it
+
+    @property
+    def newest(self) -> Membership:
+        """Returns the newest member list that is committed. After a start, `applied` goes
+        through older lists again while the node applies its log."""
+        return max(self.applied, self._committed, key=lambda membership: membership.index)
+
+    @property
+    def is_before_own_entry(self) -> bool:
+        """Returns whether this node has joined a cluster, but its log does not reach that point
+        yet. Until then, its ID refers to a lost directory, which may have been the only voter."""
+        if self._identity is None or self._identity.joined is None:
+            return False
+        own = self.newest.get(self.node_id)
+        return own is None or own.directory_id != self._identity.directory_id
+
+    @property
+    def is_sole_member(self) -> bool:
+        return self.newest.active_ids == {self.node_id} and not self.is_before_own_entry
+
+    @property
+    def store_bootstrap(self) -> BootstrapId | None:
+        """Returns the bootstrap of the store to which this node belongs, also without a log, or
+        None if the node is not enrolled yet."""
+        if self._identity is not None and self.is_before_own_entry:
+            # The entries received so far may contain an outdated bootstrap ID.
+            return self._identity.joined
+        return self.newest.bootstrap if self.newest.index else None
+
+    @property
+    def log_bootstrap(self) -> BootstrapId | None:
+        """Returns the bootstrap of this node's log, or None if the node has no log."""
+        return self.store_bootstrap if self.applied.index else None
