@@ -12,6 +12,7 @@
     registration_request  encodes a registration or an enrollment, and interprets the reply
     registration          registers this node with the leader, in its own thread
     split_brain_guard     refuses clients while this node may be a copy or cause a split brain
+    prober                schedules the guard's probes, and keeps the latest replies
 
 The member list is stored only in the replicated log
 and its snapshots. The settings define the members only at the first start of a cluster.
