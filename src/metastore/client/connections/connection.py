@@ -126,8 +126,8 @@ class PendingRequest:
         self.session: object | None = None
         self.sequence = 0
         self.level = level if self.is_read else ReadLevel.LINEARIZABLE
-        # The round that began after this request, and that must confirm a provisional result.
-        self.round: Round | None = None
+        # The Round that began after this request, and that must confirm a provisional result.
+        self.round: object | None = None
         # Whether the leader must collect the quorum, because this is a write or a round has failed.
         self.needs_barrier = not self.is_read
         self.deadline = deadline  # in seconds on the driver's `now()` clock
@@ -210,21 +210,6 @@ def results_of(request: PendingRequest) -> list[BatchResult]:
     return [decode_result(operation, result) for operation, result in pairs]
 
 
-class Round:
-    """One round of Confirm frames, for the reads that were sent with it (quorum_reads.py)."""
-
-    __slots__ = ("awaited_count", "began_at", "held", "leader", "received", "replied_at")
-
-    def __init__(self, leader: "Connection", began_at: float) -> None:
-        self.leader = leader
-        self.began_at = began_at
-        self.replied_at = 0.0  # when the leader's result first arrived; 0 until then
-        self.awaited_count = 0  # the number of followers whose reply is still outstanding
-        # Confirmations, keyed by the voter's fingerprint so that each voter counts once.
-        self.received: dict[bytes, Connection] = {}
-        self.held: list[envelope.ProvisionalResults] = []
-
-
 class Connection:
     """A connection to one node. `is_ready` is True when the node has answered with a WELCOME.
     `is_broken` stays True after the channel has ended."""
@@ -260,11 +245,6 @@ class Connection:
         self.asked_at = -math.inf
         self.node_id = 0  # `node_id` and `voters` come from the node's last WELCOME frame
         self.voters: Sequence[int] = ()
-        # The rounds that await a CONFIRM reply from this node, keyed by request ID.
-        self.confirming: dict[int, Round] = {}
-        # After a missing, late or wrong confirmation: when it was requested, and the backoff.
-        self.missed_at = self.avoided_until = -math.inf
-        self.backoff_s = 0.0
         self.made_at = now()
         self.heard_at = self.made_at
         # When the client first sent a request after it last heard from the node (`heard_at`).
@@ -292,16 +272,6 @@ class Connection:
         self.other_than = other_than
         self.asked_at = self._now()
         self.queue_notice(envelope.Hello(request_id, cluster_id, other_than).encode())
-
-    def may_confirm(self, now: float) -> bool:
-        """Returns whether to ask this node for a confirmation. A node that has missed one must
-        first reply to something, such as the regular HELLO."""
-        return self.is_ready and now >= self.avoided_until and self.heard_at > self.missed_at
-
-    def ask_to_confirm(self, request_id: int, asked: Round) -> None:
-        self.confirming[request_id] = asked
-        asked.awaited_count += 1
-        self.queue_notice(envelope.Confirm(request_id).encode())
 
     def queue(
         self, request_id: int, request: PendingRequest, *, is_forwarded: bool = False

@@ -7,15 +7,11 @@ Decision 0040 has the safety argument. Not thread-safe. No method blocks.
 """
 
 import math
+from collections import defaultdict
 from collections.abc import Callable
 from typing import Final
 
-from metastore.client.connections.connection import (
-    SILENCE_S_MAX,
-    Connection,
-    PendingRequest,
-    Round,
-)
+from metastore.client.connections.connection import SILENCE_S_MAX, Connection, PendingRequest
 from metastore.client.connections.pool import DIRECT_AGAIN_S, ConnectionPool
 from metastore.transport.protocol import envelope
 
@@ -29,6 +25,49 @@ BACKOFF_S_MAX: Final = 30.0
 DIAL_AFTER_S: Final = 0.1
 # Seconds without rounds after the leader has used its barrier, as it does when it has many readers.
 DECLINED_S: Final = 0.25
+
+
+class Round:
+    """One round of Confirm frames, for the reads that were sent with it."""
+
+    __slots__ = ("awaited_count", "began_at", "held", "leader", "received", "replied_at")
+
+    def __init__(self, leader: Connection, began_at: float) -> None:
+        self.leader = leader
+        self.began_at = began_at
+        self.replied_at = 0.0  # when the leader's result first arrived; 0 until then
+        self.awaited_count = 0  # the number of followers whose reply is still outstanding
+        # Confirmations, keyed by the voter's fingerprint so that each voter counts once.
+        self.received: dict[bytes, Follower] = {}
+        self.held: list[envelope.ProvisionalResults] = []
+
+
+class Follower:
+    """The confirmations that one connection has yet to deliver, and how reliable it has been."""
+
+    __slots__ = ("_avoided_until", "_backoff_s", "confirming", "missed_at")
+
+    def __init__(self) -> None:
+        self.confirming: dict[int, Round] = {}  # keyed by the request ID of the CONFIRM frame
+        # When the last missing, late or wrong confirmation was requested.
+        self.missed_at = -math.inf
+        self._avoided_until = -math.inf
+        self._backoff_s = 0.0
+
+    def may_confirm(self, heard_at: float, now: float) -> bool:
+        """Returns whether to ask this node for a confirmation. A node that has missed one must
+        first reply to something, such as the regular HELLO."""
+        return now >= self._avoided_until and heard_at > self.missed_at
+
+    def on_confirmed(self, now: float) -> None:
+        if now >= self._avoided_until:
+            self._backoff_s = 0.0
+
+    def on_missed(self, asked: Round, now: float) -> None:
+        """Avoids the follower for a time that doubles while it keeps failing."""
+        if now >= self._avoided_until:  # failures during a backoff do not extend it
+            self._backoff_s = min(2 * self._backoff_s or BACKOFF_S_MIN, BACKOFF_S_MAX)
+            self.missed_at, self._avoided_until = asked.began_at, now + self._backoff_s
 
 
 class QuorumReads:
@@ -47,6 +86,7 @@ class QuorumReads:
         self._nodes = nodes
         self._finish = finish
         self._retry = retry
+        self._followers: defaultdict[Connection, Follower] = defaultdict(Follower)
         self._dial_at: float | None = None
         self._declined_until = -math.inf
 
@@ -56,19 +96,30 @@ class QuorumReads:
         count = len(leader.voters) // 2
         if not count or now < self._declined_until or self._nodes.is_forwarder(leader):
             return None
-        followers = {
+        available = {
             one.node_id: one
             for one in self._nodes.connections.values()
             if one.node_id != leader.node_id and one.node_id in leader.voters
-            if one.may_confirm(now)
+            if one.is_ready and self._followers[one].may_confirm(one.heard_at, now)
         }
-        if len(followers) < count:
+        if len(available) < count:
             self._dial(now)
             return None
         begun = Round(leader, now)
-        for follower in sorted(followers.values(), key=lambda one: one.missed_at)[:count]:
-            follower.ask_to_confirm(self._nodes.next_id(), begun)
+        ranked = sorted(available.values(), key=lambda one: self._followers[one].missed_at)
+        for connection in ranked[:count]:
+            self._ask(connection, self._nodes.next_id(), begun)
         return begun
+
+    def _ask(self, connection: Connection, request_id: int, asked: Round) -> None:
+        self._followers[connection].confirming[request_id] = asked
+        asked.awaited_count += 1
+        connection.queue_notice(envelope.Confirm(request_id).encode())
+
+    def awaited_on(self, connection: Connection) -> dict[int, Round]:
+        """Returns the rounds that await a reply on this connection, keyed by request ID."""
+        follower = self._followers.get(connection)
+        return {} if follower is None else follower.confirming
 
     def _dial(self, now: float) -> None:
         """Connects to the other nodes, but rarely, because this client may never reach them."""
@@ -87,24 +138,25 @@ class QuorumReads:
         self, leader: Connection, reply: envelope.ProvisionalResults, now: float
     ) -> None:
         request = leader.in_flight.get(reply.request_id)
-        if request is None or request.round is None:
+        if request is None or not isinstance(request.round, Round):
             leader.superseded.pop(reply.request_id, None)
             return
         request.round.replied_at = request.round.replied_at or now
         self._decide(request.round, reply, now)
 
     def on_confirmation(
-        self, follower: Connection, request_id: int, fingerprint: bytes, now: float
+        self, connection: Connection, request_id: int, fingerprint: bytes, now: float
     ) -> None:
         """Handles the reply of a follower. `fingerprint` is b"" if it has confirmed nothing."""
-        asked = follower.confirming.pop(request_id, None)
-        if asked is None:
+        follower = self._followers.get(connection)
+        if follower is None or request_id not in follower.confirming:
             return
+        asked = follower.confirming.pop(request_id)
         asked.awaited_count -= 1
         asked.received[fingerprint] = follower
         replied_at = asked.replied_at or now
         if not fingerprint or now - replied_at > max(LAG_S_MIN, replied_at - asked.began_at):
-            _back_off(follower, asked, now)
+            follower.on_missed(asked, now)
         held, asked.held = asked.held, []
         for reply in held:
             self._decide(asked, reply, now)
@@ -121,30 +173,23 @@ class QuorumReads:
             return
         if is_confirmed:
             for follower in asked.received.values():
-                if now >= follower.avoided_until:
-                    follower.backoff_s = 0.0
+                follower.on_confirmed(now)
             self._finish(request, reply)
             return
         for fingerprint, follower in asked.received.items():
             if not any(fingerprint in one.fingerprints for one in reply.quorums):
-                _back_off(follower, asked, now)
+                follower.on_missed(asked, now)
         request.needs_barrier = True
         self._retry(request)
 
-    def sweep(self, follower: Connection, now: float) -> None:
+    def sweep(self, connection: Connection, now: float) -> None:
         """Stops waiting for the confirmations that are overdue on a connection."""
-        for request_id, asked in list(follower.confirming.items()):
+        for request_id, asked in list(self.awaited_on(connection).items()):
             is_late = asked.replied_at and now - asked.replied_at > WAIT_S_MAX
             if is_late or now - asked.began_at > SILENCE_S_MAX:
-                self.on_confirmation(follower, request_id, b"", now)
+                self.on_confirmation(connection, request_id, b"", now)
 
-    def on_lost(self, follower: Connection, now: float) -> None:
-        for request_id in list(follower.confirming):
-            self.on_confirmation(follower, request_id, b"", now)
-
-
-def _back_off(follower: Connection, asked: Round, now: float) -> None:
-    """Avoids a follower for a time that doubles while it keeps failing."""
-    if now >= follower.avoided_until:  # failures during a backoff do not extend it
-        follower.backoff_s = min(2 * follower.backoff_s or BACKOFF_S_MIN, BACKOFF_S_MAX)
-        follower.missed_at, follower.avoided_until = asked.began_at, now + follower.backoff_s
+    def on_lost(self, connection: Connection, now: float) -> None:
+        for request_id in list(self.awaited_on(connection)):
+            self.on_confirmation(connection, request_id, b"", now)
+        self._followers.pop(connection, None)

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from metastore.client import ops
-from metastore.client.connections.connection import Connection, PendingRequest, Round
-from metastore.client.connections.quorum_reads import QuorumReads
+from metastore.client.connections.connection import Connection, PendingRequest
+from metastore.client.connections.quorum_reads import QuorumReads, Round
 from metastore.transport.protocol.envelope import ProvisionalResults, Quorum, ReadLevel
 
 UNUSED: Any = None
@@ -48,7 +48,7 @@ def test_a_result_needs_every_quorum(
     leader.queue(1, request)
     followers = [connection() for _ in fingerprints]
     for follower in followers:
-        follower.ask_to_confirm(2, request.round)
+        reads._ask(follower, 2, request.round)
     result = ProvisionalResults(1, 1, 1, b"", quorums)
 
     if is_leader_first:
