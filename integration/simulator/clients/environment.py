@@ -18,9 +18,9 @@ from integration.simulator.simulation import Event, Simulation
 from metastore import Client
 from metastore.client.client import TIMEOUT_S
 from metastore.client.connections.client_keys import ClientSecurity
-from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.environment import Channel, Sleep
+from metastore.client.connections.request import PendingRequest
 from metastore.client.connections.watch_state import WatchState
 from metastore.client.errors import ClientClosed, ClientMisused
 from metastore.client.leases.background import Background

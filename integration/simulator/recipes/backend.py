@@ -10,8 +10,8 @@ from typing import Any
 from integration.simulator.clients.environment import DriverRunner
 from integration.simulator.simulation import Simulation
 from metastore.client.client import TIMEOUT_S, make_request
-from metastore.client.connections.connection import results_of
 from metastore.client.connections.driver import FOREVER_S, Predicate
+from metastore.client.connections.request import results_of
 from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import Unavailable
 from metastore.client.leases.renewer import LeaseRenewer

@@ -15,8 +15,8 @@ from typing import Any, Generic, TypeVar
 from metastore.client import ops
 from metastore.client.arguments import NOT_GIVEN, Level, to_level, to_operations, to_timeout
 from metastore.client.comparisons import Comparison
-from metastore.client.connections.connection import PendingRequest, results_of
 from metastore.client.connections.driver import Driver
+from metastore.client.connections.request import PendingRequest, results_of
 from metastore.client.errors import (
     BatchError,
     ClientClosed,

@@ -18,8 +18,8 @@ from metastore.client import errors
 from metastore.client.aio.bridge import Bridge
 from metastore.client.cluster.status_client import REFUSED_S, ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
-from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.driver import Driver
+from metastore.client.connections.request import PendingRequest
 from metastore.client.connections.sessions import HEADER_BYTES_MAX
 from metastore.client.connections.watch_state import WatchState
 from metastore.client.system_environment import SocketEnvironment

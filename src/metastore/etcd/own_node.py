@@ -7,8 +7,8 @@ one node, and its responses must carry that node's ID.
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
-from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.discovery import Discovery
+from metastore.client.connections.request import PendingRequest
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import TIMED_OUT
 from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel, TimelineId

@@ -17,8 +17,8 @@ from typing import TypeAlias, TypeVar
 
 from metastore.base import clock
 from metastore.client.aio.driver_thread import Callback, Drained, DriverThread, Wait
-from metastore.client.connections.connection import PendingRequest, unknown_write
 from metastore.client.connections.driver import Driver, Predicate
+from metastore.client.connections.request import PendingRequest, unknown_write
 from metastore.client.connections.sessions import UNANSWERED_MAX
 from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError, Unavailable

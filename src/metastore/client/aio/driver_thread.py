@@ -17,8 +17,8 @@ from functools import partial
 from queue import SimpleQueue
 from typing import TypeAlias
 
-from metastore.client.connections.connection import PendingRequest
 from metastore.client.connections.driver import Driver, Predicate
+from metastore.client.connections.request import PendingRequest
 from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import MetastoreError
 

@@ -21,9 +21,9 @@ from metastore.client.connections.client_keys import (
     ClientSecurity,
     why_failed,
 )
-from metastore.client.connections.connection import refusal_error
 from metastore.client.connections.environment import CannotConnect
 from metastore.client.connections.local_channel import LocalChannel
+from metastore.client.connections.request import refusal_error
 from metastore.client.connections.sockets import NO_DESCRIPTORS, CooperativePoller, has_descriptors
 from metastore.client.errors import InvalidRequest, Unavailable
 from metastore.transport.addresses import FOLDER_SOCKET, address_for_client, folder_or_none

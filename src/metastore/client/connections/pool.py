@@ -7,9 +7,10 @@ import itertools
 from collections.abc import Callable, Sequence
 
 from metastore.client.connections.client_keys import OTHER_KEY, TOO_SLOW, ClientSecurity
-from metastore.client.connections.connection import Connection, refusal_error
+from metastore.client.connections.connection import Connection
 from metastore.client.connections.discovery import ELECTION_S, Discovery
 from metastore.client.connections.environment import CannotConnect, ClientEnvironment
+from metastore.client.connections.request import refusal_error
 from metastore.client.errors import MetastoreError, WrongCluster
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.protocol import envelope

@@ -11,8 +11,9 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Final
 
-from metastore.client.connections.connection import SILENCE_S_MAX, Connection, PendingRequest
+from metastore.client.connections.connection import SILENCE_S_MAX, Connection
 from metastore.client.connections.pool import DIRECT_AGAIN_S, ConnectionPool
+from metastore.client.connections.request import PendingRequest
 from metastore.transport.protocol import envelope
 
 # Seconds for which a provisional result waits for its confirmations, until the next sweep.

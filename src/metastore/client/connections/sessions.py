@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 
 from metastore.client.admission import admitted_as
-from metastore.client.connections.connection import PendingRequest
+from metastore.client.connections.request import PendingRequest
 from metastore.client.errors import InvalidRequest, NotRaftLeader, ReplicaCorrupt, RequestRefused
 from metastore.client.results import ErrorResult, error_of
 from metastore.transport.protocol import schema

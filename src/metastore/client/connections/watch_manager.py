@@ -7,8 +7,9 @@ method blocks.
 
 from collections.abc import Iterator, Sequence
 
-from metastore.client.connections.connection import Connection, PendingRequest, refusal_error
+from metastore.client.connections.connection import Connection
 from metastore.client.connections.pool import ConnectionPool
+from metastore.client.connections.request import PendingRequest, refusal_error
 from metastore.client.connections.watch_state import EventBatch, Reconnected, WatchState
 from metastore.client.errors import Compacted, InvalidRequest, MetastoreError, Unavailable
 from metastore.client.log import SafeLogger

@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from metastore.client.connections.connection import PendingRequest, results_of
+from metastore.client.connections.request import PendingRequest, results_of
 from metastore.client.errors import ClientClosed
 from metastore.client.jobs.calls import Threads
 from metastore.client.leases.background import Background, Work, pause

@@ -11,7 +11,7 @@ from metastore import MetastoreError, OutcomeUnknown, Unavailable, aio, ops
 from metastore.base import clock
 from metastore.client.aio import bridge
 from metastore.client.aio.bridge import WriteWindow
-from metastore.client.connections.connection import PendingRequest
+from metastore.client.connections.request import PendingRequest
 from metastore.client.tests.aio_running import eventually, run
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.operations import Put

@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 
 from metastore.client import ops
-from metastore.client.connections.connection import Connection, PendingRequest
+from metastore.client.connections.connection import Connection
 from metastore.client.connections.quorum_reads import QuorumReads, Round
+from metastore.client.connections.request import PendingRequest
 from metastore.transport.protocol.envelope import ProvisionalResults, Quorum, ReadLevel
 
 UNUSED: Any = None

@@ -14,7 +14,7 @@ from metastore import (
     Unavailable,
 )
 from metastore.client.connections import sessions
-from metastore.client.connections.connection import PendingRequest
+from metastore.client.connections.request import PendingRequest
 from metastore.client.connections.sessions import Session, add_header
 from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.client.tests.scripted_watches import client_of

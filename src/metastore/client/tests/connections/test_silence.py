@@ -14,8 +14,8 @@ from metastore.client.connections.connection import (
     PING_TIMEOUT_S,
     SILENCE_S_MAX,
     Connection,
-    PendingRequest,
 )
+from metastore.client.connections.request import PendingRequest
 from metastore.client.system_environment import SocketEnvironment
 from metastore.client.tests.fake_node import FakeNode
 from metastore.client.tests.scripted_watches import put, send_events, watches
