@@ -8,6 +8,7 @@ watch_manager  moves a watch to another node if its node fails; watch_state has 
 pool           the open connections, and the choice of one for a request
 discovery      the members, the leader and the timeline, as the nodes have reported them
 connection     one connection, and the requests that wait on it
+health         detects a node that has stopped responding
 request        one request, its progress and its errors
 environment    the interfaces to clocks and sockets, which the simulator replaces
 sockets        the real sockets; client_keys.py has their keys

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 
 from metastore.client.connections.environment import Channel
+from metastore.client.connections.health import FailureDetector, Health
 from metastore.client.connections.request import PendingRequest
 from metastore.client.connections.watch_state import WatchState
 from metastore.transport.addresses import address_for_client, folder_or_none
@@ -18,10 +19,6 @@ from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ReadLevel
 
 CONNECT_S_MAX = 2.0  # timeout for connecting to a node and receiving its reply to the first HELLO
-# Seconds without a message while replies are due. Then the client sends a HELLO.
-SILENCE_S_MAX = 1.0
-SLOW_S = 0.5  # if the leader is silent for this long, the client asks the other nodes who leads
-PING_TIMEOUT_S = 0.5  # timeout for the HELLO to a silent node; a healthy node replies at once
 FRAMES_MAX = 512  # the maximum number of frames in a multipart message
 # The maximum size of a multipart message in bytes, unless a single frame is larger.
 FRAMES_BYTES_MAX = 1 << 20
@@ -30,7 +27,7 @@ RECEIVE_MESSAGES_MAX = 256  # the maximum number of messages received per loop i
 BACKLOG_FRAMES_MIN = 64
 # Milliseconds for sending the last message after the connection was closed.
 SESSION_CLOSE_MS_MAX = 200
-# Placeholder ID in the outbox for frames whose reply, if any, does not count for `is_slow`.
+# Placeholder ID in the outbox for frames whose reply, if any, does not count for `health`.
 NOTICE_ID = 0
 
 
@@ -70,11 +67,7 @@ class Connection:
         self.node_id = 0  # `node_id` and `voters` come from the node's last WELCOME frame
         self.voters: Sequence[int] = ()
         self.made_at = now()
-        self.heard_at = self.made_at
-        # When the client first sent a request after it last heard from the node (`heard_at`).
-        self._unanswered_since = 0.0
-        # When the client first queued a HELLO after it last heard from the node.
-        self._hello_at = 0.0
+        self.detector = FailureDetector(self.made_at)
         self._outbox: deque[tuple[int, bytes]] = deque()
         self._linger_ms_min = 0
         self._now = now
@@ -83,10 +76,7 @@ class Connection:
         """Queues a HELLO, which asks the node for its ID, the leader and the members."""
         self.hello_ids.add(request_id)
         self.hello_cluster_id = cluster_id
-        if not self._is_hello_pending():
-            # The time of queueing counts, not the time of sending, because the channel to a stopped
-            # node can be full.
-            self._hello_at = self._now()
+        self.detector.on_hello_queued(self._now())
         self._outbox.append((request_id, envelope.Hello(request_id, cluster_id).encode()))
 
     def ask_for_leader(self, request_id: int, cluster_id: int, other_than: int) -> None:
@@ -113,7 +103,7 @@ class Connection:
         self._outbox.append((request_id, frame))
 
     def queue_notice(self, frame: bytes) -> None:
-        """Queues a frame whose reply, if there is one, does not count for `is_slow`."""
+        """Queues a frame whose reply, if there is one, does not count for `health`."""
         self._outbox.append((NOTICE_ID, frame))
 
     def send_queued(self) -> None:
@@ -129,9 +119,8 @@ class Connection:
                 return
             # A HELLO must not restart the time of requests that already wait.
             expected = self.in_flight or self.hello_ids
-            expects_reply = any(key in expected or key in self.watches for key, _ in batch)
-            if expects_reply and self._unanswered_since <= self.heard_at:
-                self._unanswered_since = now
+            if any(key in expected or key in self.watches for key, _ in batch):
+                self.detector.on_reply_expected(now)
             for request_id, _ in batch:
                 request = self.in_flight.get(request_id)
                 if request is not None:
@@ -168,13 +157,13 @@ class Connection:
             frames = self.channel.receive_or_none()
             if frames is None:
                 return
-            self.heard_at = self._now()
+            self.detector.on_message(self._now())
             yield from frames
 
     def may_have_backlog(self, received_count: int) -> bool:
         """Returns whether more may be waiting behind the frames that `receive` has just yielded."""
         # A node that has frozen in the middle of a frame must not delay every later read.
-        is_sending = self.channel.has_partial_frame and not self._is_hello_pending()
+        is_sending = self.channel.has_partial_frame and not self.detector.is_hello_pending
         return received_count >= BACKLOG_FRAMES_MIN or is_sending
 
     def has_forwarded(self) -> bool:
@@ -201,29 +190,12 @@ class Connection:
         # A node's address has its base port or none, but a firewall must allow the client port.
         return f"connection refused on client port {self.endpoint.rpartition(':')[2]}"
 
-    def needs_ping(self, now: float) -> bool:
-        """Returns whether a reply is overdue, so that the client must send a HELLO. The node may be
-        stopped, or busy with one long request (Hash). Only a working node replies to the HELLO."""
-        return self._is_reply_overdue(now, SILENCE_S_MAX) and not self._is_hello_pending()
+    def health(self, now: float) -> Health:
+        return self.detector.health(now, bool(self.in_flight))
 
     def is_unresponsive(self, now: float) -> bool:
-        """Returns whether a reply is overdue and the node has not replied to a HELLO either. The
-        node may have been stopped. Only a message from the node ends this state, not the time-out
-        of the requests."""
-        is_ignored = self._is_hello_pending() and now - self._hello_at > PING_TIMEOUT_S
-        return is_ignored and self._is_reply_overdue(now, SILENCE_S_MAX)
-
-    def is_slow(self, now: float) -> bool:
-        """Returns whether a reply is so late that another node may lead soon."""
-        return self._is_reply_overdue(now, SLOW_S)
-
-    def _is_reply_overdue(self, now: float, limit_s: float) -> bool:
-        is_expected = bool(self.in_flight) or self._unanswered_since > self.heard_at
-        return is_expected and now - max(self.heard_at, self._unanswered_since) > limit_s
-
-    def _is_hello_pending(self) -> bool:
-        """Returns whether a HELLO is in flight and no message has arrived since."""
-        return self._hello_at > self.heard_at
+        # The first test is a shortcut, because every request comes through here.
+        return self.detector.is_hello_pending and self.health(now) is Health.UNRESPONSIVE
 
     def connect_timed_out(self, now: float) -> bool:
         """Returns whether the node has not answered the first HELLO in time."""

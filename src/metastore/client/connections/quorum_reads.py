@@ -11,7 +11,8 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Final
 
-from metastore.client.connections.connection import SILENCE_S_MAX, Connection
+from metastore.client.connections.connection import Connection
+from metastore.client.connections.health import SILENCE_S_MAX
 from metastore.client.connections.pool import DIRECT_AGAIN_S, ConnectionPool
 from metastore.client.connections.request import PendingRequest
 from metastore.transport.protocol import envelope
@@ -101,7 +102,7 @@ class QuorumReads:
             one.node_id: one
             for one in self._nodes.connections.values()
             if one.node_id != leader.node_id and one.node_id in leader.voters
-            if one.is_ready and self._followers[one].may_confirm(one.heard_at, now)
+            if one.is_ready and self._followers[one].may_confirm(one.detector.heard_at, now)
         }
         if len(available) < count:
             self._dial(now)

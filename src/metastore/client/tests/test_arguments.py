@@ -27,7 +27,7 @@ from metastore import (
     ops,
     version,
 )
-from metastore.client.connections import connection
+from metastore.client.connections import health
 from metastore.client.recipes.contender import Contender
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Put
@@ -217,8 +217,8 @@ def test_the_error_suggests_a_wrong_port_if_another_program_closes_the_connectio
 def test_the_error_suggests_a_wrong_port_if_the_endpoint_never_answers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(connection, "SILENCE_S_MAX", 0.02)
-    monkeypatch.setattr(connection, "PING_TIMEOUT_S", 0.02)
+    monkeypatch.setattr(health, "SILENCE_S_MAX", 0.02)
+    monkeypatch.setattr(health, "PING_TIMEOUT_S", 0.02)
     with zmq.Context() as context, context.socket(zmq.ROUTER) as peer:
         port = peer.bind_to_random_port("tcp://127.0.0.1")
         client = Client(f"127.0.0.1:{port - 1}", timeout_s=0.5)

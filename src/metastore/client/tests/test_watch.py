@@ -19,7 +19,7 @@ from metastore import (
     OperationalError,
     Unavailable,
 )
-from metastore.client.connections import connection, watch_manager, watch_state
+from metastore.client.connections import health, watch_manager, watch_state
 from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.client.tests.scripted_watches import (
     WAIT_S,
@@ -173,7 +173,7 @@ def test_a_watch_that_is_not_accepted_in_time_raises_unavailable_and_is_cancelle
 def test_a_watch_moves_to_another_node_if_the_first_node_does_not_accept_the_watch(
     make_cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connection, "SILENCE_S_MAX", 0.05)
+    monkeypatch.setattr(health, "SILENCE_S_MAX", 0.05)
     cluster = make_cluster(2, leader_id=2)
     cluster[1].answers_watches = False
     with client_of(cluster[1]) as client:

@@ -8,13 +8,9 @@ from typing import Any
 import pytest
 
 from metastore import Client, PutResult
-from metastore.client.connections import connection, pool, routing
-from metastore.client.connections.connection import (
-    FRAMES_MAX,
-    PING_TIMEOUT_S,
-    SILENCE_S_MAX,
-    Connection,
-)
+from metastore.client.connections import health, pool, routing
+from metastore.client.connections.connection import FRAMES_MAX, Connection
+from metastore.client.connections.health import PING_TIMEOUT_S, SILENCE_S_MAX, Health
 from metastore.client.connections.request import PendingRequest
 from metastore.client.system_environment import SocketEnvironment
 from metastore.client.tests.fake_node import FakeNode
@@ -67,8 +63,8 @@ def hear(of: Connection) -> None:
 def test_an_unanswered_request_alone_makes_a_node_doubtful_but_not_silent(
     asked: Connection, clock: Clock
 ) -> None:
-    assert not asked.needs_ping(clock.now + SILENCE_S_MAX)
-    assert asked.needs_ping(clock.now + SILENCE_S_MAX + 0.1)
+    assert asked.health(clock.now + SILENCE_S_MAX) is not Health.NEEDS_PING
+    assert asked.health(clock.now + SILENCE_S_MAX + 0.1) is Health.NEEDS_PING
     assert not asked.is_unresponsive(clock.now + 100 * SILENCE_S_MAX)
 
 
@@ -78,7 +74,9 @@ def test_a_node_that_does_not_answer_the_greeting_is_silent(
     clock.now += SILENCE_S_MAX + 0.1
     asked.send_hello(2, 0)
     asked.send_queued()
-    assert not asked.needs_ping(clock.now + 0.1), "a pending HELLO must not cause another one"
+    assert asked.health(clock.now + 0.1) is not Health.NEEDS_PING, (
+        "a pending HELLO must not cause another one"
+    )
     assert not asked.is_unresponsive(clock.now + PING_TIMEOUT_S)
     assert asked.is_unresponsive(clock.now + PING_TIMEOUT_S + 0.1)
 
@@ -92,8 +90,8 @@ def test_an_answered_greeting_restarts_the_time_until_a_node_is_doubtful(
     clock.now += PING_TIMEOUT_S + 0.1
     hear(asked)
     assert not asked.is_unresponsive(clock.now + 100 * SILENCE_S_MAX)
-    assert not asked.needs_ping(clock.now + SILENCE_S_MAX)
-    assert asked.needs_ping(clock.now + SILENCE_S_MAX + 0.1)
+    assert asked.health(clock.now + SILENCE_S_MAX) is not Health.NEEDS_PING
+    assert asked.health(clock.now + SILENCE_S_MAX + 0.1) is Health.NEEDS_PING
 
 
 def test_a_greeting_without_a_pending_request_has_the_time_limit_of_a_request(
@@ -140,9 +138,9 @@ def wait_for_greetings(node: FakeNode, more: int) -> None:
 def test_a_slow_request_is_not_sent_again_while_the_node_answers_greetings(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connection, "SILENCE_S_MAX", 0.05)
+    monkeypatch.setattr(health, "SILENCE_S_MAX", 0.05)
     monkeypatch.setattr(routing, "SILENCE_S_MAX", 0.05)
-    monkeypatch.setattr(connection, "PING_TIMEOUT_S", WAIT_S)  # however slow the node's thread is
+    monkeypatch.setattr(health, "PING_TIMEOUT_S", WAIT_S)  # however slow the node's thread is
     node = cluster.leader
     node.script.append("hold")
     with Client(node.address, timeout_s=WAIT_S) as client:
@@ -156,8 +154,8 @@ def test_a_slow_request_is_not_sent_again_while_the_node_answers_greetings(
 
 @pytest.fixture
 def short_silence_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "SILENCE_S_MAX", 0.05)
-    monkeypatch.setattr(connection, "PING_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(health, "SILENCE_S_MAX", 0.05)
+    monkeypatch.setattr(health, "PING_TIMEOUT_S", 0.05)
     monkeypatch.setattr(routing, "SILENCE_S_MAX", 0.05)
 
 
