@@ -7,6 +7,7 @@ quorum_reads   collects the confirmations that make a read linearizable in one r
 watch_manager  moves a watch to another node if its node fails; watch_state has its position
 pool           the open connections, and the choice of one for a request
 discovery      the members, the leader and the timeline, as the nodes have reported them
+diagnosis      explains an outage, in error texts and in the log
 connection     one connection, and the requests that wait on it
 health         detects a node that has stopped responding
 request        one request, its progress and its errors

@@ -4,10 +4,9 @@ Discovery sends nothing; pool.py has the connections. Not thread-safe. No method
 are in seconds of the driver's `now()`.
 """
 
-import math
 from collections.abc import Callable, Sequence
 
-from metastore.client.connections.client_keys import NO_HANDSHAKE, OTHER_KEY
+from metastore.client.connections.diagnosis import Diagnosis
 from metastore.client.errors import MetastoreError, WrongCluster
 from metastore.client.log import LOG
 from metastore.transport.addresses import address_for_client, folder_or_none, folder_status
@@ -16,13 +15,8 @@ from metastore.transport.protocol.envelope import MemberAddresses, TimelineId
 
 BACKOFF_S_MIN = 0.02  # the delay after the first failure
 BACKOFF_S_MAX = 0.5  # the delay doubles after each failure, up to this value
-_CHECK_MAJORITY = "check that a majority of the nodes is running"
-_CHECK_NODE = "the node may be loading its data, overloaded or paused; see `metastore status`"
 QUARANTINED_S = 5.0  # seconds until the client tries a quarantined replica again
 ELECTION_S = 1.0  # how long an election is expected to take after the leader is lost
-# Seconds for which a node must refuse the client before a warning. Short refusals are normal while
-# a node starts, waits for an election, or changes its key at the end of a rotation.
-REFUSAL_WARNING_S = 2.0
 # Redirects followed in a row before a backoff. Two nodes can redirect to each other for a while.
 REDIRECTS_MAX = 2
 
@@ -71,9 +65,7 @@ class Discovery:
         self._of_folder: MemberAddresses | None = None
         self._members_source_id = 0  # the node that reported `members`
         self.status_source_id = 0  # `get_raft_status()` asks this node first; 0 if none is chosen
-        self.reason = "no node has been reached yet"  # why there is no leader to send requests to
-        # Returns why the folder's local node is failing, or "".
-        self.local_failure: Callable[[], str] = str
+        self.diagnosis = Diagnosis()
         # The error of a node that refused this client permanently.
         self.refusal: MetastoreError | None = None
         self.backoff = Backoff()  # shared by all requests that need the leader
@@ -81,17 +73,12 @@ class Discovery:
         self._backoffs: dict[str, Backoff] = {}  # endpoint -> backoff after failures to reach it
         self._redirects_count = 0
         self._answered: set[str] = set()  # endpoints where a node of the cluster has answered
-        self._logged_leader_id = 0
         self._failed_leader = (0, 0.0)  # (ID of the failed leader, expected end of the election)
         self._lost_at: dict[str, float] = {}  # endpoint -> when a working connection broke
         # True while the client cannot reach the leader, and another node forwards requests to it.
         self.is_forwarding = False
         # Endpoint -> time until which the client avoids it.
         self._quarantined: dict[str, float] = {}
-        # Endpoints that refused the last attempt -> when to warn, or infinity after the warning.
-        self._refusing: dict[str, float] = {}
-        self.last_refusal = ""
-        self._unresponsive_leaders: set[str] = set()  # endpoints of leaders that stopped answering
 
     @property
     def addresses(self) -> str:
@@ -100,19 +87,13 @@ class Discovery:
 
     @property
     def is_refused(self) -> bool:
-        """Whether a node keeps refusing the client's secret, and no other node has accepted it.
-        Other refusals are temporary, such as that of a token which a node cannot confirm yet."""
-        is_lasting = math.inf in list(self._refusing.values()) and not self._node_of
-        return is_lasting and self.last_refusal in (OTHER_KEY, NO_HANDSHAKE)
+        """Whether a node keeps refusing the client's secret, and no other node has accepted it."""
+        return self.diagnosis.is_secret_refused and not self._node_of
 
     @property
-    def advice(self) -> str:
-        """The advice for a store that does not answer."""
-        return _CHECK_NODE if len(self.members) == 1 else _CHECK_MAJORITY
-
-    @property
-    def _no_leader(self) -> str:
-        return f"the cluster has no leader; {self.advice}"
+    def reason(self) -> str:
+        """Why there is no leader to send requests to."""
+        return self.diagnosis.reason
 
     def endpoints(self) -> tuple[str, ...]:
         """Returns all endpoints that the client can try: first the given ones, then those that
@@ -143,7 +124,7 @@ class Discovery:
     def explain(self, reason: str) -> str:
         """Returns the text for a request that has timed out for this reason. If the node of the
         client's folder is failing, the text begins with that failure."""
-        failure = self.local_failure()
+        failure = self.diagnosis.local_failure()
         if not failure or failure in reason:
             return reason
         is_consequence = not self.leader_id and len(self.endpoints()) == 1
@@ -167,7 +148,26 @@ class Discovery:
         self.cluster_id = cluster_id
         self._node_of[endpoint] = node_id
         self._answered.add(endpoint)
-        self._unresponsive_leaders.discard(endpoint)
+        self.diagnosis.forget_silence(endpoint)
+        self._update_members(endpoint, node_id, leader_id, members)
+        if leader_id == node_id:
+            self._forget_unlisted(endpoint)
+        # Only the new or the old leader can replace the current leader ID, because the report of a
+        # follower can be outdated. An exception is a leader that the client cannot reach.
+        if node_id in (leader_id, self.leader_id) or not self.leader_id or self.is_forwarding:
+            self.leader_id = leader_id
+        if not self.leader_id:
+            self.diagnosis.on_no_leader()
+            return
+        found = self.leader_endpoint_or_none()
+        is_failing = found in self._backoffs
+        self.diagnosis.on_leader(
+            self.leader_id, found, is_own_report=leader_id == node_id, is_failing=is_failing
+        )
+
+    def _update_members(
+        self, endpoint: str, node_id: int, leader_id: int, members: Sequence[MemberAddresses]
+    ) -> None:
         if (folder := folder_or_none(endpoint)) is not None:
             self._of_folder = MemberAddresses(node_id, endpoint, folder_status(folder))
         if (own := self._of_folder) is not None:
@@ -177,23 +177,7 @@ class Discovery:
         if leader_id == node_id or not self.leader_id or self._members_source_id != self.leader_id:
             self.members = {member.node_id: member for member in members}
             self._members_source_id = node_id
-        if leader_id == node_id:
-            self._forget_unlisted(endpoint)
-        # Only the new or the old leader can replace the current leader ID, because the report of a
-        # follower can be outdated. An exception is a leader that the client cannot reach.
-        if node_id in (leader_id, self.leader_id) or not self.leader_id or self.is_forwarding:
-            self.leader_id = leader_id
-        if not self.leader_id:
-            self.reason = self._no_leader
-        elif self.leader_id != self._logged_leader_id:
-            found = self.leader_endpoint_or_none()
-            # A follower can still report a leader that has failed.
-            if leader_id == node_id or not (
-                found in self._backoffs or found in self._unresponsive_leaders
-            ):
-                self._logged_leader_id = self.leader_id
-                address = found and address_for_client(found)
-                LOG.info("leader found: node=%d endpoint=%s", self.leader_id, address)
+            self.diagnosis.on_members(len(self.members))
 
     def is_given_member(self, endpoint: str) -> bool:
         """Returns whether the application gave this endpoint and a node of the cluster has used it.
@@ -214,13 +198,15 @@ class Discovery:
         )
         self.timeline = None
         self.on_new_timeline()
-        self.cluster_id = self.leader_id = self._logged_leader_id = self._members_source_id = 0
+        self.cluster_id = self.leader_id = self._members_source_id = 0
         self.known_revision = 0
         self.members.clear()
         self._node_of.clear()
         self._answered.clear()
         self._quarantined.clear()
         self.is_forwarding = False
+        self.diagnosis.on_leader_lost()
+        self.diagnosis.on_members(0)
 
     def on_redirect(self, endpoint: str, leader_id: int, now: float) -> None:
         """Processes the reply of a node that does not lead. `leader_id` is the leader that this
@@ -234,18 +220,18 @@ class Discovery:
         self._redirects_count += 1
         if not leader_id or self._redirects_count > REDIRECTS_MAX:
             self.leader_id = 0
-            self.reason = "the reachable nodes do not agree on a leader yet"
+            self.diagnosis.set_reason("the reachable nodes do not agree on a leader yet")
             self.backoff.extend(now)
 
     def on_unavailable(self, reason: str, now: float) -> None:
-        self.reason = reason  # reported by requests that time out during the backoff
+        self.diagnosis.set_reason(reason)  # reported by requests that time out during the backoff
         self.backoff.extend(now)
 
     def on_quarantined(self, endpoint: str, reason: str, now: float) -> None:
         """Avoids a quarantined replica for QUARANTINED_S seconds. Such a replica serves no clients
         until it is replaced."""
         self._quarantined[endpoint] = now + QUARANTINED_S
-        self.reason = reason
+        self.diagnosis.set_reason(reason)
         if endpoint == self.leader_endpoint_or_none():
             self.leader_id = 0  # a quarantined node gives up its leadership
             self.backoff.extend(now)
@@ -268,18 +254,12 @@ class Discovery:
         is_refusal: the node runs, but refuses this client.
         backs_off: the client waits before the next attempt. False if it has another key to try.
         """
-        if not is_refusal:
-            self._refusing.pop(endpoint, None)
-        elif backs_off and now >= self._refusing.setdefault(endpoint, now + REFUSAL_WARNING_S):
-            self._refusing[endpoint] = math.inf
-            text = "node keeps refusing this client: endpoint=%s reason=%s"
-            LOG.warning(text, address_for_client(endpoint), reason)
-        # Keep the reason that an operator must fix: a refusal or a missing leader. The reason of a
-        # node that is only down must not replace it.
-        self._unresponsive_leaders.discard(endpoint)
-        lacks_leader = self.reason == self._no_leader and self._node_of.keys() - {endpoint}
-        if is_refusal or not (self._refusing or lacks_leader):
-            self.reason = f"{address_for_client(endpoint)}: {reason}"
+        if is_refusal:
+            self.diagnosis.on_refused(endpoint, reason, now, is_last_key=backs_off)
+        else:
+            reaches_others = bool(self._node_of.keys() - {endpoint})
+            self.diagnosis.on_down(endpoint, reason, reaches_others=reaches_others)
+        self.diagnosis.forget_silence(endpoint)
         if endpoint in self._node_of:
             self._lost_at[endpoint] = now
             self.suspect_leader(endpoint, now)
@@ -288,27 +268,22 @@ class Discovery:
                 LOG.info("node lost: endpoint=%s reason=%s", address_for_client(endpoint), reason)
             self._backoffs.setdefault(endpoint, Backoff()).extend(now)
         if endpoint == self.leader_endpoint_or_none() and not self.is_forwarding:
-            self.leader_id = self._logged_leader_id = 0
+            self.leader_id = 0
+            self.diagnosis.on_leader_lost()
         self._node_of.pop(endpoint, None)  # a different node may take over this endpoint
 
     def on_reached(self, endpoint: str) -> None:
         self._backoffs.pop(endpoint, None)
         self._lost_at.pop(endpoint, None)
-        self._refusing.pop(endpoint, None)
+        self.diagnosis.forget_refusal(endpoint)
 
     def on_unresponsive(self, endpoint: str, reason: str) -> None:
         """Processes the silence of a node. The node may be stopped, and another node may lead by
         now."""
-        is_leader = endpoint == self.leader_endpoint_or_none()
-        # If the cluster has no leader, keep that as the reason instead of blaming this node.
-        if self.leader_id or self.reason != self._no_leader:
-            self.reason = f"{address_for_client(endpoint)}: {reason}"
-        if is_leader:
-            # Log once, even if other nodes keep reporting this node as the leader.
-            if endpoint not in self._unresponsive_leaders:
-                LOG.info("leader not responding: endpoint=%s", address_for_client(endpoint))
-                self._unresponsive_leaders.add(endpoint)
-            self.leader_id = self._logged_leader_id = 0
+        self.diagnosis.on_unresponsive(endpoint, reason, knows_leader=bool(self.leader_id))
+        if endpoint == self.leader_endpoint_or_none():
+            self.diagnosis.on_leader_unresponsive(endpoint)
+            self.leader_id = 0
 
     def suspect_leader(self, endpoint: str, now: float) -> bool:
         """Records that the node at this endpoint may have failed. Returns whether it is the
@@ -360,6 +335,7 @@ class Discovery:
         the application. Keeps `endpoint`, at which the leader has answered, even if the leader
         advertises another address."""
         known = {member.client for member in self.members.values()} | {*self.given, endpoint}
-        for by_endpoint in (self._node_of, self._backoffs, self._lost_at, self._refusing):
+        for by_endpoint in (self._node_of, self._backoffs, self._lost_at):
             for unlisted in by_endpoint.keys() - known:
                 del by_endpoint[unlisted]
+                self.diagnosis.forget_refusal(unlisted)

@@ -342,7 +342,7 @@ class ConnectionPool:
         self.changes_count += 1
         if connection is self._forwarder:
             self._forwarder = None
-        self.discovery.last_refusal = connection.refusal or self.discovery.last_refusal
+        self.discovery.diagnosis.on_disconnected(connection.refusal)
         has_another_key = self._has_another_key(connection)
         if has_another_key:
             self._with_old_key.add(connection.endpoint)

@@ -224,7 +224,7 @@ def test_a_single_node_without_a_leader_is_not_said_to_lack_a_majority() -> None
 @pytest.mark.parametrize("refusal", [OTHER_KEY, "cannot confirm the token"])
 def test_only_a_lasting_refusal_of_the_secret_is_final(refusal: str) -> None:
     discovery = Discovery(["tcp://alias:7002"], False)
-    discovery.last_refusal = refusal
+    discovery.diagnosis.on_disconnected(refusal)
     for now in (0.0, 60.0):
         assert not discovery.is_refused
         discovery.on_lost("tcp://alias:7002", refusal, now, is_refusal=True)
