@@ -4,7 +4,10 @@ Discovery sends nothing; pool.py has the connections. Not thread-safe. No method
 are in seconds of the driver's `now()`.
 """
 
+import math
+from collections import defaultdict
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 
 from metastore.client.connections.diagnosis import Diagnosis
 from metastore.client.errors import MetastoreError, WrongCluster
@@ -43,6 +46,26 @@ class Backoff:
         self.until = 0.0
 
 
+@dataclass(slots=True)
+class Endpoint:
+    """What Discovery remembers about an endpoint from one connection to the next."""
+
+    backoff: Backoff | None = None  # None unless the last attempt to reach it has failed
+    lost_at: float = -math.inf  # when a working connection broke
+    has_answered: bool = False  # whether a node of the current cluster has ever answered there
+    quarantined_until: float = -math.inf
+
+    @property
+    def is_failing(self) -> bool:
+        return self.backoff is not None
+
+    def forget_outage(self) -> None:
+        self.backoff, self.lost_at = None, -math.inf
+
+    def forget_cluster(self) -> None:
+        self.has_answered, self.quarantined_until = False, -math.inf
+
+
 class Discovery:
     """The members and the leader, as far as this client has received them. With `is_pinned`, the
     client uses only the given endpoints."""
@@ -50,6 +73,11 @@ class Discovery:
     def __init__(self, endpoints: Sequence[str], is_pinned: bool) -> None:
         self.given = tuple(dict.fromkeys(endpoints))
         self.is_pinned = is_pinned
+        self.diagnosis = Diagnosis()
+        # The error of a node that refused this client permanently.
+        self.refusal: MetastoreError | None = None
+
+        # The store
         self.cluster_id = 0  # 0 until a node has reported the ID
         # Identifies the store's history, and changes when the store is restored or recovered. None
         # until a node has reported it.
@@ -57,28 +85,27 @@ class Discovery:
         # Called when the client finds that the store was restored, recovered or replaced. Must not
         # block, because the driver's lock is held.
         self.on_new_timeline: Callable[[], None] = lambda: None
-        self.leader_id = 0  # 0 if the leader is unknown
         self.known_revision = 0  # the highest revision in any reply so far
+
+        # The members
         self.members: dict[int, MemberAddresses] = {}
-        self.limits: dict[str, RequestLimits] = {}  # endpoint -> the node's request limits
-        # The local node, if one of the endpoints is a folder.
-        self._of_folder: MemberAddresses | None = None
         self._members_source_id = 0  # the node that reported `members`
+        self._of_folder: MemberAddresses | None = None  # the local node, if an endpoint is a folder
         self.status_source_id = 0  # `get_raft_status()` asks this node first; 0 if none is chosen
-        self.diagnosis = Diagnosis()
-        # The error of a node that refused this client permanently.
-        self.refusal: MetastoreError | None = None
+
+        # The endpoints
+        self._endpoints: defaultdict[str, Endpoint] = defaultdict(Endpoint)
+        # Connected endpoint -> node ID. The client prefers them in the order of their first reply.
+        self._node_of: dict[str, int] = {}
+        self.limits: dict[str, RequestLimits] = {}  # endpoint -> the node's request limits
+
+        # The leader
+        self.leader_id = 0  # 0 if the leader is unknown
         self.backoff = Backoff()  # shared by all requests that need the leader
-        self._node_of: dict[str, int] = {}  # endpoint -> id of the node that answered there
-        self._backoffs: dict[str, Backoff] = {}  # endpoint -> backoff after failures to reach it
         self._redirects_count = 0
-        self._answered: set[str] = set()  # endpoints where a node of the cluster has answered
         self._failed_leader = (0, 0.0)  # (ID of the failed leader, expected end of the election)
-        self._lost_at: dict[str, float] = {}  # endpoint -> when a working connection broke
         # True while the client cannot reach the leader, and another node forwards requests to it.
         self.is_forwarding = False
-        # Endpoint -> time until which the client avoids it.
-        self._quarantined: dict[str, float] = {}
 
     @property
     def addresses(self) -> str:
@@ -147,7 +174,7 @@ class Discovery:
             )
         self.cluster_id = cluster_id
         self._node_of[endpoint] = node_id
-        self._answered.add(endpoint)
+        self._endpoints[endpoint].has_answered = True
         self.diagnosis.forget_silence(endpoint)
         self._update_members(endpoint, node_id, leader_id, members)
         if leader_id == node_id:
@@ -160,7 +187,7 @@ class Discovery:
             self.diagnosis.on_no_leader()
             return
         found = self.leader_endpoint_or_none()
-        is_failing = found in self._backoffs
+        is_failing = found is not None and self._endpoints[found].is_failing
         self.diagnosis.on_leader(
             self.leader_id, found, is_own_report=leader_id == node_id, is_failing=is_failing
         )
@@ -183,12 +210,13 @@ class Discovery:
         """Returns whether the application gave this endpoint and a node of the cluster has used it.
         If another cluster answers there now, it has replaced the old one. An endpoint that was only
         reported by nodes proves nothing, because its address may now belong to another machine."""
-        known = self._answered | {member.client for member in self.members.values()}
-        return endpoint in self.given and endpoint in known
+        is_listed = any(member.client == endpoint for member in self.members.values())
+        return endpoint in self.given and (is_listed or self._endpoints[endpoint].has_answered)
 
     def have_others_failed(self, endpoint: str) -> bool:
         """Returns whether the last attempt to reach each other endpoint has failed."""
-        return all(other in self._backoffs for other in self.endpoints() if other != endpoint)
+        others = (other for other in self.endpoints() if other != endpoint)
+        return all(self._endpoints[other].is_failing for other in others)
 
     def forget_cluster(self) -> None:
         """Removes all information about a cluster that was replaced by another one."""
@@ -202,8 +230,8 @@ class Discovery:
         self.known_revision = 0
         self.members.clear()
         self._node_of.clear()
-        self._answered.clear()
-        self._quarantined.clear()
+        for record in self._endpoints.values():
+            record.forget_cluster()
         self.is_forwarding = False
         self.diagnosis.on_leader_lost()
         self.diagnosis.on_members(0)
@@ -230,7 +258,7 @@ class Discovery:
     def on_quarantined(self, endpoint: str, reason: str, now: float) -> None:
         """Avoids a quarantined replica for QUARANTINED_S seconds. Such a replica serves no clients
         until it is replaced."""
-        self._quarantined[endpoint] = now + QUARANTINED_S
+        self._endpoints[endpoint].quarantined_until = now + QUARANTINED_S
         self.diagnosis.set_reason(reason)
         if endpoint == self.leader_endpoint_or_none():
             self.leader_id = 0  # a quarantined node gives up its leadership
@@ -254,6 +282,7 @@ class Discovery:
         is_refusal: the node runs, but refuses this client.
         backs_off: the client waits before the next attempt. False if it has another key to try.
         """
+        record = self._endpoints[endpoint]
         if is_refusal:
             self.diagnosis.on_refused(endpoint, reason, now, is_last_key=backs_off)
         else:
@@ -261,20 +290,20 @@ class Discovery:
             self.diagnosis.on_down(endpoint, reason, reaches_others=reaches_others)
         self.diagnosis.forget_silence(endpoint)
         if endpoint in self._node_of:
-            self._lost_at[endpoint] = now
+            record.lost_at = now
             self.suspect_leader(endpoint, now)
         if backs_off:
-            if endpoint not in self._backoffs:  # log once per outage, not once per attempt
+            if record.backoff is None:  # log once per outage, not once per attempt
                 LOG.info("node lost: endpoint=%s reason=%s", address_for_client(endpoint), reason)
-            self._backoffs.setdefault(endpoint, Backoff()).extend(now)
+                record.backoff = Backoff()
+            record.backoff.extend(now)
         if endpoint == self.leader_endpoint_or_none() and not self.is_forwarding:
             self.leader_id = 0
             self.diagnosis.on_leader_lost()
         self._node_of.pop(endpoint, None)  # a different node may take over this endpoint
 
     def on_reached(self, endpoint: str) -> None:
-        self._backoffs.pop(endpoint, None)
-        self._lost_at.pop(endpoint, None)
+        self._endpoints[endpoint].forget_outage()
         self.diagnosis.forget_refusal(endpoint)
 
     def on_unresponsive(self, endpoint: str, reason: str) -> None:
@@ -301,11 +330,11 @@ class Discovery:
     def is_out_of_reach(self, endpoint: str, now: float) -> bool:
         """Returns whether the client fails to connect to the endpoint. Returns False during the
         first second after a working connection broke."""
-        is_failing = endpoint in self._backoffs
-        return is_failing and now - self._lost_at.get(endpoint, -ELECTION_S) >= ELECTION_S
+        record = self._endpoints[endpoint]
+        return record.is_failing and now - record.lost_at >= ELECTION_S
 
     def may_connect(self, endpoint: str, now: float) -> bool:
-        backoff = self._backoffs.get(endpoint)
+        backoff = self._endpoints[endpoint].backoff
         return backoff is None or now >= backoff.until
 
     def leader_endpoint_or_none(self) -> str | None:
@@ -328,14 +357,14 @@ class Discovery:
         """Returns whether the node at this endpoint can serve reads and watches. A quarantined
         replica cannot. For a pinned client the result is True, so that the application receives the
         error of the node."""
-        return self.is_pinned or now >= self._quarantined.get(endpoint, now)
+        return self.is_pinned or now >= self._endpoints[endpoint].quarantined_until
 
     def _forget_unlisted(self, endpoint: str) -> None:
         """Removes all endpoints that are neither in the new member list of the leader nor given by
         the application. Keeps `endpoint`, at which the leader has answered, even if the leader
         advertises another address."""
         known = {member.client for member in self.members.values()} | {*self.given, endpoint}
-        for by_endpoint in (self._node_of, self._backoffs, self._lost_at):
-            for unlisted in by_endpoint.keys() - known:
-                del by_endpoint[unlisted]
-                self.diagnosis.forget_refusal(unlisted)
+        for unlisted in self._endpoints.keys() - known:
+            self._node_of.pop(unlisted, None)
+            self._endpoints[unlisted].forget_outage()
+            self.diagnosis.forget_refusal(unlisted)
