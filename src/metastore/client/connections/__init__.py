@@ -5,7 +5,8 @@ routing        the only module that decides about retries
 sessions       numbers the writes, so that retries are safe
 quorum_reads   collects the confirmations that make a read linearizable in one round trip
 watch_manager  moves a watch to another node if its node fails; watch_state has its position
-pool           the open connections, and the choice of one for a request
+leader_route   chooses between the leader and a node that forwards to it
+pool           opens, checks and replaces the connections
 discovery      the members, the leader and the timeline, as the nodes have reported them
 diagnosis      explains an outage, in error texts and in the log
 connection     one connection, and the requests that wait on it

@@ -41,6 +41,10 @@ class Backoff:
         self.until = now + self._length_s
         self._length_s = min(self._length_s * 2, BACKOFF_S_MAX)
 
+    def cancel(self) -> None:
+        """Ends the current backoff. The next one is still longer."""
+        self.until = 0.0
+
     def reset(self) -> None:
         self._length_s = BACKOFF_S_MIN
         self.until = 0.0
@@ -104,8 +108,7 @@ class Discovery:
         self.backoff = Backoff()  # shared by all requests that need the leader
         self._redirects_count = 0
         self._failed_leader = (0, 0.0)  # (ID of the failed leader, expected end of the election)
-        # True while the client cannot reach the leader, and another node forwards requests to it.
-        self.is_forwarding = False
+        self._is_forwarding = False
 
     @property
     def addresses(self) -> str:
@@ -181,7 +184,7 @@ class Discovery:
             self._forget_unlisted(endpoint)
         # Only the new or the old leader can replace the current leader ID, because the report of a
         # follower can be outdated. An exception is a leader that the client cannot reach.
-        if node_id in (leader_id, self.leader_id) or not self.leader_id or self.is_forwarding:
+        if node_id in (leader_id, self.leader_id) or not self.leader_id or self._is_forwarding:
             self.leader_id = leader_id
         if not self.leader_id:
             self.diagnosis.on_no_leader()
@@ -232,9 +235,17 @@ class Discovery:
         self._node_of.clear()
         for record in self._endpoints.values():
             record.forget_cluster()
-        self.is_forwarding = False
+        self._is_forwarding = False
         self.diagnosis.on_leader_lost()
         self.diagnosis.on_members(0)
+
+    def forget_leader(self) -> None:
+        self.leader_id = 0
+
+    def set_forwarding(self, is_forwarding: bool) -> None:
+        """Records whether requests reach the leader through another node. If so, the reports of
+        followers say who leads, and a failure to connect to the leader does not."""
+        self._is_forwarding = is_forwarding
 
     def on_redirect(self, endpoint: str, leader_id: int, now: float) -> None:
         """Processes the reply of a node that does not lead. `leader_id` is the leader that this
@@ -297,7 +308,7 @@ class Discovery:
                 LOG.info("node lost: endpoint=%s reason=%s", address_for_client(endpoint), reason)
                 record.backoff = Backoff()
             record.backoff.extend(now)
-        if endpoint == self.leader_endpoint_or_none() and not self.is_forwarding:
+        if endpoint == self.leader_endpoint_or_none() and not self._is_forwarding:
             self.leader_id = 0
             self.diagnosis.on_leader_lost()
         self._node_of.pop(endpoint, None)  # a different node may take over this endpoint

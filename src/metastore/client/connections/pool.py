@@ -1,4 +1,4 @@
-"""Opens, checks and replaces the connections of a client, and chooses one for each request.
+"""Opens, checks and replaces the connections of a client.
 
 Not thread-safe. No method blocks. All times are in seconds of the driver's `now()`.
 """
@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 
 from metastore.client.connections.client_keys import OTHER_KEY, TOO_SLOW, ClientSecurity
 from metastore.client.connections.connection import Connection
-from metastore.client.connections.discovery import ELECTION_S, Discovery
+from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.environment import CannotConnect, ClientEnvironment
 from metastore.client.connections.request import refusal_error
 from metastore.client.errors import MetastoreError, WrongCluster
@@ -21,8 +21,6 @@ LEADER_POLL_S_MIN = 0.05
 REFRESH_S = 1.0  # seconds between two updates of the member list while there are no errors
 LEADER_POLL_S_MAX = 3.0  # `ask_for_leader` repeats an unanswered query after this long
 NEXT_ENDPOINT_S = 0.1  # seconds for an endpoint to answer before the client tries the next one
-FORWARD_AFTER_S = 0.3  # if connecting to the leader takes longer, send requests via another node
-DIRECT_AGAIN_S = 5.0  # how often to try reconnecting to the leader while requests are forwarded
 OLDER_TIMELINE = (
     "this node has the store from before a restore, but this client has already used the "
     "restored store; stop the node, or restart the application if the restore was undone"
@@ -51,12 +49,6 @@ class ConnectionPool:
         self._with_old_key: set[str] = set()
         self._request_ids = itertools.count(1)
         self._hello_at: dict[str, float] = {}
-        # The connection to the node that forwards requests to the leader.
-        self._forwarder: Connection | None = None
-        self._avoided = ""  # the endpoint that most recently failed to forward a request
-        # The endpoint of a leader that could not be reached, and when to try it again.
-        self._unreached_leader = ""
-        self._next_dial_at = 0.0
 
     def next_id(self) -> int:
         return next(self._request_ids)
@@ -89,85 +81,6 @@ class ConnectionPool:
         connection.hello_ids.clear()
         self._hello_at[connection.endpoint] = now
         connection.send_hello(self.next_id(), self.discovery.cluster_id)
-
-    def leader_or_none(self, now: float) -> Connection | None:
-        """Returns the connection for requests that need the leader, or None. If the client cannot
-        reach the leader, returns the connection to a node that forwards requests; see
-        `is_forwarder`."""
-        if now < self.discovery.backoff.until:
-            if not self.discovery.leader_id:
-                self.ask_everyone(now)
-            return None
-        endpoint = self.discovery.leader_endpoint_or_none()
-        direct = None if endpoint is None else self._direct_or_none(endpoint, now)
-        if direct is not None and direct.is_ready and not direct.is_unresponsive(now):
-            # New requests must not overtake those that are still being forwarded.
-            if self._forwarder is not None and self._forwarder.has_forwarded():
-                return None
-            self._stop_forwarding()
-            return direct
-        if self._is_leader_out_of_reach(endpoint, direct, now):
-            return self._forwarder_or_none(now)
-        if direct is None or direct.is_unresponsive(now):
-            self.discovery.leader_id = 0
-            self.ask_everyone(now)
-        return None
-
-    def connected_leader_or_none(self) -> Connection | None:
-        """Returns the existing connection to the leader, or to the node that forwards to it.
-        Returns None if there is none."""
-        endpoint = self.discovery.leader_endpoint_or_none()
-        return self._forwarder or self.connections.get(endpoint or "")
-
-    def is_forwarder(self, connection: Connection) -> bool:
-        """Returns whether the node of this connection forwards requests to the leader."""
-        return connection is self._forwarder
-
-    def _direct_or_none(self, endpoint: str, now: float) -> Connection | None:
-        """Returns the connection to the leader itself. While another node forwards, the client
-        tries to reach the leader only every DIRECT_AGAIN_S seconds. Otherwise a host name that
-        cannot be resolved could delay all connections."""
-        if self._forwarder is not None and endpoint not in self.connections:
-            if endpoint == self._unreached_leader and now < self._next_dial_at:
-                return None
-            self._unreached_leader, self._next_dial_at = endpoint, now + DIRECT_AGAIN_S
-        return self.get_or_connect(endpoint, now)
-
-    def _is_leader_out_of_reach(
-        self, endpoint: str | None, direct: Connection | None, now: float
-    ) -> bool:
-        if endpoint is None:
-            return self.discovery.is_pinned
-        if self.discovery.is_out_of_reach(endpoint, now):
-            return True
-        if direct is None:
-            return False
-        if not direct.is_ready:
-            return now - direct.made_at > FORWARD_AFTER_S
-        # If the leader had crashed, a successor would have been elected by now.
-        return direct.is_unresponsive(now - ELECTION_S)
-
-    def _forwarder_or_none(self, now: float) -> Connection | None:
-        forwarder = self._forwarder
-        if forwarder is None or forwarder.is_unresponsive(now):
-            forwarder = self.any_or_none(now, [self._avoided])
-        if forwarder is None:
-            self.discovery.leader_id = 0
-            self.ask_everyone(now)
-            return None
-        self._forwarder, self.discovery.is_forwarding = forwarder, True
-        return forwarder
-
-    def on_forwarding_failed(self, connection: Connection) -> None:
-        """Chooses another node to forward, because this one could not. Does nothing while this node
-        still forwards other requests, because new requests must not overtake them."""
-        if connection is self._forwarder and not connection.has_forwarded():
-            self._avoided, self._forwarder = connection.endpoint, None
-
-    def _stop_forwarding(self) -> None:
-        self._forwarder = None
-        self._avoided = ""
-        self.discovery.is_forwarding = False
 
     def any_or_none(self, now: float, avoided: Sequence[str] = ()) -> Connection | None:
         """Returns the connection to the first endpoint that answers and has data, in the order
@@ -259,7 +172,7 @@ class ConnectionPool:
         if welcome.request_id == connection.leader_poll_id:
             connection.leader_poll_id = 0
             if welcome.leader_id not in (0, connection.other_than):
-                self.discovery.backoff.until = 0.0  # a new leader is known, so cancel the backoff
+                self.discovery.backoff.cancel()  # a new leader is known
 
     def _follow_timeline(self, connection: Connection, welcome: envelope.Welcome) -> str:
         """Moves the client to the timeline of this node if that has replaced the known one. Returns
@@ -340,8 +253,6 @@ class ConnectionPool:
             del self.connections[connection.endpoint]
             self._hello_at.pop(connection.endpoint, None)
         self.changes_count += 1
-        if connection is self._forwarder:
-            self._forwarder = None
         self.discovery.diagnosis.on_disconnected(connection.refusal)
         has_another_key = self._has_another_key(connection)
         if has_another_key:

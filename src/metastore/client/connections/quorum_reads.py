@@ -13,7 +13,8 @@ from typing import Final
 
 from metastore.client.connections.connection import Connection
 from metastore.client.connections.health import SILENCE_S_MAX
-from metastore.client.connections.pool import DIRECT_AGAIN_S, ConnectionPool
+from metastore.client.connections.leader_route import DIRECT_AGAIN_S, LeaderRoute
+from metastore.client.connections.pool import ConnectionPool
 from metastore.client.connections.request import PendingRequest
 from metastore.transport.protocol import envelope
 
@@ -81,11 +82,13 @@ class QuorumReads:
     def __init__(
         self,
         nodes: ConnectionPool,
+        leader_route: LeaderRoute,
         finish: Callable[[PendingRequest, envelope.ProvisionalResults], None],
         retry: Callable[[PendingRequest], None],
     ) -> None:
         """`finish` ends a request with a confirmed result. `retry` sends a request again."""
         self._nodes = nodes
+        self._leader_route = leader_route
         self._finish = finish
         self._retry = retry
         self._followers: defaultdict[Connection, Follower] = defaultdict(Follower)
@@ -96,7 +99,7 @@ class QuorumReads:
         """Asks enough followers for a confirmation, which is valid only for requests that have
         already begun. Returns None, and sends nothing, if too few followers are available."""
         count = len(leader.voters) // 2
-        if not count or now < self._declined_until or self._nodes.is_forwarder(leader):
+        if not count or now < self._declined_until or self._leader_route.is_forwarder(leader):
             return None
         available = {
             one.node_id: one

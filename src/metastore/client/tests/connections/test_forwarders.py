@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from metastore import Client, NotRaftLeader
-from metastore.client.connections import pool
+from metastore.client.connections import leader_route, pool
 from metastore.client.tests.fake_node import FakeNode
 from metastore.testing.waiting import eventually
 from metastore.transport.protocol.operations import Put, Range
@@ -62,7 +62,7 @@ def test_a_write_to_the_leader_does_not_overtake_a_forwarded_one(
     make_cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pool, "REFRESH_S", 0.05)
-    monkeypatch.setattr(pool, "DIRECT_AGAIN_S", 0.0)
+    monkeypatch.setattr(leader_route, "DIRECT_AGAIN_S", 0.0)
     cluster = make_cluster(2, leader_id=2)
     address, cluster[2].client_address = cluster[2].client_address, NOBODY
     # The client sends a greeting only after the node has answered the previous one.

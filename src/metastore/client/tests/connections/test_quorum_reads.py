@@ -42,7 +42,7 @@ def test_a_result_needs_every_quorum(
 ) -> None:
     outcomes: list[str] = []
     reads = QuorumReads(
-        UNUSED, lambda *_: outcomes.append("accepted"), lambda _: outcomes.append("retried")
+        UNUSED, UNUSED, lambda *_: outcomes.append("accepted"), lambda _: outcomes.append("retried")
     )
     leader, request = connection(), PendingRequest([ops.get("key")], ReadLevel.LINEARIZABLE, 9.0)
     request.round = Round(leader, 1.0)
