@@ -7,6 +7,7 @@ quorum_reads   collects the confirmations that make a read linearizable in one r
 watch_manager  moves a watch to another node if its node fails; watch_state has its position
 leader_route   chooses between the leader and a node that forwards to it
 pool           opens, checks and replaces the connections
+timelines      decides whether to follow a store that was restored or replaced
 discovery      the members, the leader and the timeline, as the nodes have reported them
 diagnosis      explains an outage, in error texts and in the log
 connection     one connection, and the requests that wait on it

@@ -170,6 +170,10 @@ class Connection:
         """Returns whether the node is forwarding requests to the leader."""
         return any(request.is_forwarded for request in self.in_flight.values())
 
+    def refuse(self, reason: str) -> None:
+        """Marks the connection as refused, by either side. The router then drops it."""
+        self.refusal, self.is_broken = reason, True
+
     def check_broken(self) -> bool:
         """Returns whether the connection is broken. The caller must then still receive the messages
         that arrived before."""

@@ -209,12 +209,10 @@ class Discovery:
             self._members_source_id = node_id
             self.diagnosis.on_members(len(self.members))
 
-    def is_given_member(self, endpoint: str) -> bool:
-        """Returns whether the application gave this endpoint and a node of the cluster has used it.
-        If another cluster answers there now, it has replaced the old one. An endpoint that was only
-        reported by nodes proves nothing, because its address may now belong to another machine."""
+    def was_member(self, endpoint: str) -> bool:
+        """Returns whether a node of the known cluster has used this endpoint."""
         is_listed = any(member.client == endpoint for member in self.members.values())
-        return endpoint in self.given and (is_listed or self._endpoints[endpoint].has_answered)
+        return is_listed or self._endpoints[endpoint].has_answered
 
     def have_others_failed(self, endpoint: str) -> bool:
         """Returns whether the last attempt to reach each other endpoint has failed."""

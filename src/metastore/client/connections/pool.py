@@ -11,6 +11,11 @@ from metastore.client.connections.connection import Connection
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.environment import CannotConnect, ClientEnvironment
 from metastore.client.connections.request import refusal_error
+from metastore.client.connections.timelines import (
+    Decision,
+    decide_on_other_cluster,
+    decide_on_timeline,
+)
 from metastore.client.errors import MetastoreError, WrongCluster
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.protocol import envelope
@@ -21,11 +26,6 @@ LEADER_POLL_S_MIN = 0.05
 REFRESH_S = 1.0  # seconds between two updates of the member list while there are no errors
 LEADER_POLL_S_MAX = 3.0  # `ask_for_leader` repeats an unanswered query after this long
 NEXT_ENDPOINT_S = 0.1  # seconds for an endpoint to answer before the client tries the next one
-OLDER_TIMELINE = (
-    "this node has the store from before a restore, but this client has already used the "
-    "restored store; stop the node, or restart the application if the restore was undone"
-)
-OTHER_STORE = "this node belongs to a different store than the nodes that this client has used"
 
 
 class ConnectionPool:
@@ -177,26 +177,26 @@ class ConnectionPool:
     def _follow_timeline(self, connection: Connection, welcome: envelope.Welcome) -> str:
         """Moves the client to the timeline of this node if that has replaced the known one. Returns
         why the client must not use the node, or ""."""
-        known, found = self.discovery.timeline, welcome.timeline
         if welcome.refusal:
             # The leader of a store that waits must not hide the leader of one that serves.
             is_leader = welcome.leader_id == welcome.node_id
             return welcome.refusal if is_leader and self._is_served_beside(connection) else ""
-        if known is not None and found != known:
-            if found.lineage != known.lineage:
-                if not self._has_replaced_all(connection):
-                    return OTHER_STORE
-            elif found.began_us < known.began_us:
-                return OLDER_TIMELINE
-            self.discovery.forget_cluster()
-            self.on_cluster_replaced(connection)
-        self.discovery.timeline = found
+        decision, reason = decide_on_timeline(
+            self.discovery.timeline,
+            welcome.timeline,
+            is_given=connection.endpoint in self.discovery.given,
+            have_others_failed=self.discovery.have_others_failed(connection.endpoint),
+        )
+        if decision is Decision.SKIP_NODE:
+            return reason
+        if decision is Decision.SWITCH:
+            self._switch_to(connection)
+        self.discovery.timeline = welcome.timeline
         return ""
 
-    def _has_replaced_all(self, connection: Connection) -> bool:
-        """Returns whether an unrelated store is all that is left at the addresses of the client."""
-        endpoint = connection.endpoint
-        return endpoint in self.discovery.given and self.discovery.have_others_failed(endpoint)
+    def _switch_to(self, connection: Connection) -> None:
+        self.discovery.forget_cluster()
+        self.on_cluster_replaced(connection)
 
     def _is_served_beside(self, connection: Connection) -> bool:
         others = (other for other in self.connections.values() if other is not connection)
@@ -212,8 +212,7 @@ class ConnectionPool:
         elif not connection.is_ready:
             # The handshake succeeded, but the node refuses this client for now. It has too many
             # clients, or cannot confirm the client's token.
-            connection.refusal = failure.message or failure.code
-            connection.is_broken = True
+            connection.refuse(failure.message or failure.code)
 
     def on_refused(self, connection: Connection, error: MetastoreError) -> None:
         """Handles a node's permanent refusal of this client. It ends all requests, unless it comes
@@ -221,7 +220,7 @@ class ConnectionPool:
         if connection.is_ready or not self._is_served_beside(connection):
             self.discovery.refusal = error
         else:
-            connection.refusal, connection.is_broken = str(error), True
+            connection.refuse(str(error))
 
     def _on_other_cluster(self, connection: Connection, error: MetastoreError) -> None:
         """Processes the reply of a node that belongs to another cluster. If a cluster restored from
@@ -231,21 +230,23 @@ class ConnectionPool:
             # Retry, because the last HELLO carried the old cluster's ID.
             self.send_hello(connection, now)
             return
-        is_old_cluster_alive = any(
+        is_old_alive = any(
             other.is_ready and not other.check_broken() and not other.is_unresponsive(now)
             for other in self.connections.values()
             if other is not connection
         )
-        was_member = self.discovery.is_given_member(connection.endpoint)
-        if was_member and not is_old_cluster_alive:
-            self.discovery.forget_cluster()
-            self.on_cluster_replaced(connection)
+        decision = decide_on_other_cluster(
+            is_given=connection.endpoint in self.discovery.given,
+            was_member=self.discovery.was_member(connection.endpoint),
+            is_old_alive=is_old_alive,
+        )
+        if decision is Decision.SWITCH:
+            self._switch_to(connection)
             self.send_hello(connection, now)
-        elif connection.endpoint in self.discovery.given and not was_member:
+        elif decision is Decision.FAIL_CLIENT:
             self.discovery.refusal = error
-        else:  # another cluster has reused a member's address, or the address is misrouted
-            connection.refusal = str(error)
-            connection.is_broken = True
+        else:
+            connection.refuse(str(error))
 
     def disconnect(self, connection: Connection, reason: str, now: float) -> None:
         """Closes a connection. The caller must handle the requests that were in flight on it."""
