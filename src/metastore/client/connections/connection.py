@@ -114,17 +114,26 @@ class Connection:
                 return
             # Read the clock before sending, so that a lease's lifetime is never overestimated.
             now = self._now()
-            if not self.channel.send([frame for _, frame in batch]):
-                self._outbox.extendleft(reversed(batch))
-                return
-            # A HELLO must not restart the time of requests that already wait.
-            expected = self.in_flight or self.hello_ids
-            if any(key in expected or key in self.watches for key, _ in batch):
-                self.detector.on_reply_expected(now)
-            for request_id, _ in batch:
-                request = self.in_flight.get(request_id)
-                if request is not None:
-                    request.on_sent(now)
+            try:
+                if not self.channel.send([frame for _, frame in batch]):
+                    self._outbox.extendleft(reversed(batch))
+                    return
+                self._on_sent(batch, now)
+            except BaseException:
+                self._on_sent(batch, now)  # Ctrl-C may have arrived after the message had left
+                raise
+
+    def _on_sent(self, batch: list[tuple[int, bytes]], now: float) -> None:
+        # A HELLO must not restart the time of requests that already wait.
+        expected = self.in_flight or self.hello_ids
+        expects_reply = False
+        for request_id, _ in batch:
+            expects_reply = expects_reply or request_id in expected or request_id in self.watches
+            request = self.in_flight.get(request_id)
+            if request is not None:
+                request.on_sent(now)
+        if expects_reply:
+            self.detector.on_reply_expected(now)
 
     def _next_batch(self) -> list[tuple[int, bytes]]:
         batch: list[tuple[int, bytes]] = []

@@ -11,10 +11,13 @@ from typing import Any
 
 import pytest
 
-from metastore import Client, LeaseLost
+from metastore import Client, LeaseLost, OutcomeUnknown
 from metastore.base import decoding
+from metastore.client import ops
+from metastore.client.connections.request import PendingRequest
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
+from metastore.transport.protocol.envelope import ReadLevel
 
 
 class TimeLimit(Exception):
@@ -42,6 +45,30 @@ def test_the_program_gets_the_exception_and_the_client_continues() -> None:
         interrupt_put(client, "decode_results")
         interrupt_put(client, "watch")  # of the poll, when the client connects again
         assert client.put("key", "")
+
+
+def test_a_write_without_a_session_is_not_repeated_if_its_sending_is_interrupted(
+    cluster: Any,
+) -> None:
+    with Client(cluster.leader.address, timeout_s=60) as client:
+        client.put("key", "")
+        driver = client._driver
+        write = PendingRequest([ops.put("key", "")], ReadLevel.LINEARIZABLE, driver.now() + 60)
+
+        def on_return(frame: FrameType, event: str, _: object) -> None:
+            is_sent = event == "return" and frame.f_code.co_name == "send"
+            if is_sent and any(write.encoded in one for one in frame.f_locals.get("frames", ())):
+                raise TimeLimit
+
+        driver.submit([write])
+        sys.setprofile(on_return)
+        try:
+            with pytest.raises(TimeLimit):
+                driver.wait_for_end(write)
+        finally:
+            sys.setprofile(None)
+        driver.wait_for_end(write)
+        assert isinstance(write.error, OutcomeUnknown)
 
 
 def test_the_exception_does_not_pass_for_invalid_data(monkeypatch: pytest.MonkeyPatch) -> None:
