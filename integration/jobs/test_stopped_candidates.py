@@ -7,7 +7,6 @@ import pytest
 
 from integration.jobs.job_runs import WAIT_S
 from metastore import Client
-from metastore.client.leases.renewer import _report_losses
 from metastore.client.recipes.contender import Contender
 from metastore.testing.waiting import eventually
 
@@ -36,7 +35,7 @@ def test_a_candidate_that_is_stopped_before_any_step_leaves_no_key(
         if name == step:
             reached.set()
             assert stopped.wait(WAIT_S)
-            _report_losses(second._renewer.shared_lease(TTL_S))  # the renewer's thread is faster
+            second._renewer.shared_lease(TTL_S).report_losses()  # the renewer's thread is faster
 
     async def take_and_report(*arguments: Any, **options: Any) -> bool:
         before("start")

@@ -34,7 +34,7 @@ POLL_S = 0.1
 ROUNDS_S_MAX = 120.0  # after the faults, until each process has held each lock again
 STARVE, PAUSE_ALL, RESTART = HARMLESS = ("starve", "pause all", "slow restart")
 DROP, GROW, PAUSE_NODE = HARMFUL = ("drop marks", "grow", "pause node")
-LONG_TTL_S = 30  # one attempt to renew such a lease outlasts the grace period of doubt.py
+LONG_TTL_S = 30  # one attempt to renew such a lease outlasts GRACE_S in lease_task.py
 LONG_FAULT_CHANCE = 0.15  # for each of them, because they take much simulated time
 
 

@@ -2,8 +2,10 @@
 
     protection    marks a lease in its folder while it carries work, so that it does not expire
     lease_state   what the client knows about one lease and its keys
-    doubt         asks the node whether it has kept a protected lease beyond its deadline
-    renewer       renews all leases, deletes stray keys, and releases everything at close
+    sweep         finds stray keys and lost keys
+    lease_task    renews one lease, and resolves a doubt about it
+    closing       decides what is released at close and at interpreter exit
+    renewer       owns all leases of a client, and writes keys under them
     background    the thread in which the lease renewer runs
 
 The objects that applications use, such as Lease and Lock, are in recipes/.

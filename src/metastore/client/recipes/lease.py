@@ -1,6 +1,6 @@
 """Leases: the cluster deletes a lease's keys when the client stops renewing it.
 
-leases/lease_state.py defines when a lease counts as lost, and leases/renewer.py renews it.
+leases/lease_state.py defines when a lease counts as lost, and leases/lease_task.py renews it.
 """
 
 from collections.abc import Callable

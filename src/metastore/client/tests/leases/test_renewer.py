@@ -13,7 +13,7 @@ import pytest
 
 from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, ClientClosed, Lease, OutcomeUnknown, Unavailable, ops
-from metastore.client.leases import renewer
+from metastore.client.leases import sweep
 from metastore.client.leases.lease_state import LeasedKey, LeaseState
 from metastore.client.results import TimeToLive
 from metastore.client.tests.failing_requests import fail_next, keys_of
@@ -146,7 +146,7 @@ def test_the_key_of_a_claim_in_flight_is_no_stray() -> None:
     lease = LeaseState(7, 10, float, is_shared=True)
     leased = LeasedKey(LeaseState(8, 10, float), lease, None)  # type: ignore[arg-type]
     leased.writes_after, lease.leased_keys[leased] = 20, None
-    (deletion,) = renewer._compare(lease, TimeToLive(25, 9, 10, (b"claim",)))
+    (deletion,) = sweep.reconcile(lease, TimeToLive(25, 9, 10, (b"claim",)))
     assert deletion.compares[1].operand == 21  # only if its mod_revision is less
 
 
@@ -155,7 +155,7 @@ def test_an_entry_that_is_newer_than_the_list_of_keys_is_not_lost() -> None:
     leased = LeasedKey(LeaseState(8, 10, float), lease, None)  # type: ignore[arg-type]
     lease.leased_keys[leased] = None
     leased.confirm(b"key", 26)
-    assert (renewer._compare(lease, TimeToLive(25, 9, 10, ())), leased.is_lost) == ([], False)
+    assert (sweep.reconcile(lease, TimeToLive(25, 9, 10, ())), leased.is_lost) == ([], False)
 
 
 @pytest.mark.extended

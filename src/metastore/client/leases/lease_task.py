@@ -1,0 +1,215 @@
+"""The coroutine that renews one lease, in the lease renewer's thread.
+
+Each step does one of three things:
+
+* If a keep-alive is due, it renews the lease, repeats unconfirmed releases, and sweeps (sweep.py).
+* If the lease is in doubt, it asks the node whether the lease still exists (decision 0045).
+* Otherwise, it pauses. Other threads end the pause with `LeaseState.wake`.
+"""
+
+import math
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Protocol
+
+from metastore.client import ops
+from metastore.client.errors import ClientClosed, MetastoreError, OutcomeUnknown, Unavailable
+from metastore.client.leases.background import Background, BackgroundEnvironment, pause
+from metastore.client.leases.lease_state import (
+    ENDED,
+    EXPIRED,
+    NEW_TIMELINE,
+    LeasedKey,
+    LeaseState,
+    Validity,
+)
+from metastore.client.leases.sweep import list_keys, reconcile
+from metastore.client.log import LOG
+from metastore.client.results import BatchResult, KeepAlive, decode_only
+from metastore.transport.protocol.operations import Operation
+
+KEYS_POLL_S = 4.0  # check a lease's keys this often, even if its keep-alives are less frequent
+RETRY_S = 0.1  # delay before retrying a failed keep-alive
+# Extra time for the node to reply after this process was starved or the node was loading.
+GRACE_S = 5.0
+ATTEMPT_S = GRACE_S / 2
+# A step of the renewer that ends this late shows that the process was starved. One step takes at
+# most a third of the TTL, so this must be less than a third of the shortest TTL.
+STARVED_S = 0.25
+
+
+class Renewer(Protocol):
+    """The part of LeaseRenewer that its tasks use."""
+
+    environment: BackgroundEnvironment
+
+    async def perform(
+        self, operations: Sequence[Operation], deadline: float | None = None
+    ) -> list[BatchResult]: ...
+    def drop_if_idle(self, lease: LeaseState) -> bool: ...
+    def stop_sharing(self, lease: LeaseState) -> None: ...
+    def remove(self, lease: LeaseState) -> None: ...
+    def unpin_unwanted(self) -> None: ...
+
+
+class LeaseTask:
+    """The renewal of one lease."""
+
+    def __init__(self, lease: LeaseState, renewer: Renewer, background: Background) -> None:
+        self._lease = lease
+        self._renewer = renewer
+        self._background = background
+        self._grace_ends_at = -math.inf  # a lease that is in doubt after this time is lost
+
+    async def run(self) -> None:
+        """Renews the lease until it is lost, and then reports the loss."""
+        lease = self._lease
+        failure = None
+        try:
+            await self._renew_until_lost()
+        except Exception as error:
+            lease.lose(f"it could not be renewed: {error}")
+            failure = None if isinstance(error, MetastoreError) else error
+        lease.protection.end()
+        self._renewer.remove(lease)
+        self._renewer.unpin_unwanted()
+        held = [
+            leased for leased in list(lease.leased_keys) if leased.is_held and leased.protects_work
+        ]
+        lease.report_losses()
+        if failure is not None:  # raised only now, so that the lost keys are reported first
+            raise failure
+        if lease.is_shared and lease.lost_reason == NEW_TIMELINE:
+            await self._revoke_after(held)
+
+    async def _renew_until_lost(self) -> None:
+        lease = self._lease
+        due_at = min(lease.now() + lease.interval_s, lease.ends_at - lease.ttl_s + lease.interval_s)
+        step_ends_at = due_at
+        while (validity := lease.validity) is not Validity.LOST:
+            now = lease.now()
+            if now > step_ends_at + STARVED_S or self._renewer.environment.is_loading():
+                self._grace_ends_at = now + GRACE_S
+            lease.report_losses()
+            lease.prune_protection()
+            if validity is Validity.IN_DOUBT and now >= self._grace_ends_at:
+                lease.lose(EXPIRED.format(lease.ttl_s))
+            elif validity is Validity.IN_DOUBT:
+                step_ends_at, due_at = now + ATTEMPT_S, now
+                lease.protection.refresh()
+                await self._resolve_doubt(step_ends_at)
+            elif lease.is_due or now >= due_at:
+                step_ends_at, lease.is_due = min(now + lease.interval_s, lease.ends_at), False
+                lease.protection.refresh()
+                due_at = await self._renew_and_sweep()
+            else:
+                step_ends_at = min(due_at, lease.ends_at)
+                await self._rest(step_ends_at)
+
+    async def _resolve_doubt(self, deadline: float) -> None:
+        """Makes one attempt, after which the lease is valid, lost or still in doubt."""
+        lease, perform = self._lease, self._renewer.perform
+        sent_at = lease.now()
+        try:
+            results = await perform([ops.lease_keep_alive(lease.id)], deadline)
+            renewed = decode_only(results, KeepAlive)
+            # The node is alive, but the listing can wait behind a large delete.
+            self._grace_ends_at = lease.now() + GRACE_S
+            if renewed.ttl_s <= 0:
+                lease.lose(ENDED)
+            elif (listed := await list_keys(lease, perform, deadline)) is not None:
+                lease.end_doubt(sent_at, listed.revision, listed.keys)
+        except (Unavailable, OutcomeUnknown):
+            await pause(lease.now() + RETRY_S)
+
+    async def _rest(self, until: float) -> None:
+        """Pauses at most until this time. After a restore, a long lease protects nothing, so an
+        idle holder must not wait for its next keep-alive to learn of that."""
+        lease = self._lease
+        look_at = lease.now() + KEYS_POLL_S
+        await pause(min(until, look_at))
+        if look_at <= lease.now() < until and lease.leased_keys and lease.is_granted:
+            with suppress(Unavailable, OutcomeUnknown):
+                await self._sweep(min(until, lease.now() + KEYS_POLL_S))
+
+    async def _revoke_after(self, held: Sequence[LeasedKey]) -> None:
+        """Ends a lease that the new timeline may have, as soon as no work relies on it. Its keys
+        would otherwise keep everybody waiting for a whole time to live."""
+        lease = self._lease
+        deadline = lease.now() + lease.ttl_s
+        while any(leased.is_wanted for leased in held):
+            if lease.now() >= deadline:
+                return
+            await pause(lease.now() + RETRY_S)
+        with suppress(MetastoreError):
+            await self._renewer.perform([ops.lease_revoke(lease.id)])
+
+    async def _renew_and_sweep(self) -> float:
+        """Renews the lease and reconciles its keys. Returns the time of the next call."""
+        lease = self._lease
+        due_at = lease.now() + lease.interval_s
+        _release_unwanted(lease)
+        self._renewer.unpin_unwanted()
+        try:
+            if self._renewer.drop_if_idle(lease):
+                await self._renewer.perform([ops.lease_revoke(lease.id)], due_at)
+                return due_at
+            if lease.is_renewed:
+                # Several short attempts are better than a long one, because the time to live
+                # counts from the sending of the attempt that succeeds.
+                was_granted, sent_at = lease.is_granted, lease.now()
+                renewal = [ops.lease_keep_alive(lease.id)]
+                (renewed,) = await self._renewer.perform(renewal, min(due_at, lease.ends_at))
+                if not record_keep_alive(lease, renewed, sent_at) and was_granted:
+                    lease.lose(ENDED)
+            if lease.is_granted and not lease.lost_reason:
+                await self._sweep(min(due_at, lease.ends_at))
+        except (Unavailable, OutcomeUnknown):
+            return lease.now() + RETRY_S
+        return due_at
+
+    async def _sweep(self, deadline: float) -> None:
+        lease = self._lease
+        await self._send_release_ops(deadline)
+        if not lease.has_keys:
+            return
+        try:
+            listed = await list_keys(lease, self._renewer.perform, deadline)
+        except (Unavailable, OutcomeUnknown, ClientClosed):
+            raise
+        except MetastoreError as error:
+            LOG.warning("cannot list the keys of a lease: lease=%x error=%s", lease.id, error)
+            self._renewer.stop_sharing(lease)
+            return
+        deletions = [] if listed is None else reconcile(lease, listed)
+        # A key whose release was queued meanwhile is not a stray: the release operation needs it.
+        if deletions and not lease.release_ops:
+            await self._background.perform([[deletion] for deletion in deletions], deadline)
+
+    async def _send_release_ops(self, deadline: float) -> None:
+        """Raises the error of a request that got no reply, which is then repeated later."""
+        lease = self._lease
+        requests = [[release_op] for release_op in list(lease.release_ops)]
+        for request in await self._background.perform(requests, deadline) if requests else ():
+            if isinstance(request.error, Unavailable | OutcomeUnknown):
+                raise request.error
+            lease.release_ops.popleft()
+
+
+def record_keep_alive(lease: LeaseState, result: BatchResult, sent_at: float) -> bool:
+    """Records the result of a keep-alive. Returns whether the cluster has the lease."""
+    renewed = decode_only([result], KeepAlive)
+    if renewed.ttl_s > 0:
+        lease.confirm(renewed.ttl_s, sent_at, renewed.revision)
+    return renewed.ttl_s > 0
+
+
+def _release_unwanted(lease: LeaseState) -> None:
+    """Releases the LeasedKeys whose owner was interrupted. An owner that is only in the middle of
+    its release gets time until the next keep-alive."""
+    now = lease.now()
+    for leased in list(lease.leased_keys):
+        if not leased.is_wanted:
+            leased.unwanted_since = min(leased.unwanted_since, now)
+            if now - leased.unwanted_since >= lease.interval_s / 2:
+                leased.release_later()
