@@ -11,7 +11,7 @@ from integration.jobs.job_runs import WAIT_S
 from metastore import Client, ClientMisused, aio
 from metastore.activity.findings import judge_lock
 from metastore.client.activity.locks import read_locks
-from metastore.client.leases import lease_task
+from metastore.client.leases.lease_state import LeaseState
 from metastore.client.recipes import leader
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
@@ -117,7 +117,7 @@ def test_a_holder_learns_of_an_unexpected_failure_of_the_renewal(
         "beat", lambda own: own.lost.wait() and lost.set(), ttl_s=2
     ) as one:
         eventually("it leads", lambda: one.is_leader, WAIT_S)
-        monkeypatch.setattr(lease_task, "_release_unwanted", lambda _: 1 / 0)
+        monkeypatch.setattr(LeaseState, "release_unwanted", lambda _: 1 / 0)
         assert lost.wait(WAIT_S)
         monkeypatch.undo()
     eventually("it is logged", lambda: "ZeroDivisionError" in caplog.text)

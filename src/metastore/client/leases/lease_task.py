@@ -148,7 +148,7 @@ class LeaseTask:
         """Renews the lease and reconciles its keys. Returns the time of the next call."""
         lease = self._lease
         due_at = lease.now() + lease.interval_s
-        _release_unwanted(lease)
+        lease.release_unwanted()
         self._renewer.unpin_unwanted()
         try:
             if self._renewer.drop_if_idle(lease):
@@ -202,14 +202,3 @@ def record_keep_alive(lease: LeaseState, result: BatchResult, sent_at: float) ->
     if renewed.ttl_s > 0:
         lease.confirm(renewed.ttl_s, sent_at, renewed.revision)
     return renewed.ttl_s > 0
-
-
-def _release_unwanted(lease: LeaseState) -> None:
-    """Releases the LeasedKeys whose owner was interrupted. An owner that is only in the middle of
-    its release gets time until the next keep-alive."""
-    now = lease.now()
-    for leased in list(lease.leased_keys):
-        if not leased.is_wanted:
-            leased.unwanted_since = min(leased.unwanted_since, now)
-            if now - leased.unwanted_since >= lease.interval_s / 2:
-                leased.release_later()

@@ -118,8 +118,8 @@ class Holder(ProcessBound):
                 await leased.outlast_doubt(self._backend.sleep)
                 if self._is_pinned:
                     self._renewer.pin(leased)
-                # Set before the checks, because the renewer does the same in the other order.
-                leased.is_held = True
+                # Before the checks, because the renewer does the same in the other order.
+                leased.hold()
                 self._renewer.check_open()
                 leased.check()
                 is_taken = True

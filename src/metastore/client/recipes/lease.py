@@ -38,7 +38,7 @@ class BaseLease(Holder):
         self._state = state
         self._report = None if on_lost is None else backend.callback(on_lost)
         self._leased = self._own_leased = LeasedKey(self, state, backend.caller())
-        self._leased.is_held = True
+        self._leased.hold()
         state.leased_keys[self._leased] = None
 
     def __repr__(self) -> str:
