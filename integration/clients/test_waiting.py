@@ -30,7 +30,7 @@ from metastore import (
     aio,
 )
 from metastore.client.coroutine_runner import run
-from metastore.client.recipes import contender
+from metastore.client.recipes import waiter as waiter_module
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import WAIT_S, eventually
 
@@ -446,7 +446,7 @@ def node() -> Iterator[LocalCluster]:
 @pytest.fixture(autouse=True)
 def no_polling(monkeypatch: pytest.MonkeyPatch) -> None:
     """A lock's waiter wakes regularly to check its lease, which would hide a missed wake-up."""
-    monkeypatch.setattr(contender, "POLL_INTERVAL_S", TTL_S)
+    monkeypatch.setattr(waiter_module, "POLL_INTERVAL_S", TTL_S)
 
 
 @pytest.fixture(params=["threads", "asyncio"])
@@ -506,7 +506,7 @@ def test_background_work_runs_only_if_it_is_woken(
     scene: Scene, monkeypatch: pytest.MonkeyPatch, name: str, ending: str
 ) -> None:
     if ending == "stopped":  # a stopped leader's thread keeps its watch until its next check
-        monkeypatch.setattr(contender, "POLL_INTERVAL_S", TIMEOUT_S)
+        monkeypatch.setattr(waiter_module, "POLL_INTERVAL_S", TIMEOUT_S)
     start, obstacle = BACKGROUND_ROWS[name]
     wake = scene.obstruct(obstacle)
     has_run = threading.Event()

@@ -8,6 +8,7 @@ import pytest
 from integration.jobs.job_runs import WAIT_S
 from metastore import Client
 from metastore.client.recipes.contender import Contender
+from metastore.client.recipes.waiter import Waiter
 from metastore.testing.waiting import eventually
 
 TTL_S = 3600  # so that no keep-alive finds a stray key during the test
@@ -29,7 +30,7 @@ def test_a_candidate_that_is_stopped_before_any_step_leaves_no_key(
     leader = start(first)
     eventually("the first one leads", lambda: leader.is_leader)
     reached, stopped, ended = threading.Event(), threading.Event(), threading.Event()
-    take, keep, watch = Contender._take, second._renewer.keep, Contender._watch
+    take, keep, watch = Contender._take, second._renewer.keep, Waiter.watch
 
     def before(name: str) -> None:
         if name == step:
@@ -46,7 +47,7 @@ def test_a_candidate_that_is_stopped_before_any_step_leaves_no_key(
 
     monkeypatch.setattr(Contender, "_take", take_and_report)
     monkeypatch.setattr(second._renewer, "keep", lambda lease: before("write") or keep(lease))
-    monkeypatch.setattr(Contender, "_watch", lambda *given: before("wait") or watch(*given))
+    monkeypatch.setattr(Waiter, "watch", lambda *given: before("wait") or watch(*given))
     candidate = start(second)
     assert reached.wait(WAIT_S)
     candidate.stop(timeout_s=0)

@@ -25,8 +25,8 @@ from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.process_bound import check_process
 from metastore.client.recipes.backend import HasBackend
-from metastore.client.recipes.contender import REQUEST_S_MIN
 from metastore.client.recipes.leader import start_task, wait_despite_cancellation
+from metastore.client.recipes.waiter import REQUEST_S_MIN
 
 T = TypeVar("T")
 

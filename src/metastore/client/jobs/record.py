@@ -36,6 +36,7 @@ from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.recipes.backend import Backend, HasBackend
 from metastore.client.recipes.contender import Contender
 from metastore.client.recipes.lock_queue import QueueView
+from metastore.client.recipes.waiter import Waiter
 from metastore.client.results import RangeResult, TxnResult, decode_only
 
 NO_RECORD = Record(writer=0)
@@ -67,7 +68,7 @@ class Election(Contender):
     async def win(self, value: bytes, deadline: float = math.inf) -> LeasedKey | None:
         """Returns the LeasedKey of this process when it leads, or None at the deadline. Raises
         LeaseLost and the errors of requests."""
-        if await self._obtain(value, deadline - self._backend.now(), is_in_block=True):
+        if await self._obtain(value, deadline, is_in_block=True):
             return self._held
         return None
 
@@ -82,10 +83,11 @@ class Election(Contender):
             with suppress(MetastoreError):  # the lease renewer retries a failed release
                 await self._release(leased)
 
-    async def _wait(self, leased: LeasedKey, view: QueueView, deadline: float) -> bool:
+    async def _wait(self, waiter: Waiter, view: QueueView, deadline: float) -> bool:
+        leased = waiter.leased
         if self.before_waiting and view.participants and view.participants[0].key != leased.key:
             await self.before_waiting(view.participants[0].key)
-        return await super()._wait(leased, view, deadline)
+        return await super()._wait(waiter, view, deadline)
 
     def _on_loss(self, leased: LeasedKey) -> None:
         if (call := self.call) is not None and call.leased is leased:

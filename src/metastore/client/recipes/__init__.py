@@ -8,7 +8,8 @@
     mirror                  a live, local copy of all keys with a prefix
     counter, barrier        an atomic counter, and a common starting point
     holder                  the base class of all objects that hold a key under a lease
-    contender, lock_queue   waiting for the first position in a lock's queue, and its keys
+    contender               the base class of all objects that wait in a lock's queue
+    waiter, lock_queue      one attempt to reach the front of that queue, and the queue's keys
     backend                 the calls that both clients implement and all recipes use
 
 Each recipe has three classes. The base class, such as BaseCounter, holds the state and implements

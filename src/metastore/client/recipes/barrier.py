@@ -16,11 +16,11 @@ from metastore.client.arguments import INT64_MAX, check_number, to_name, to_ttl
 from metastore.client.comparisons import mod_revision, value
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import OperationalError
-from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.backend import HasBackend
-from metastore.client.recipes.contender import TTL_S, Contender, naming_permission
+from metastore.client.recipes.contender import TTL_S, Contender
 from metastore.client.recipes.lock_queue import QueueView
+from metastore.client.recipes.waiter import Waiter, naming_permission
 
 OPEN, CLOSED = b"open", b"closed"
 RESERVED = PREFIX_OF_KIND["barrier"]
@@ -42,22 +42,23 @@ class _Party(Contender):
 
     async def wait(self, timeout_s: float | timedelta | None) -> bool:
         try:
-            return await self._obtain(b"", timeout_s)
+            return await self._obtain(b"", self._deadline(timeout_s))
         finally:
             leased, self._leased = self._leased, None
             if leased is not None:
                 with suppress(OperationalError):
                     await self._end(leased, ops.delete(leased.key))
 
-    async def _is_full(self) -> bool:
+    async def _is_full(self, waiter: Waiter) -> bool:
         return False  # a party can pass however many others have arrived
 
-    async def _leave_unless_first(self, leased: LeasedKey) -> bool:
+    async def _leave_unless_first(self, waiter: Waiter) -> bool:
         """Always leaves, because being first does not let a party pass."""
-        await self._end(leased, ops.delete(leased.key))
+        await self._end(waiter.leased, ops.delete(waiter.leased.key))
         return True
 
-    async def _wait(self, leased: LeasedKey, view: QueueView, deadline: float) -> bool:
+    async def _wait(self, waiter: Waiter, view: QueueView, deadline: float) -> bool:
+        leased = waiter.leased
         key = self._state_key
         while True:
             found = await self._backend.range(key, b"")
@@ -69,7 +70,7 @@ class _Party(Contender):
             if sum(one.create_revision > changed for one in view.participants) >= self._parties:
                 opening = exempt(ops.put(key, OPEN))
                 await self._backend.txn(mod_revision(key) == changed, [opening])
-            elif not await self._watch(leased, (key, b""), found.revision, bool, deadline):
+            elif not await waiter.watch((key, b""), found.revision, bool, deadline):
                 return False
 
 

@@ -11,8 +11,8 @@ from metastore.activity.participants import participant_of
 from metastore.activity.reader import Item
 from metastore.client import ops
 from metastore.client.recipes.backend import Backend
-from metastore.client.recipes.contender import FIRST_READ_KEYS, REQUEST_S_MIN
 from metastore.client.recipes.lock_queue import LockQueue
+from metastore.client.recipes.waiter import FIRST_READ_KEYS, REQUEST_S_MIN
 from metastore.client.results import KeyValue, RangeResult, decode_only
 from metastore.health.findings import duration
 
