@@ -28,6 +28,7 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.jobs.calls import Call
+from metastore.client.jobs.execution import start_call
 from metastore.client.jobs.function import Function
 from metastore.client.jobs.runner import Runner, RunnerBackend
 from metastore.client.leases.background import pause
@@ -285,7 +286,7 @@ class Dispatcher(ABC):
             call.interrupt()
         try:
             if self._runner is not None:
-                call.start(self._runner.threads, self.loop, self._context.copy(), self.wake)
+                start_call(call, self._runner.threads, self.loop, self._context.copy(), self.wake)
         except RuntimeError as error:
             call.interrupt()
             if self.loop is not None and self.loop.is_closed():
@@ -315,7 +316,7 @@ class Dispatcher(ABC):
                 self._calls[call] = math.inf
                 late = TimedOut(f"still running after {age_s:.0f} s; the traceback shows where")
                 text = "%s run is taking unusually long: %s; if it is hung, set time_limit_s"
-                late = late.with_traceback(call.stack())
+                late = late.with_traceback(call.location.stack())
                 LOG.error(text, self.kind, self.describe(call), exc_info=late)
         for call, failure in ended:
             del self._calls[call]
@@ -331,7 +332,7 @@ class Dispatcher(ABC):
         error = TimedOut(
             f"the run did not finish within its time_limit_s of {self.time_limit_s:g} s"
         )
-        error = error.with_traceback(call.stack())
+        error = error.with_traceback(call.location.stack())
         call.interrupt(cancels=True)
         self._abandoned.append(call)
         return error

@@ -14,9 +14,9 @@ from typing import Generic, Self, TypeVar
 
 from metastore.base import clock
 from metastore.client.arguments import to_timeout
-from metastore.client.jobs.calls import Threads
 from metastore.client.jobs.dispatcher import LOG, Dispatcher, dispatchers
 from metastore.client.jobs.servers import start_or_defer
+from metastore.client.jobs.threads import Threads
 from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.process_bound import AsyncOnly, ProcessBound

@@ -15,11 +15,13 @@ from msgspec.structs import replace
 from metastore.activity.jobs import FAILED, INTERRUPTED, OK, ONCE, Record, Run
 from metastore.client.arguments import to_name, to_timeout
 from metastore.client.errors import LeaseLost, MetastoreError, OutcomeUnknown, TimedOut, Unavailable
-from metastore.client.jobs.calls import Call, Threads
+from metastore.client.jobs.calls import Call
 from metastore.client.jobs.dispatcher import LOG, RETRY_S
+from metastore.client.jobs.execution import run_here, start_call
 from metastore.client.jobs.function import Function
 from metastore.client.jobs.record import Election, StoredRecord, result_of, wall_ms
 from metastore.client.jobs.schedule import to_datetime
+from metastore.client.jobs.threads import Threads
 from metastore.client.jobs.tick import make_tick
 from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.lease_state import LeasedKey
@@ -132,7 +134,7 @@ class Once:
 
     async def _make(self, call: Call) -> BaseException | None:
         """Makes the call. Returns the cancellation of the caller, if there was one."""
-        call.run_here()
+        run_here(call)
         return None
 
     async def _store(self, result: Run) -> None:
@@ -173,7 +175,7 @@ class AsyncOnce(Once):
             with suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(finished.set)
 
-        call.start(Threads(), loop, contextvars.copy_context(), report)
+        start_call(call, Threads(), loop, contextvars.copy_context(), report)
         while not call.is_done:  # wait even after a cancellation, so that runs never overlap
             try:
                 await finished.wait()

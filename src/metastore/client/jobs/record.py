@@ -31,7 +31,8 @@ from metastore.client.arguments import INT64_MAX, to_name
 from metastore.client.callbacks import noop
 from metastore.client.comparisons import mod_revision
 from metastore.client.errors import MetastoreError, RequestRefused
-from metastore.client.jobs.calls import Call, reason_of, traceback_of
+from metastore.client.jobs.calls import Call
+from metastore.client.jobs.tracebacks import reason_of, traceback_of
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.recipes.backend import Backend, HasBackend
 from metastore.client.recipes.contender import Contender

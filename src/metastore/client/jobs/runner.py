@@ -11,7 +11,7 @@ from functools import partial
 
 from metastore.client.connections.request import PendingRequest, results_of
 from metastore.client.errors import ClientClosed
-from metastore.client.jobs.calls import Threads
+from metastore.client.jobs.threads import Threads
 from metastore.client.leases.background import Background, Work, pause
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.namespace import WHOLE_STORE, Namespace

@@ -15,7 +15,7 @@ from typing import Any
 from kombu import exceptions
 
 from metastore.client.errors import OperationalError
-from metastore.client.jobs.calls import reason_of
+from metastore.client.jobs.tracebacks import reason_of
 from metastore.client.queues.retries import MalformedMessage
 from metastore.integrations.celery import internals
 

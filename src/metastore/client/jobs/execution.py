@@ -1,0 +1,185 @@
+"""Runs a Call in a thread or in an event loop.
+
+function                            with the application's loop   without it
+regular                             a thread                      a thread
+coroutine                           a task                        a new loop in a thread
+regular, but returns an awaitable   a thread, and then a task     a new loop in the same thread
+"""
+
+import asyncio
+import contextvars
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    ExitStack,
+    suppress,
+)
+from functools import partial
+from typing import Any, Protocol, TypeAlias
+
+from metastore.client.callbacks import noop
+from metastore.client.jobs.calls import CALLING, Call
+from metastore.client.jobs.frameworks import run_contexts
+from metastore.client.jobs.threads import Threads
+from metastore.client.leases.background import AsyncSignal
+from metastore.client.leases.lease_state import LeaseInDoubt
+from metastore.client.recipes.leader import start_task
+
+
+class RunContext(Protocol):
+    """Surrounds each call: a regular function in its thread, and a coroutine in its task."""
+
+    def around_function(self) -> AbstractContextManager[object]: ...
+    def around_coroutine(self) -> AbstractAsyncContextManager[object]: ...
+
+
+# Added by metastore.testing, and entered after the frameworks' contexts.
+RUN_CONTEXTS: list[RunContext] = []
+
+# The part of a call that needs an event loop. It returns the function's exception.
+_AsyncPart: TypeAlias = Callable[[], Coroutine[Any, Any, BaseException | None]]
+
+
+def start_call(
+    call: Call,
+    threads: Threads,
+    loop: asyncio.AbstractEventLoop | None,
+    context: contextvars.Context,
+    on_end: Callable[[], object],
+) -> None:
+    """Begins the call in the background. Without `loop`, a coroutine gets a new one. Any thread
+    can call `on_end`. Raises RuntimeError if the loop is closed, or no thread can start."""
+    if loop is not None and call.function.is_coroutine:
+        part = partial(_run_in_task, call)
+        loop.call_soon_threadsafe(_start_task, call, part, on_end, context=context)
+    else:
+        threads.run(partial(context.run, _run_in_thread, call, loop, on_end), on_end)
+
+
+def run_here(call: Call) -> None:
+    """Makes the call in this thread."""
+    outer = CALLING.get()
+    try:
+        _run_in_thread(call, None, noop, is_in_caller=True)
+    finally:
+        CALLING.set(outer)
+
+
+def _run_in_thread(
+    call: Call,
+    loop: asyncio.AbstractEventLoop | None,
+    on_task_end: Callable[[], object],
+    *,
+    is_in_caller: bool = False,
+) -> None:
+    call.location.enter_thread()
+    try:
+        if call.leased.is_valid() and call.begin():
+            with ExitStack() as contexts:
+                for context in (*run_contexts(is_in_caller=is_in_caller), *RUN_CONTEXTS):
+                    contexts.enter_context(context.around_function())
+                if (rest := _run_sync_part(call)) is not None:
+                    if loop is not None:
+                        loop.call_soon_threadsafe(_start_task, call, rest, on_task_end)
+                        return  # the task ends the call
+                    if (failure := _run_in_new_loop(rest)) is not None:
+                        raise failure
+    except BaseException as error:
+        call.end(error)
+    else:
+        call.end(None)
+
+
+def _run_sync_part(call: Call) -> _AsyncPart | None:
+    """Calls the function if it is a regular one. Returns what remains to be awaited."""
+    if call.function.is_coroutine:
+        return partial(_await_function, call)
+    result = _invoke(call, call.stop)
+    if inspect.isawaitable(result):
+        return partial(_await_result, call, result)
+    call.function.check_result(result)
+    return None
+
+
+def _invoke(call: Call, stop: object) -> Any:
+    return call.function(call.make_argument(call, stop))
+
+
+def _start_task(call: Call, part: _AsyncPart, on_end: Callable[[], object]) -> None:
+    def end(task: "asyncio.Task[Any]") -> None:
+        is_cancelled = task.cancelled()
+        call.end(asyncio.CancelledError() if is_cancelled else task.exception() or task.result())
+        on_end()
+
+    start_task(part()).add_done_callback(end)
+
+
+async def _run_in_task(call: Call) -> BaseException | None:
+    with suppress(LeaseInDoubt):
+        await call.leased.outlast_doubt(asyncio.sleep)
+    # Begin only now, because other tasks of this turn of the loop may have blocked it.
+    return await _await_function(call) if call.begin() else None
+
+
+async def _await_function(call: Call) -> BaseException | None:
+    stop = AsyncSignal()
+    return await _supervise(call, stop, partial(_invoke, call, stop))
+
+
+async def _await_result(call: Call, result: Awaitable[object]) -> BaseException | None:
+    stop = AsyncSignal()
+    call.stop.make_awaitable_here(stop)
+    return await _supervise(call, stop, lambda: result)
+
+
+async def _supervise(
+    call: Call, stop: AsyncSignal, make: Callable[[], Awaitable[object]]
+) -> BaseException | None:
+    """Awaits the result of `make`, and passes interruptions on to it. Returns its exception."""
+    loop = asyncio.get_running_loop()
+    tasks = [*filter(None, [asyncio.current_task()])]
+
+    def pass_on() -> None:
+        stop.set()
+        if call.is_cancelled and tasks:
+            tasks.pop().cancel()  # cancel only once, so that the function can clean up
+
+    def pass_on_soon() -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            loop.call_soon_threadsafe(pass_on)
+
+    call.location.enter_loop()
+    call.forward_interrupts(pass_on_soon)
+    try:
+        async with AsyncExitStack() as contexts:
+            for context in (*run_contexts(), *RUN_CONTEXTS):
+                await contexts.enter_async_context(context.around_coroutine())
+            awaitable = make()
+            call.location.set_coroutine(awaitable)
+            call.function.check_result(await awaitable)
+            await call.stop.check_awaited()
+    except (Exception, SystemExit) as error:  # SystemExit would end the event loop
+        return error
+    finally:
+        tasks.clear()
+    return None
+
+
+def _run_in_new_loop(part: _AsyncPart) -> BaseException | None:
+    def run() -> BaseException | None:
+        return asyncio.run(part())
+
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        pass
+    else:
+        # A coroutine has called the threaded client's `once`. This thread already runs a loop, so
+        # the new loop needs another thread.
+        with ThreadPoolExecutor(1, "metastore-run") as executor:
+            return executor.submit(contextvars.copy_context().run, run).result()
+    return run()
