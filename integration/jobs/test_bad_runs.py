@@ -21,6 +21,7 @@ from integration.jobs.job_runs import (
 from metastore import Client, InvalidRequest, Tick, TimedOut, aio
 from metastore.activity.jobs import FAILURES_KEPT, RUNS_KEPT, Run
 from metastore.client.jobs import dispatcher, periodic
+from metastore.client.jobs.calls import CALLING, Call
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -142,6 +143,20 @@ def test_a_very_late_run_is_logged_once_with_its_stack(
     assert not job.stop(timeout_s=0.3)
     assert (len(caplog.records), len(runs.ticks)) == (1, 1)
     runs.gate.set()
+
+
+def test_the_stack_of_a_run_that_waits_for_its_stop_begins_with_its_function(first: Client) -> None:
+    def work(tick: Tick) -> None:
+        calls.extend(CALLING.get())
+        tick.stop.wait()
+
+    def stack() -> list[str]:
+        return [frame.name for frame in traceback.extract_tb(calls[0].location.stack())]
+
+    calls: list[Call] = []
+    with first.every(PERIOD_S, work, name="job"):
+        eventually("it waits", lambda: calls and "wait" in stack(), WAIT_S)
+        assert stack()[0] == "work"
 
 
 def test_a_process_with_a_blocked_event_loop_loses_the_job_and_no_tick(

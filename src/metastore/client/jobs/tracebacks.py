@@ -9,8 +9,8 @@ from typing import Any
 
 REASON_CHARACTERS_MAX = 1000
 TRACEBACK_CHARACTERS_MAX = 4000
-# The frames of these modules surround the function, and are left out.
-_OUR_MODULES = {f"metastore.client.jobs.{name}" for name in ("calls", "execution", "function")}
+# The modules that call the function. Their frames, and all frames outside them, are left out.
+_CALLERS = ("metastore.client.jobs.execution", "metastore.client.jobs.function")
 
 
 class Location:
@@ -38,7 +38,7 @@ class Location:
         """Returns the function's current stack, as the traceback of an exception."""
         found = None
         for frame in self._frames():
-            if _is_ours(frame):
+            if _is_caller(frame):
                 break
             found = TracebackType(found, frame, frame.f_lasti, frame.f_lineno or 0)
         return found
@@ -63,7 +63,7 @@ def traceback_of(failure: BaseException | None) -> str:
     if failure is None:
         return ""
     frames = failure.__traceback__
-    while frames is not None and _is_ours(frames.tb_frame):
+    while frames is not None and _is_caller(frames.tb_frame):
         frames = frames.tb_next
     # A long message must not displace the frames.
     parts = traceback.format_exception(type(failure), failure, frames)
@@ -81,8 +81,8 @@ def _greenlet_or_none() -> Any:
     return None if current.parent is None else current
 
 
-def _is_ours(frame: FrameType) -> bool:
-    return frame.f_globals.get("__name__") in _OUR_MODULES
+def _is_caller(frame: FrameType) -> bool:
+    return frame.f_globals.get("__name__") in _CALLERS
 
 
 def _storable(lines: list[str]) -> str:
