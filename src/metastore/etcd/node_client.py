@@ -27,15 +27,14 @@ from metastore.etcd.batcher import BATCH_SIZE_MAX, Batcher
 from metastore.etcd.calls import NOBODY, Access, ApiError, AuthError, Caller, Status, UserIdentity
 from metastore.etcd.failures import TIMED_OUT, TOO_LARGE, translated
 from metastore.etcd.followed_watch import FollowedWatch
-from metastore.etcd.own_node import LocalReads, OwnNode
+from metastore.etcd.own_node import HighWaterMarks, LocalReads, OwnNode
 from metastore.transport.limits import DEFAULT_LIMITS, RequestLimits
 from metastore.transport.protocol import auth_ops
 from metastore.transport.protocol.auth_ops import PermissionCheck
 from metastore.transport.protocol.detailed_status import DetailedStatus, StatusError, parse_status
-from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel, TimelineId
+from metastore.transport.protocol.envelope import MemberAddresses, ReadLevel
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
-    Compact,
     DeleteRange,
     Hash,
     LeaseKeepAlive,
@@ -45,7 +44,7 @@ from metastore.transport.protocol.operations import (
     Success,
     Txn,
 )
-from metastore.transport.protocol.results import Failure, Ok, Result, StoreOk
+from metastore.transport.protocol.results import Failure, Ok, Result
 from metastore.transport.protocol.schema import range_
 
 REQUEST_TIMEOUT_S = 7.0  # as in etcd: 5 s plus twice the election timeout
@@ -86,18 +85,14 @@ class NodeClient:
         self.private_id = private_id
         self.client_address = client_address
         self.status_address = status_address
-        self.term = 0  # the highest term in any reply
-        self._revision = 0  # the highest revision in any reply
-        self._compact_revision = 0  # the highest revision compacted through this gateway
-        self._local_reads = LocalReads(self._send)
-        # The cluster ID and timeline at the last reply.
-        self._last_store: tuple[int, TimelineId | None] = (0, None)
         # Set once, before the first call. If it is None, callers are not checked.
         self.access: Access | None = None
         self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self.security = security
         self._timeout_s = timeout_s
         self._discovery = OwnNode(client_address, is_pinned=bool(private_id))
+        self._marks = HighWaterMarks(self._discovery)
+        self._local_reads = LocalReads(self._send, self._marks)
         environment = SocketEnvironment(self.context, private_id)
         self._bridge = Bridge(Driver(environment, self._discovery, security))
         self._status_requests: set[asyncio.Future[dict[str, dict[str, Any]]]] = set()
@@ -165,12 +160,12 @@ class NodeClient:
     def revision(self) -> int:
         """The highest revision in any reply from the current cluster, or 0 if there has been no
         reply since the cluster was replaced."""
-        return self._revision if self._last_store == self._discovery.store else 0
+        return self._marks.revision if self._marks.are_current else 0
 
     @property
     def compact_revision(self) -> int:
         """The highest revision that was compacted through this gateway, or 0."""
-        return self._compact_revision if self.revision else 0
+        return self._marks.compact_revision if self.revision else 0
 
     @property
     def leader_id(self) -> int:
@@ -187,13 +182,13 @@ class NodeClient:
             "cluster_id": self.cluster_id,
             "member_id": self.node_id,
             "revision": revision,
-            "raft_term": term or self.term,
+            "raft_term": term or self._marks.term,
         }
 
     def fill_header(self, header: Any, revision: int) -> None:
         """Fills the header of an existing message. This is a hot path."""
         node = self._discovery
-        values = (node.cluster_id, node.own_id, self.term)
+        values = (node.cluster_id, node.own_id, self._marks.term)
         if values != self._header_values:
             self._header_values = values
             self._header = type(header)(**self.header())
@@ -313,7 +308,7 @@ class NodeClient:
         return _checked(request.results[-1], operation.result_type)
 
     async def read_own_revision(self) -> None:
-        """Updates `revision` and `term` from the local node, if it replies."""
+        """Updates the revision and the term from the local node, if it replies."""
         with suppress(ApiError):
             await self.execute_unchecked(_PROBE, level=ReadLevel.LOCAL)
 
@@ -358,7 +353,7 @@ class NodeClient:
         """Returns the local node's status once it has applied every write that the gateway has
         acknowledged. Returns early if the node has no leader, or after CATCH_UP_S. Raises
         ApiError."""
-        index, revision = self._local_reads.index, self.revision
+        index, revision = self._marks.index, self.revision
         give_up_at = clock.now() + CATCH_UP_S
         while True:
             status = await self.status(timeout_s)
@@ -449,22 +444,7 @@ class NodeClient:
             raise translated(error) from None
         if request.error is not None:
             raise translated(request.error)
-        # A node that is behind may reply with an older term. The stored term never decreases.
-        if self._discovery.store != self._last_store:
-            # If the cluster was replaced or restored, its revisions and terms may be lower.
-            if self._last_store[0]:
-                self._revision = self._compact_revision = self.term = self._local_reads.index = 0
-            self._last_store = self._discovery.store
-        if request.term > self.term:
-            self.term = request.term
-        self._local_reads.on_reply(request)
-        if isinstance(last := operations[-1], Compact) and isinstance(request.results[-1], Ok):
-            self._compact_revision = max(self._compact_revision, last.revision)
-        # Find the last success, because a batch of calls can end with an error.
-        for result in reversed(request.results):
-            if isinstance(result, StoreOk):
-                self._revision = max(self._revision, result.revision)
-                break
+        self._marks.observe(request, operations[-1])
         return request
 
     async def _perform_while_led(self, request: PendingRequest) -> None:

@@ -102,22 +102,26 @@ async def test_a_gateway_waits_only_a_limited_time_until_its_urls_are_listed(
 
 async def test_response_headers_contain_the_own_node_id_and_the_newest_term() -> None:
     async with connected(2, node_id=2) as (_, node_client):
-        node_client.term = 4
+        node_client._marks.term = 4
         header = rpc.PutResponse(header=node_client.header(9)).header
         assert (header.cluster_id, header.member_id) == (77, 2)
         assert (header.revision, header.raft_term) == (9, 4)
         assert node_client.header(9, term=3)["raft_term"] == 3
-        for node_client.term in (5, 6):
+        for node_client._marks.term in (5, 6):
             node_client.fill_header(header, 0)
-            assert (header.member_id, header.revision, header.raft_term) == (2, 0, node_client.term)
+            assert (header.member_id, header.revision, header.raft_term) == (
+                2,
+                0,
+                node_client._marks.term,
+            )
 
 
 async def test_a_reply_with_an_older_term_does_not_decrease_the_term(
     node_client: NodeClient,
 ) -> None:
-    node_client.term = 6
+    node_client._marks.term = 6
     await node_client.execute(CALLER, READ)
-    assert node_client.term == 6
+    assert node_client._marks.term == 6
 
 
 async def test_a_new_id_of_the_own_node_is_detected_after_its_restart(

@@ -73,7 +73,7 @@ async def test_without_a_leader_the_own_node_serves_even_a_client_that_gives_up_
     impatient = asyncio.ensure_future(node_client.execute(CALLER, READ, level=ReadLevel.LOCAL))
     await eventually(lambda: impatient.done() or len(cluster[LEADER].requests) > 1)
     impatient.cancel()
-    await eventually(lambda: node_client._local_reads.index < 10)
+    await eventually(lambda: node_client._marks.index < 10)
     assert await readers(node_client, cluster) == [OWN]
 
 
