@@ -7,7 +7,8 @@ calls            the caller and the errors of a call
 method_table     the service methods, shared by both servers
 services/        one module per etcd service; each translates messages to operations
 access/          authenticates callers by token, password or certificate
-node_client      the node connection that all services share, with own_node and followed_watch
+node_connection  the connection to the node, with own_node and followed_watch
+node_client      adds requests with the permissions of a caller; all services share one client
 batcher          batches small operations from many calls into one request
 failures         etcd's errors, and the translation from client library errors
 audit            logs refused calls and administrative actions

@@ -1,6 +1,6 @@
 """Translates client library errors into etcd errors.
 
-Read this with node_client.py. The client library classifies errors by what the caller must do,
+See node_connection.py. The client library classifies errors by what the caller must do,
 whereas etcd clients match on the error text.
 """
 

@@ -1,6 +1,6 @@
 """A watch on the node that invokes a callback when it has updates.
 
-Read this with node_client.py, which opens the watches. Even ten thousand of them need neither tasks
+See node_connection.py, which opens the watches. Even ten thousand of them need neither tasks
 nor polling. All code here runs in the event loop, and the buffered batches never exceed the watch's
 credit. Converting batches for etcd clients is left to services/watch/.
 """

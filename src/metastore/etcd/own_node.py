@@ -1,6 +1,6 @@
 """The gateway's local node: its ID, and reads from it that are never older than earlier replies.
 
-Read this with node_client.py. The client library treats all nodes alike, but a gateway belongs to
+See node_connection.py. The client library treats all nodes alike, but a gateway belongs to
 one node, and its responses must carry that node's ID.
 """
 

@@ -30,7 +30,7 @@ from metastore.etcd.access.tokens import (
 )
 from metastore.etcd.calls import ApiError, AuthError, Caller, Status, UserIdentity
 from metastore.etcd.failures import AUTH_NOT_ENABLED
-from metastore.etcd.node_client import NodeClient
+from metastore.etcd.node_connection import NodeConnection
 from metastore.transport.protocol.auth_ops import AuthEnable
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.failures import Reason
@@ -101,7 +101,7 @@ class Authenticator:
 
     def __init__(
         self,
-        node_client: NodeClient,
+        connection: NodeConnection,
         spec: str = "simple",
         *,
         simple_ttl_s: float = TOKEN_TTL_S,
@@ -115,11 +115,11 @@ class Authenticator:
         self.needs_credential = needs_credential
         self.passwords = passwords or Passwords()
         self._tokens = read_spec(spec, simple_ttl_s)
-        self._node_client = node_client
+        self._connection = connection
         self._clock = clock
         self._timer = timer
-        self.known_users = KnownUsers(node_client, is_strict=needs_credential)
-        self._cluster_tokens = ClusterTokens(node_client, self.known_users)
+        self.known_users = KnownUsers(connection, is_strict=needs_credential)
+        self._cluster_tokens = ClusterTokens(connection, self.known_users)
         # The most recently used token is last.
         self._bearers: OrderedDict[str, _Bearer] = OrderedDict()
         self._read_with = b""  # the signing key that decoded the tokens cached in `_bearers`
@@ -221,7 +221,7 @@ class Authenticator:
     async def _make_signing_key(self) -> bytes:
         """Creates the signing key of a cluster that started with users and roles from an etcd."""
         signing_key = secrets.token_bytes(SECRET_BYTES)
-        await self._node_client.execute_unchecked(AuthEnable(signing_key))
+        await self._connection.execute_unchecked(AuthEnable(signing_key))
         state = (await self.known_users.ask()).state
         if not state.token_secret:
             raise ApiError(Status.UNKNOWN, NO_SIGNING_KEY)

@@ -11,7 +11,7 @@ from collections import OrderedDict
 from typing import Any, NamedTuple
 
 from metastore.etcd.calls import UserIdentity
-from metastore.etcd.node_client import NodeClient
+from metastore.etcd.node_connection import NodeConnection
 from metastore.transport.encryption.tokens import token_or_none
 from metastore.transport.protocol.auth_ops import ROOT, CredentialsGet, TokenGet, UserFlag
 from metastore.transport.protocol.envelope import ReadLevel
@@ -49,12 +49,12 @@ class KnownUsers:
     """The user cache of one event loop. `state` is None until the first reply. `nobody` is the
     identity of anonymous callers in that state."""
 
-    def __init__(self, node_client: NodeClient, *, is_strict: bool = False) -> None:
+    def __init__(self, connection: NodeConnection, *, is_strict: bool = False) -> None:
         """With `is_strict`, users need the same permissions for leases as tokens."""
         self._flags = UserFlag.STRICT if is_strict else 0
         self.state: AuthState | None = None
         self.nobody = UserIdentity("", 0)
-        self._node_client = node_client
+        self._connection = connection
         # Cached users by name; cleared whenever `state` changes.
         self._users: OrderedDict[str, KnownUser] = OrderedDict()
         self._sent_count = 0  # number of lookups sent, and so the latest lookup's sequence number
@@ -96,7 +96,7 @@ class KnownUsers:
         number = self._sent_count
         try:
             operation = CredentialsGet(name)
-            result = await self._node_client.execute_unchecked(operation, level=level)
+            result = await self._connection.execute_unchecked(operation, level=level)
         finally:
             del self._under_way[question]
         state = AuthState(result.is_enabled, result.auth_revision, result.token_secret)
@@ -146,8 +146,8 @@ class ClusterTokens:
     that key is outdated. The gateway has no such handshake, so this class rejects the token.
     """
 
-    def __init__(self, node_client: NodeClient, known_users: KnownUsers) -> None:
-        self._node_client = node_client
+    def __init__(self, connection: NodeConnection, known_users: KnownUsers) -> None:
+        self._connection = connection
         self._known_users = known_users
         self._tokens: OrderedDict[str, KnownToken] = OrderedDict()
         self._cluster_keys: set[str] = set()
@@ -155,7 +155,7 @@ class ClusterTokens:
 
     def _is_outdated(self, cluster_keys: tuple[str, ...]) -> bool:
         """Returns whether a token with these keys is older than the last rotation of the secret."""
-        security, now = self._node_client.security, time.monotonic()
+        security, now = self._connection.security, time.monotonic()
         if security is None:
             return False
         if now - self._read_s >= REREAD_S:
@@ -189,10 +189,10 @@ class ClusterTokens:
             return None
         key = token.keys.public
         question = TokenGet(key)
-        rows = (await self._node_client.execute_unchecked(question, level=level)).tokens
+        rows = (await self._connection.execute_unchecked(question, level=level)).tokens
         # A new token may not have been replicated to the local node yet.
         if not rows and level != ReadLevel.LINEARIZABLE:
-            rows = (await self._node_client.execute_unchecked(question)).tokens
+            rows = (await self._connection.execute_unchecked(question)).tokens
         if not rows:
             return None
         (stored,) = rows

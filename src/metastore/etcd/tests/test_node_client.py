@@ -7,8 +7,7 @@ import pytest
 
 from metastore.client.connections import routing
 from metastore.client.tests.fake_cluster import FakeCluster
-from metastore.etcd import failures
-from metastore.etcd import node_client as node_client_module
+from metastore.etcd import failures, node_connection
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import ResultTooLarge
 from metastore.etcd.node_client import NodeClient
@@ -62,7 +61,7 @@ async def test_a_start_that_times_out_names_the_unreachable_node() -> None:
 async def test_a_start_that_waits_for_the_node_logs_why(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(node_client_module, "FIRST_REPORT_S", 0.01)
+    monkeypatch.setattr(node_connection, "FIRST_REPORT_S", 0.01)
     async with connected(1, starts=False) as (cluster, node_client):
         cluster[1].answers_greetings = False
         with pytest.raises(ApiError):
@@ -95,7 +94,7 @@ async def test_a_gateway_waits_until_the_member_list_has_its_urls(
 async def test_a_gateway_waits_only_a_limited_time_until_its_urls_are_listed(
     node_client: NodeClient, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(node_client_module, "LISTED_S", 0.05)
+    monkeypatch.setattr(node_connection, "LISTED_S", 0.05)
     await node_client.wait_until_listed("http://a:1")
     assert "gateway's URLs" in caplog.text
 
@@ -127,7 +126,7 @@ async def test_a_reply_with_an_older_term_does_not_decrease_the_term(
 async def test_a_new_id_of_the_own_node_is_detected_after_its_restart(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(node_client_module, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(node_connection, "POLL_INTERVAL_S", 0.01)
     async with connected(2, node_id=2) as (cluster, node_client):
         await node_client.execute(CALLER, PUT)
         own = cluster[2]

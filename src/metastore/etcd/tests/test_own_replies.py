@@ -9,8 +9,7 @@ import pytest
 
 from metastore.client.tests.aio_running import eventually
 from metastore.client.tests.fake_cluster import FakeCluster
-from metastore.etcd import node_client as node_client_module
-from metastore.etcd import own_node
+from metastore.etcd import node_connection, own_node
 from metastore.etcd.calls import ApiError
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.tests.scripted_client import CALLER, PUT, READ, node_client_for
@@ -93,7 +92,7 @@ async def test_a_status_waits_for_the_own_node_if_there_is_a_leader(
     applied: int,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(node_client_module, "CATCH_UP_S", 60.0)
+    monkeypatch.setattr(node_connection, "CATCH_UP_S", 60.0)
     indexes = iter(range(8, 12))
 
     async def status(timeout_s: float | None) -> DetailedStatus:
