@@ -7,27 +7,15 @@ triggers a reload. The cache is also reloaded before a token that looks invalid 
 
 import secrets
 import time
-from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import NamedTuple
 
 from metastore.base.etcd_options import TOKEN_TTL_S
-from metastore.etcd.access.known_users import (
-    AuthState,
-    ClusterTokens,
-    KnownToken,
-    KnownUser,
-    KnownUsers,
-)
+from metastore.etcd.access.known_users import ClusterTokens, KnownToken, KnownUsers
+from metastore.etcd.access.login_tokens import LoginTokens
 from metastore.etcd.access.passwords import Passwords
-from metastore.etcd.access.tokens import (
-    Claims,
-    SimpleTokens,
-    Tokens,
-    TokenSpecInvalid,
-    TokenSubject,
-)
+from metastore.etcd.access.tokens import SimpleTokens, Tokens, TokenSpecInvalid, TokenSubject
 from metastore.etcd.calls import ApiError, AuthError, Caller, Status, UserIdentity
 from metastore.etcd.failures import AUTH_NOT_ENABLED
 from metastore.etcd.node_connection import NodeConnection
@@ -47,9 +35,6 @@ NO_CREDENTIAL = (
     "`metastore token create NAME`, and use it as the password for user NAME"
 )
 NO_SIGNING_KEY = "metastore: cannot sign tokens, because the cluster has no secret"
-# Tokens in the cache. Above this number, the least recently used one is removed, and decoded again
-# at its next use.
-TOKENS_MAX = 20_000
 
 
 def read_spec(spec: str, simple_ttl_s: float = TOKEN_TTL_S) -> Tokens:
@@ -87,14 +72,6 @@ class LogIn(NamedTuple):
     revision: int
 
 
-@dataclass(slots=True)
-class _Bearer:
-    """A token that was decoded before."""
-
-    claims: Claims
-    expires_at: float  # when the token expires, on the monotonic clock
-
-
 class Authenticator:
     """Identifies callers. An instance belongs to one event loop. `clock` returns Unix time, and
     `timer` returns monotonic time, both in seconds."""
@@ -117,12 +94,15 @@ class Authenticator:
         self._tokens = read_spec(spec, simple_ttl_s)
         self._connection = connection
         self._clock = clock
-        self._timer = timer
         self.known_users = KnownUsers(connection, is_strict=needs_credential)
         self._cluster_tokens = ClusterTokens(connection, self.known_users)
-        # The most recently used token is last.
-        self._bearers: OrderedDict[str, _Bearer] = OrderedDict()
-        self._read_with = b""  # the signing key that decoded the tokens cached in `_bearers`
+        self._login_tokens = LoginTokens(
+            self._tokens,
+            self.known_users,
+            needs_credential=needs_credential,
+            clock=clock,
+            timer=timer,
+        )
 
     async def identity_of(
         self, caller: Caller, level: ReadLevel = ReadLevel.LINEARIZABLE
@@ -138,7 +118,10 @@ class Authenticator:
         if self.is_cluster_token(caller.token):
             return (await self.confirm_token(caller.token, level)).identity
         if caller.token:
-            return await self._looked_up(caller.token, level)
+            identity = await self._login_tokens.look_up(caller.token, level)
+            if identity is None:
+                raise AuthError(Status.UNAUTHENTICATED, INVALID_TOKEN)
+            return identity
         if self._is_unauthenticated(caller):
             # After etcd's own error, clients that have a password log in.
             if (await self.known_users.ask(level=ReadLevel.LOCAL)).state.is_enabled:
@@ -150,7 +133,8 @@ class Authenticator:
     def known_or_none(self, caller: Caller) -> UserIdentity | None:
         """Returns the caller's identity, or None if `identity_of` has to query the cluster."""
         if token := caller.token:
-            return self._cluster_tokens.remembered_or_none(token) or self._remembered_or_none(token)
+            identity = self._cluster_tokens.remembered_or_none(token)
+            return identity or self._login_tokens.remembered_or_none(token)
         if self.known_users.state is None or self._is_unauthenticated(caller):
             return None
         return self._without_token(caller)
@@ -226,75 +210,3 @@ class Authenticator:
         if not state.token_secret:
             raise ApiError(Status.UNKNOWN, NO_SIGNING_KEY)
         return state.token_secret
-
-    async def _looked_up(self, token: str, level: ReadLevel) -> UserIdentity:
-        """Identifies the token with new data. The cache may be too old for a token that was just
-        issued or revoked."""
-        identity = await self._queried_or_none(token, level)
-        if identity is None and level != ReadLevel.LINEARIZABLE:
-            identity = await self._queried_or_none(token, ReadLevel.LINEARIZABLE)
-        if identity is None:
-            self._bearers.pop(token, None)
-            raise AuthError(Status.UNAUTHENTICATED, INVALID_TOKEN)
-        return identity
-
-    async def _queried_or_none(self, token: str, level: ReadLevel) -> UserIdentity | None:
-        await self.known_users.ask(level=level)
-        identity = self._remembered_or_none(token)
-        bearer = self._bearers.get(token)
-        if identity is not None or bearer is None:
-            return identity
-        name = bearer.claims.user
-        found = await self.known_users.ask(name, level)
-        if level != ReadLevel.LINEARIZABLE:
-            # Use the cache instead of `found`, because a lagging node may have sent older data.
-            return self._remembered_or_none(token)
-        # A newer reply may have cleared the cache in the meantime, so the cache may lack the user.
-        user = KnownUser(self.known_users.identity_in(found.state, name), found.password_revision)
-        return self._identity_or_none(token, found.state, user)
-
-    def _remembered_or_none(self, token: str) -> UserIdentity | None:
-        """Returns the user according to the cache, or None if the token is not valid there. The
-        cache may be incomplete. This is a hot path."""
-        state = self.known_users.state
-        return None if state is None else self._identity_or_none(token, state)
-
-    def _identity_or_none(
-        self, token: str, state: AuthState, user: KnownUser | None = None
-    ) -> UserIdentity | None:
-        """Returns the user, or None if the token is not valid in this state. Without `user`, looks
-        up the user of the token in the cache."""
-        # While auth is off, the state machine allows everything to the user of such a token.
-        if not state.is_enabled and (self.needs_credential or not self._tokens.outlives_auth):
-            return None
-        bearer = self._bearer_or_none(token, state)
-        if bearer is None:
-            return None
-        now_s = self._timer()
-        if now_s >= bearer.expires_at:
-            del self._bearers[token]
-            return None
-        user = user or self.known_users.find(bearer.claims.user)
-        if user is None or not bearer.claims.matches_password_revision(user.password_revision):
-            return None
-        self._bearers.move_to_end(token)
-        if self._tokens.slides:
-            bearer.expires_at = now_s + self._tokens.ttl_s
-        return user.identity
-
-    def _bearer_or_none(self, token: str, state: AuthState) -> _Bearer | None:
-        if state.token_secret != self._read_with:
-            self._bearers.clear()
-            self._read_with = state.token_secret
-        bearer = self._bearers.get(token)
-        if bearer is None:
-            claims = self._tokens.read_or_none(token, state.token_secret)
-            if claims is None:
-                return None
-            # A token contains a wall-clock time. The remaining time is computed once, and then
-            # measured with a monotonic timer, which nobody can set.
-            left_s = claims.expires_at - self._clock()
-            bearer = self._bearers[token] = _Bearer(claims, self._timer() + left_s)
-            if len(self._bearers) > TOKENS_MAX:
-                self._bearers.popitem(last=False)
-        return bearer

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from metastore.etcd.access import authenticator
+from metastore.etcd.access import login_tokens
 from metastore.etcd.access.authenticator import INVALID_TOKEN, NO_SIGNING_KEY, Authenticator
 from metastore.etcd.access.passwords import Passwords
 from metastore.etcd.access.tokens import Claims, SimpleTokens, TokenSubject
@@ -157,7 +157,7 @@ async def test_a_cached_token_causes_no_request_to_the_cluster() -> None:
 async def test_the_least_recently_used_token_is_evicted_first(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(authenticator, "TOKENS_MAX", 2)
+    monkeypatch.setattr(login_tokens, "TOKENS_MAX", 2)
     setup = Setup()
     await setup.add_user("ann", "right")
     first, second, third = [await setup.log_in("ann", "right") for _ in range(3)]
