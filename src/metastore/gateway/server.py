@@ -21,9 +21,10 @@ from metastore.etcd.metrics import Metrics
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.services.auth import AuthService
 from metastore.etcd.services.cluster import ClusterService
-from metastore.etcd.services.concurrency import ElectionService, LockService, Waiters
+from metastore.etcd.services.concurrency import ElectionService, LockService
 from metastore.etcd.services.kv import KvService
 from metastore.etcd.services.lease import LeaseService
+from metastore.etcd.services.lock_waiters import Waiters
 from metastore.etcd.services.maintenance import MaintenanceService
 from metastore.etcd.services.watch.service import WatchStreamService
 from metastore.etcd.services.watch.watcher import WatchResources

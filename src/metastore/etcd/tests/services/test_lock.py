@@ -9,7 +9,8 @@ from metastore.client.tests.aio_running import eventually
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import WatchCompacted
 from metastore.etcd.protocol.messages import lock
-from metastore.etcd.services.concurrency import LockService, Waiters
+from metastore.etcd.services.concurrency import LockService
+from metastore.etcd.services.lock_waiters import Waiters
 from metastore.etcd.tests.services.engine_client import CALLER, EngineNodeClient, cancelled
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import Txn
