@@ -23,6 +23,12 @@ class EventBatch(NamedTuple):
     revision: int  # all events up to this revision have been received
     events: Sequence[WatchEvent]
 
+    @property
+    def first_revision(self) -> int:
+        """The revision of the first event. The batch must have events."""
+        (_, _, _, mod_revision, _, _), _ = self.events[0]
+        return mod_revision
+
 
 class Reconnected(MetastoreError):
     """Ends a watch that has `ends_on_reconnect`. Applications never see this error.

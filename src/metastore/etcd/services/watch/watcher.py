@@ -7,7 +7,7 @@ decides when events are sent.
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import TypeAlias
@@ -34,9 +34,6 @@ SLICE_BYTES = 64 << 10
 HELD_BYTES_MAX = 64 << 20
 # Keyed by etcd's WatchCreateRequest.FilterType.
 FILTERS = {0: WatchFlag.NO_PUT, 1: WatchFlag.NO_DELETE}
-
-ASKED_MAX = 32  # maximum number of progress requests that one stream has in flight to the node
-ASK_AGAIN_S = 0.1  # delay before asking a lagging node for its progress again
 
 # One response, or the responses of a large batch, which are encoded as they are sent.
 Piece: TypeAlias = rpc.WatchResponse | AsyncIterator[rpc.WatchResponse]
@@ -124,15 +121,15 @@ class Watcher:
         self.has_ended = False
         self.creation_error = ""  # why the watch could not be created; empty otherwise
         self.asked_at = asyncio.get_running_loop().time()
-        self.is_quiet = True  # no events were sent in the current progress notification interval
+        self._is_quiet = True  # no events were sent in the current progress notification interval
         # Whether to forward the next progress report to the client.
-        self.is_notification_due = False
+        self._is_notification_due = False
         self._node_client = node_client
         self._known_revision = node_client.revision
         self._held = held
-        self._sizes: deque[int] = deque()  # the size of each buffered batch, in bytes
-        # The first batch of a closed watch on the node; taken before all others.
-        self._kept_batch: EventBatch | None = None
+        # The unsent batches, with their sizes in bytes. While `node_watch` is open, they also stay
+        # in its `waiting`, because taking them from there lets the node send more.
+        self._buffer: deque[tuple[EventBatch, int]] = deque()
         self._report_update = on_update
         self.node_watch: FollowedWatch | None = None
         self._compacted: WatchCompacted | None = None
@@ -158,13 +155,11 @@ class Watcher:
 
     @property
     def held_bytes(self) -> int:
-        return sum(self._sizes)
+        return sum(size for _, size in self._buffer)
 
     @property
     def has_updates(self) -> bool:
-        watch = self.node_watch
-        has_more = watch is not None and bool(watch.waiting)
-        return has_more or self.error is not None or self._kept_batch is not None
+        return bool(self._buffer) or self.error is not None
 
     @property
     def is_settled(self) -> bool:
@@ -186,35 +181,46 @@ class Watcher:
         watch. If `keeps_first` is true, the first batch is kept, and must be taken before the next
         `open`."""
         watch, self.node_watch, self._compacted = self.node_watch, None, None
-        keeps_first = keeps_first and watch is not None and bool(watch.waiting)
-        if watch is not None and watch.waiting and not keeps_first and watch.waiting[0].events:
-            # Everything before the first waiting event may be compacted before the next `open`.
-            first_revision = watch.waiting[0].events[0][0][3]
-            self.next_revision = max(self.next_revision, first_revision)
-        self._kept_batch = watch.pop() if keeps_first and watch is not None else None
-        kept_bytes = self._sizes[0] if keeps_first else 0
-        self._held.add(kept_bytes - self.held_bytes)
-        self._sizes = deque([kept_bytes] if keeps_first else ())
+        dropped, self._buffer = self._buffer, deque()
+        if watch is not None and dropped:
+            first, _ = dropped[0]
+            if keeps_first:
+                self._buffer.append(dropped.popleft())
+                watch.pop()
+            elif first.events:
+                # Everything before the first waiting event may be compacted before the next `open`.
+                self.next_revision = max(self.next_revision, first.first_revision)
+        self._held.add(-sum(size for _, size in dropped))
         return watch
+
+    def end_notification_interval(self) -> bool:
+        """Returns whether the interval had no events. If so, the caller must request a progress
+        report, which `pop` then turns into a notification."""
+        was_quiet, self._is_quiet = self._is_quiet, True
+        if was_quiet:
+            self._is_notification_due = True
+        return was_quiet
 
     def pop(self, encoder: EventEncoder) -> Sequence[Piece]:
         """Takes the next batch, and returns its responses. There may be none. For a large batch,
         the only item is an asynchronous generator of the responses."""
-        batch = self._next_batch_or_none()
-        if batch is None:
+        if not self._buffer:
             return ()
-        self._held.add(-self._sizes.popleft())
+        batch, size = self._buffer.popleft()
+        if self.node_watch is not None:
+            self.node_watch.pop()
+        self._held.add(-size)
         revision = max(batch.revision, self.created_revision)
         self.next_revision = max(self.next_revision, batch.revision + 1)
-        events = self._unsent_of(batch.events)
+        events = self._unsent_of(batch)
         if events:
-            self.is_quiet, self.sent_revision = False, batch.revision
+            self._is_quiet, self.sent_revision = False, batch.revision
             if len(events) > ENCODED_AT_ONCE:
                 return [self._in_slices(revision, events)]
             pieces = self._pieces(events, encoder)
             return [self._response(revision, *piece) for piece in pieces]
-        if self.is_notification_due and not batch.events:
-            self.is_notification_due = False
+        if self._is_notification_due and not batch.events:
+            self._is_notification_due = False
             if self._has_begun(batch.revision):
                 return [self._response(batch.revision)]
         return ()
@@ -227,18 +233,11 @@ class Watcher:
             reported_revision + 1 == self.first_revision and reported_revision <= existing
         )
 
-    def _next_batch_or_none(self) -> EventBatch | None:
-        kept, self._kept_batch = self._kept_batch, None
-        watch = self.node_watch
-        if kept is None and watch is not None and watch.waiting:
-            return watch.pop()
-        return kept
-
-    def _unsent_of(self, events: Sequence[WatchEvent]) -> Sequence[WatchEvent]:
+    def _unsent_of(self, batch: EventBatch) -> Sequence[WatchEvent]:
         # If the node is behind, a watch without a start revision gets events that its client may
         # have seen already.
-        created_revision = self.created_revision
-        if self.spec.start_revision or not events or events[0][0][3] > created_revision:
+        events, created_revision = batch.events, self.created_revision
+        if self.spec.start_revision or not events or batch.first_revision > created_revision:
             return events
         return [(kv, previous) for kv, previous in events if kv[3] > created_revision]
 
@@ -284,133 +283,8 @@ class Watcher:
             known_revision = min(self._known_revision, self._node_client.revision)
             self.created_revision = max(watch.accepted_revision, known_revision)
             self.next_revision = self.next_revision or self.created_revision + 1
-        for batch in islice(watch.waiting, len(self._sizes), None):
+        for batch in islice(watch.waiting, len(self._buffer), None):
             size = messages.events_bytes(batch.events)
-            self._sizes.append(size)
+            self._buffer.append((batch, size))
             self._held.add(size)
         self._report_update(self)
-
-
-class ProgressRequests:
-    """Requests progress reports for many watches, a few at a time. Each report is a separate
-    message, so reports beyond the socket's capacity would delay the events behind them."""
-
-    def __init__(self, node_client: NodeClient) -> None:
-        self._node_client = node_client
-        self._waiting: dict[Watcher, None] = {}
-        self._requested: set[Watcher] = set()
-
-    def ask(self, watchers: Iterable[Watcher]) -> None:
-        self._waiting.update(dict.fromkeys(watchers))
-        self._request_next()
-
-    def on_node_progress(self, watcher: Watcher) -> None:
-        """Called when the progress report of a watcher has arrived. Also called if no report will
-        arrive, because the watch on the node has ended."""
-        self._requested.discard(watcher)
-        if len(self._requested) * 2 <= ASKED_MAX:
-            self._request_next()
-
-    def close(self) -> None:
-        self._waiting.clear()
-
-    def _request_next(self) -> None:
-        watches = []
-        while self._waiting and len(self._requested) < ASKED_MAX:
-            watcher = next(iter(self._waiting))
-            del self._waiting[watcher]
-            if watcher.node_watch is not None:
-                self._requested.add(watcher)
-                watches.append(watcher.node_watch)
-        if watches:
-            self._node_client.ask_progress(watches)
-
-
-class StreamProgress:
-    """Tracks the progress of one stream.
-
-    `announced()` returns the watchers whose creation has been reported to the client.
-    `respond(revision, count)` is called when `count` progress requests can be answered.
-
-    A response promises that all events up to its revision have been sent, so every watcher must
-    first reach that revision, through events or a progress report from the node. The Go client
-    resumes all watches after that revision, so it must not be lower than the start of a watch or
-    than an event already sent.
-    """
-
-    def __init__(
-        self,
-        node_client: NodeClient,
-        progress_requests: ProgressRequests,
-        announced: Callable[[], Iterable[Watcher]],
-        respond: Callable[[int, int], None],
-    ) -> None:
-        self._node_client = node_client
-        self._progress_requests = progress_requests
-        self._announced = announced
-        self._respond = respond
-        # Number of client progress requests waiting for the next round of polling the watchers.
-        self._next_round_count = 0
-        self._round_count = 0  # number of requests that this round answers; 0 between rounds
-        self._revision = 0  # the revision that all watchers must reach
-        self._behind: set[Watcher] = set()
-
-    def ask(self) -> None:
-        """Adds one request. A request that arrives during a round is answered by the next round. So
-        each watch on the node gets at most one request at a time, however many requests the client
-        sends."""
-        self._next_round_count += 1
-        if not self._round_count:
-            self._begin()
-
-    def on_moved(self, watcher: Watcher, is_node_progress: bool) -> None:
-        """Called when a watcher has sent events or received a progress report."""
-        if watcher not in self._behind:
-            return
-        if watcher.next_revision > self._revision:
-            self.forget(watcher)
-        elif is_node_progress:
-            asyncio.get_running_loop().call_later(ASK_AGAIN_S, self.ask_again, watcher)
-
-    def ask_again(self, watcher: Watcher) -> None:
-        """Requests the progress report again. This is also necessary if the watcher has opened a
-        new watch on the node, which has not got the request."""
-        if watcher in self._behind:
-            self._progress_requests.ask([watcher])
-
-    def forget(self, watcher: Watcher) -> None:
-        """Removes a watcher that has reached the revision or has ended."""
-        if watcher in self._behind:
-            self._behind.remove(watcher)
-            self._end_if_complete()
-
-    def close(self) -> None:
-        self._behind.clear()
-
-    def _begin(self) -> None:
-        self._round_count, self._next_round_count = self._next_round_count, 0
-        # No client of this gateway can have seen a newer revision.
-        self._wait_for(self._node_client.revision)
-
-    def _wait_for(self, revision: int) -> None:
-        self._revision = revision
-        self._behind = {w for w in self._announced() if w.next_revision <= revision}
-        self._progress_requests.ask(self._behind)
-        self._end_if_complete()
-
-    def _end_if_complete(self) -> None:
-        if self._behind or not self._round_count:
-            return
-        watchers = list(self._announced())
-        lowest = max((max(w.first_revision - 1, w.sent_revision) for w in watchers), default=0)
-        existing = (max(w.created_revision, w.sent_revision) for w in watchers)
-        if lowest <= self._revision:
-            self._respond(self._revision, self._round_count)
-        elif lowest <= max(self._node_client.revision, *existing):
-            # A watch was created or sent events during this round, so raise the target revision.
-            self._wait_for(lowest)
-            return
-        # As in etcd, there is no response while a watch starts in the future.
-        self._round_count = 0
-        if self._next_round_count:
-            self._begin()

@@ -3,7 +3,7 @@
 import pytest
 
 from metastore.etcd.failures import WatchCompacted
-from metastore.etcd.services.watch import watcher
+from metastore.etcd.services.watch import progress as progress_module
 from metastore.etcd.tests.services.watch_client import Reader
 
 
@@ -43,7 +43,7 @@ async def test_progress_is_reported_only_after_all_watches_have_reached_the_revi
 async def test_progress_is_requested_again_from_a_lagging_node(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watcher, "ASK_AGAIN_S", 0.0)
+    monkeypatch.setattr(progress_module, "ASK_AGAIN_S", 0.0)
     watch = await reader.created()
     reader.node_client.newest = 12
     reader.ask_progress()
@@ -158,7 +158,7 @@ async def test_progress_is_requested_for_a_limited_number_of_watches_at_a_time(
     """Otherwise the reports could fill the node's socket to the gateway, because they arrive one by
     one.
     """
-    monkeypatch.setattr(watcher, "ASKED_MAX", 4)
+    monkeypatch.setattr(progress_module, "ASKED_MAX", 4)
     for _ in range(10):
         await reader.created()
     reader.node_client.newest = 12
@@ -177,7 +177,7 @@ async def test_progress_is_requested_for_a_limited_number_of_watches_at_a_time(
 async def test_a_cancelled_watch_frees_its_slot_for_the_progress_request_of_another_watch(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watcher, "ASKED_MAX", 1)
+    monkeypatch.setattr(progress_module, "ASKED_MAX", 1)
     watches = [await reader.created() for _ in range(2)]
     reader.node_client.newest = 12
     reader.ask_progress()

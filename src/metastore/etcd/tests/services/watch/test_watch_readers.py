@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from metastore.etcd.services.watch import service, watcher
+from metastore.etcd.services.watch import progress, service, watcher
 from metastore.etcd.services.watch.messages import EventEncoder, events_bytes, split
 from metastore.etcd.tests.services.watch_client import Reader, turns
 
@@ -161,7 +161,7 @@ async def test_progress_is_reported_only_after_a_reopened_watch_has_caught_up(
 ) -> None:
     monkeypatch.setattr(service, "HELD_BYTES_FREE", 0)
     # The lost request for progress must also be repeated.
-    monkeypatch.setattr(watcher, "ASKED_MAX", 1)
+    monkeypatch.setattr(progress, "ASKED_MAX", 1)
     reader.resources.held_bytes_max = 0
     watch = await reader.created()
     reader.node_client.newest = 15
