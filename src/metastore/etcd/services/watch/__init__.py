@@ -3,5 +3,6 @@
 messages  converts node events to etcd messages
 watcher   the position and pending responses of one watch
 progress  answers a stream's progress requests
-service   receives a stream's requests, checks permissions, and serves its watches
+stream    orders the responses of a stream's watchers, and suspends them for a slow reader
+service   receives a stream's requests, and checks permissions
 """

@@ -1,7 +1,7 @@
 """One client watch: its position and its pending responses.
 
 Read this after messages.py. A watcher's main state is the next revision that it needs, so it can
-close its watch on the node at any time, drop the buffered events, and resume later. service.py
+close its watch on the node at any time, drop the buffered events, and resume later. stream.py
 decides when events are sent.
 """
 
@@ -9,6 +9,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from itertools import islice
 from typing import TypeAlias
 
@@ -96,6 +97,19 @@ class WatchSpec:
         return self.range_end not in (b"", b"\0") and self.key >= self.range_end
 
 
+class Phase(Enum):
+    """The life cycle of a watcher. It only moves down this list, and REFUSED is final too.
+
+    Suspension is independent of the phase: events may pile up before the client hears of a watch.
+    """
+
+    OPENING = auto()  # no node has accepted the watch yet
+    ACCEPTED = auto()  # `created_revision` is known, and the `created` response waits for its turn
+    ANNOUNCED = auto()  # the `created` response was sent, so events may follow
+    REFUSED = auto()  # failed while OPENING; `creation_error` says why
+    ENDED = auto()  # canceled, failed after its announcement, or closed with its stream
+
+
 class Watcher:
     """One client watch. Calls `on_update(watcher)` when there may be something to send.
 
@@ -113,12 +127,11 @@ class Watcher:
     ) -> None:
         self.watch_id = watch_id
         self.spec = spec
+        self.phase = Phase.OPENING
         # The next revision that the watch needs; 0 until the start revision is known.
         self.next_revision = spec.start_revision
         self.created_revision = 0  # the revision at which the watch was accepted; 0 until then
         self.sent_revision = 0  # the client has been sent events up to this revision
-        self.is_announced = False  # whether the `created` response was sent to the client
-        self.has_ended = False
         self.creation_error = ""  # why the watch could not be created; empty otherwise
         self.asked_at = asyncio.get_running_loop().time()
         self._is_quiet = True  # no events were sent in the current progress notification interval
@@ -137,7 +150,7 @@ class Watcher:
         compacted = node_client.compact_revision or NEVER_COMPACTED
         if spec.asked_revision and spec.asked_revision < compacted:
             self._compacted = WatchCompacted(compacted)
-            self.created_revision = node_client.revision
+            self._accept(node_client.revision)
         else:
             self.open()
 
@@ -147,6 +160,24 @@ class Watcher:
         self.node_watch = self._node_client.follow_watch(
             spec.key, spec.range_end, self.next_revision, spec.flags, self._on_update
         )
+
+    def _accept(self, revision: int) -> None:
+        if revision:  # 0 means that the gateway has not learned a revision yet
+            self.phase, self.created_revision = Phase.ACCEPTED, revision
+
+    def announce(self) -> None:
+        """Records the `created` response, which even a watch that was already canceled gets."""
+        if self.phase is Phase.ACCEPTED:
+            self.phase = Phase.ANNOUNCED
+
+    def refuse(self, reason: str) -> None:
+        self.phase, self.creation_error = Phase.REFUSED, reason
+
+    def end(self) -> FollowedWatch | None:
+        """Ends the watcher for good. Returns the watch on the node, which the caller must close."""
+        if self.phase is not Phase.REFUSED:
+            self.phase = Phase.ENDED
+        return self.release()
 
     @property
     def first_revision(self) -> int:
@@ -162,9 +193,9 @@ class Watcher:
         return bool(self._buffer) or self.error is not None
 
     @property
-    def is_settled(self) -> bool:
-        """Returns whether the gateway can send the client the result of its request."""
-        return bool(self.created_revision or self.creation_error or self.has_ended or self.error)
+    def is_waiting_for_node(self) -> bool:
+        """Whether it is still unknown if the watch will be accepted or refused."""
+        return self.phase is Phase.OPENING and self.error is None
 
     @property
     def is_node_progress_next(self) -> bool:
@@ -277,11 +308,11 @@ class Watcher:
         watch = self.node_watch
         if watch is None:
             return  # no watch is open on the node, so there is nothing to read
-        if watch.is_accepted and not self.created_revision:
+        if watch.is_accepted and self.phase is Phase.OPENING:
             # The node client has a lower revision than before only if another cluster has replaced
             # the old one. Then the old revision says nothing about the events of the new cluster.
             known_revision = min(self._known_revision, self._node_client.revision)
-            self.created_revision = max(watch.accepted_revision, known_revision)
+            self._accept(max(watch.accepted_revision, known_revision))
             self.next_revision = self.next_revision or self.created_revision + 1
         for batch in islice(watch.waiting, len(self._buffer), None):
             size = messages.events_bytes(batch.events)

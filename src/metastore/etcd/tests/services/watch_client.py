@@ -14,7 +14,8 @@ from metastore.client.connections.watch_state import EventBatch
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import TIMED_OUT
 from metastore.etcd.protocol.messages import rpc
-from metastore.etcd.services.watch.service import WatchStream, WatchStreamService
+from metastore.etcd.services.watch.service import WatchStreamService
+from metastore.etcd.services.watch.stream import WatchStream
 from metastore.etcd.services.watch.watcher import WatchResources
 from metastore.transport.protocol.envelope import ReadLevel
 

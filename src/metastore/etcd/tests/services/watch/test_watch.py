@@ -7,7 +7,7 @@ import pytest
 
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import TIMED_OUT, WatchCompacted
-from metastore.etcd.services.watch import service
+from metastore.etcd.services.watch import service, stream
 from metastore.etcd.tests.services.watch_client import Reader, turns
 
 
@@ -104,7 +104,7 @@ async def test_a_compacted_watch_sends_its_earlier_events_and_keeps_its_id_until
     assert (last.canceled, last.compact_revision, last.header.revision) == (True, 8, 0)
     assert not last.cancel_reason
     reader.create(watch_id=5)
-    assert (await reader.next()).watch_id == service.INVALID_WATCH_ID
+    assert (await reader.next()).watch_id == stream.INVALID_WATCH_ID
     reader.cancel(5)
     assert (await reader.next()).canceled
     await reader.created(watch_id=5)
@@ -264,7 +264,7 @@ async def test_an_unexpected_exception_while_a_watch_is_created_ends_the_stream(
     def create(*_: Any) -> None:
         raise ValueError("bad")
 
-    monkeypatch.setattr(service.WatchStream, "create", create)
+    monkeypatch.setattr(stream.WatchStream, "create", create)
     reader.create()
     with pytest.raises(ValueError, match="bad"):
         await reader.next()
@@ -274,7 +274,7 @@ async def test_a_stream_stops_reading_requests_while_its_client_reads_no_respons
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a client that sends requests but reads no responses could fill the memory."""
-    monkeypatch.setattr(service, "RESPONSES_MAX", 3)
+    monkeypatch.setattr(stream, "RESPONSES_MAX", 3)
     monkeypatch.setattr(service, "REQUESTS_MAX", 2)
     await reader.created()
     for _ in range(20):

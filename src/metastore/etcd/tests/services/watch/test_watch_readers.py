@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from metastore.etcd.services.watch import progress, service, watcher
+from metastore.etcd.services.watch import progress, stream, watcher
 from metastore.etcd.services.watch.messages import EventEncoder, events_bytes, split
 from metastore.etcd.tests.services.watch_client import Reader, turns
 
@@ -24,7 +24,7 @@ async def revisions_read(reader: Reader, until: int) -> list[int]:
 async def test_the_watch_of_a_slow_reader_is_closed_and_reopened_without_losing_events(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service, "HELD_BYTES_FREE", 3000)
+    monkeypatch.setattr(stream, "HELD_BYTES_FREE", 3000)
     reader.resources.held_bytes_max = 5000
     watch = await reader.created()
     watch.put(11, value=VALUE)
@@ -51,7 +51,7 @@ async def test_a_closed_watch_is_reopened_at_its_first_unread_event(
 ) -> None:
     """The revisions before this event may be compacted. Without a change of the watched key, the
     reader does not need them."""
-    monkeypatch.setattr(service, "HELD_BYTES_FREE", 3000)
+    monkeypatch.setattr(stream, "HELD_BYTES_FREE", 3000)
     reader.resources.held_bytes_max = 5000
     watch = await reader.created()
     for revision in range(1_000, 1_008):
@@ -64,7 +64,7 @@ async def test_a_closed_watch_is_reopened_at_its_first_unread_event(
 async def test_the_watch_of_a_fast_reader_is_not_closed(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service, "HELD_BYTES_FREE", 0)
+    monkeypatch.setattr(stream, "HELD_BYTES_FREE", 0)
     reader.resources.held_bytes_max = 100
     watch = await reader.created()
     for revision in range(11, 20):
@@ -77,7 +77,7 @@ async def test_the_watch_of_a_fast_reader_is_not_closed(
 async def test_a_slow_reader_does_not_close_the_watches_of_other_streams(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service, "HELD_BYTES_FREE", 3000)
+    monkeypatch.setattr(stream, "HELD_BYTES_FREE", 3000)
     reader.resources.held_bytes_max = 5000
     other = Reader(reader.node_client, reader.resources)
     watch = await reader.created()
@@ -102,7 +102,7 @@ async def test_no_watch_is_closed_while_all_buffers_together_are_below_the_limit
 async def test_closed_watches_are_reopened_one_at_a_time(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service, "HELD_BYTES_FREE", 0)
+    monkeypatch.setattr(stream, "HELD_BYTES_FREE", 0)
     reader.resources.held_bytes_max = 0
     watches = [await reader.created() for _ in range(3)]
     await turns()
@@ -124,7 +124,7 @@ async def test_closed_watches_are_reopened_one_at_a_time(
 async def test_a_reopened_watch_without_missed_events_does_not_keep_others_closed(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service, "HELD_BYTES_FREE", 0)
+    monkeypatch.setattr(stream, "HELD_BYTES_FREE", 0)
     reader.resources.held_bytes_max = 0
     quiet, busy = await reader.created(b"quiet"), await reader.created(b"busy")
     node_client = reader.node_client
@@ -159,7 +159,7 @@ async def test_a_reopened_watch_without_missed_events_does_not_keep_others_close
 async def test_progress_is_reported_only_after_a_reopened_watch_has_caught_up(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service, "HELD_BYTES_FREE", 0)
+    monkeypatch.setattr(stream, "HELD_BYTES_FREE", 0)
     # The lost request for progress must also be repeated.
     monkeypatch.setattr(progress, "ASKED_MAX", 1)
     reader.resources.held_bytes_max = 0
@@ -183,7 +183,7 @@ async def test_progress_is_reported_only_after_a_reopened_watch_has_caught_up(
 async def test_a_watch_that_is_cancelled_after_it_was_closed_to_save_memory_is_not_reopened(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service, "HELD_BYTES_FREE", 0)
+    monkeypatch.setattr(stream, "HELD_BYTES_FREE", 0)
     reader.resources.held_bytes_max = 0
     watch = await reader.created()
     watch.put(11, value=VALUE)
@@ -197,7 +197,7 @@ async def test_a_watch_that_is_cancelled_after_it_was_closed_to_save_memory_is_n
 async def test_a_watch_without_buffered_events_is_not_closed(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service, "HELD_BYTES_FREE", 0)
+    monkeypatch.setattr(stream, "HELD_BYTES_FREE", 0)
     reader.resources.held_bytes_max = 0
     large = await reader.created()
     reader.create()
@@ -213,7 +213,7 @@ async def test_a_reopened_watch_starts_after_the_last_event_that_was_sent(
     reader: Reader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The new node may be behind the previous one."""
-    monkeypatch.setattr(service, "HELD_BYTES_FREE", 0)
+    monkeypatch.setattr(stream, "HELD_BYTES_FREE", 0)
     reader.resources.held_bytes_max = 0
     watch = await reader.created(start_revision=3)
     await reader.quiet()
