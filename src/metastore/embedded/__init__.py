@@ -15,7 +15,8 @@ attachment      drives the ClientStateMachine: connects to the node, and starts 
 In the node process:
 
 launcher        the entry point; drives the NodeStateMachine until it has the lock and the socket
-node_runner     runs the node with the folder's settings
+settings        combines the user's settings with the folder's, and checks them
+node_runner     runs the node, and records its start or its refusal in the folder
 control         the thread that drives a running node's NodeStateMachine, and monitors the users
 
 In both:
