@@ -16,7 +16,7 @@ import yaml
 from integration import ROOT
 from integration.support.opened_folders import other_release
 from integration.support.shared_volumes import Container, Volume, sees_across_pid_namespaces
-from metastore.embedded.attachment import LAUNCHER
+from metastore.embedded.spawning import LAUNCHER
 from metastore.testing.waiting import eventually
 
 pytestmark = pytest.mark.linux

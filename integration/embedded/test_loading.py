@@ -11,7 +11,7 @@ import pytest
 import metastore
 from integration.support.opened_folders import Programs, next_line, node_of, nodes_below
 from metastore.cli.folder import stop_node
-from metastore.embedded import attachment, client_machine, files, progress
+from metastore.embedded import attachment, client_machine, files, progress, spawning
 from metastore.embedded.messages import Start
 from metastore.testing.waiting import eventually
 
@@ -181,7 +181,7 @@ def test_stop_waits_for_a_node_that_is_loading(
     monkeypatch.setattr("metastore.cli.folder.warn", lines.append)
     monkeypatch.setattr(progress, "NOTICE_AFTER_S", 0.0)
     gate = begin(programs, "reading")
-    attachment.Launcher(programs.folder, 60).run(Start({}, "", {}))
+    spawning.Launcher(programs.folder, 60).run(Start({}, "", {}))
     stopping = pool.submit(stop_node, programs.folder)
     eventually("the command says why it waits", lambda: LOADING in "".join(lines))
     gate.unlink()
@@ -210,6 +210,6 @@ def test_the_error_of_a_signal_handler_ends_an_open_that_replaces_the_node(
 
     programs.open()
     monkeypatch.setattr(attachment, "__version__", "99.0")
-    monkeypatch.setattr(attachment.Launcher, "run", interrupt)
+    monkeypatch.setattr(spawning.Launcher, "run", interrupt)
     with pytest.raises(kind, match="from the handler"):
         programs.open()

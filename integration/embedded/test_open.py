@@ -29,7 +29,7 @@ from integration.support.opened_folders import (
 )
 from metastore.base import file_locks
 from metastore.cli.folder import stop_node
-from metastore.embedded import attachment, control, control_socket, files, messages
+from metastore.embedded import attachment, control, control_socket, files, messages, spawning
 from metastore.testing.waiting import eventually
 
 AT_ONCE = """
@@ -320,7 +320,7 @@ def test_a_start_that_fails_for_one_user_does_not_fail_a_user_with_other_setting
     os.mkfifo(config)  # the node waits for this file
     programs.folder.mkdir()
     other = messages.Start({"config": str(config)}, metastore.__version__, {})
-    attachment.Launcher(programs.folder, attachment.START_S_MAX).run(other)
+    spawning.Launcher(programs.folder, attachment.START_S_MAX).run(other)
     send = control_socket.send
 
     def send_and_let_the_start_fail(*arguments: Any) -> None:
@@ -526,6 +526,6 @@ def test_the_wait_for_another_start_passes_on_the_error_of_a_signal_handler(
     interrupted = Mock(wraps=time, sleep=Mock(side_effect=TimeoutError))
     with (tmp_path / files.LOG).open("w") as log:
         file_locks.lock(log.fileno())
-        monkeypatch.setattr(attachment, "time", interrupted)
-        with pytest.raises(TimeoutError), attachment._start_lock(tmp_path):
+        monkeypatch.setattr(spawning, "time", interrupted)
+        with pytest.raises(TimeoutError), spawning.start_lock(tmp_path):
             pass

@@ -12,7 +12,7 @@ import pytest
 from integration.support.opened_folders import Programs
 from integration.support.shared_volumes import Container, Volume
 from metastore.embedded import control_socket, files, permissions
-from metastore.embedded.attachment import LAUNCHER
+from metastore.embedded.spawning import LAUNCHER
 from metastore.node.access.audit import NOTE_FILE
 from metastore.testing.waiting import eventually
 from metastore.transport.local_socket import REQUESTS

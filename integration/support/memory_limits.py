@@ -9,7 +9,7 @@ from pathlib import Path
 import psutil
 
 from integration.support.opened_folders import kill_nodes_below
-from metastore.embedded.attachment import LAUNCHER
+from metastore.embedded.spawning import LAUNCHER
 from metastore.testing.waiting import eventually
 
 # Python runs this module at its start. A node gets the import path of the process that starts it.

@@ -16,8 +16,8 @@ import psutil
 
 import metastore
 from integration.support.node_changes import PutOfNextRelease
-from metastore.embedded.attachment import LAUNCHER
 from metastore.embedded.messages import CONTROL_PROTOCOL_VERSION
+from metastore.embedded.spawning import LAUNCHER
 from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually
 from metastore.transport.protocol.schema import code_of

@@ -20,7 +20,7 @@ from metastore.cli.options import global_options
 from metastore.client.errors import NodeStopped
 from metastore.client.target import URL_VARIABLE
 from metastore.embedded import control_socket, files, messages, permissions, progress
-from metastore.embedded.attachment import LAUNCHER
+from metastore.embedded.spawning import LAUNCHER
 
 STOP_S_MAX = 60.0
 POLL_INTERVAL_S = 0.02

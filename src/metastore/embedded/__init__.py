@@ -11,6 +11,7 @@ In the application:
 opening         the `open` function, which chooses between a folder and a remote cluster
 aio             the same for asyncio
 attachment      drives the ClientStateMachine: connects to the node, and starts and restarts it
+spawning        starts the node's process
 
 In the node process:
 

@@ -1,4 +1,4 @@
-"""The entry point of the node process. attachment.py runs it with the application's interpreter.
+"""The entry point of the node process. spawning.py runs it with the application's interpreter.
 
 The process takes the folder's lock and listens on its socket before importing the node. That way, a
 process that loses the race for the lock exits quickly, and all users wait on the socket.
