@@ -490,13 +490,13 @@ def test_open_ends_in_a_child_that_gevent_has_forked_during_the_call(programs: P
     program = programs.start("""
         from gevent import monkey; monkey.patch_all()
         import os, gevent, metastore
-        from metastore.embedded.attachment import Attachment
-        parent, ask = os.getpid(), Attachment._ask
+        from metastore.embedded.attachment import _Driver
+        parent, ask = os.getpid(), _Driver._ask
         def fork_and_ask(self, connection):  # as if another greenlet forked during this step
             if os.getpid() == parent and os.fork():
                 os.wait(), os._exit(0)
             return ask(self, connection)
-        Attachment._ask = fork_and_ask
+        _Driver._ask = fork_and_ask
         print(metastore.open("data", timeout_s=60).counter("n").add(), flush=True)
     """)
     assert next_line(program) == "1"

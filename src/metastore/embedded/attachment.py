@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import cache, partial
 from pathlib import Path
 from weakref import WeakSet
@@ -44,6 +45,19 @@ RESTART_S_MIN = 1.0  # the minimum interval between restarts of a node that keep
 RESTART_S_MAX = 30.0  # the delay before retrying a failed start; a client call ends the wait early
 
 
+@dataclass
+class _Shared:
+    """The part of an attachment that stays valid in a forked process."""
+
+    launcher: Launcher
+    may_replace: bool
+    notify: Callable[[str], None]
+    is_closed: bool = False  # set by Attachment.close
+    # Set by the driver whenever it attaches to a node.
+    address: str = ""
+    secret_file: str = ""
+
+
 class Attachment(ForkAware):
     """Registers this process as a user of the folder until `close` is called.
 
@@ -54,9 +68,6 @@ class Attachment(ForkAware):
     newer node causes no warning. `wait_s` limits the wait for a node that shows no progress, and
     defaults to START_S_MAX. `notify` gets a line for the user if loading takes long.
     """
-
-    address: str  # the node's network address ("" if it has none); a restart can change it
-    secret_file: str  # "" if the node has no secret
 
     def __init__(
         self,
@@ -71,32 +82,81 @@ class Attachment(ForkAware):
         # Resolve symlinks now, because the path may pass through a deployment's release directory
         # that is deleted later.
         self.folder = folder.resolve()
-        self._is_closed = False
         # Resolved now, because the working directory can change or be deleted before a restart.
-        self._launcher = Launcher(self.folder, wait_s or START_S_MAX)
-        self._may_replace, self._notify = may_replace, notify
-        self._reset(settings, {})
+        launcher = Launcher(self.folder, wait_s or START_S_MAX)
+        self._shared = _Shared(launcher, may_replace, notify)
+        self._driver = _Driver(self._shared, settings, known={})
         try:
             while self.machine.state not in SETTLED:
-                self._step(self._process_id, is_opening=True)
-                if os.getpid() != self._process_id:
+                self._driver.step(is_opening=True)
+                if self._driver.is_inherited:
                     # The process forked during the step, and this greenlet continues in the child.
-                    leak(self._connection)
+                    leak(self._driver)
                     self._process_id = os.getpid()
-                    self._reset(settings, {})
+                    self._driver = _Driver(self._shared, settings, known={})
         except BaseException:
-            self._close_connection()
+            self._driver.close_connection()
             raise
         if self.machine.error is not None:
             raise self.machine.error
-        self._keep_attached()
+        self._driver.start_thread()
 
-    def _reset(self, settings: dict[str, str], known: dict[str, str]) -> None:
-        node = f"the node for {self.folder}"
-        start = Start(settings, __version__ if self._may_replace else "", known)
-        count_starts = partial(progress.count_starts, self.folder)
+    def _restart(self) -> None:
+        if self._driver.is_inherited:  # replace it once per fork, even if `_restart` is retried
+            leak(self._driver)
+            self._driver = _Driver(self._shared, {}, self.machine.start.known)
+        self._driver.start_thread()
+
+    @property
+    def machine(self) -> ClientStateMachine:
+        return self._driver.machine
+
+    @property
+    def address(self) -> str:
+        """The node's network address, or "" if it has none. A restart can change it."""
+        return self._shared.address
+
+    @property
+    def secret_file(self) -> str:
+        """The path of the node's secret, or "" if it has none."""
+        return self._shared.secret_file
+
+    def problem(self) -> str:
+        """Returns why the node is not running, or "". Also retries a node that has failed."""
+        self._follow_fork()
+        return self._driver.problem()
+
+    def failure(self) -> str:
+        """Returns why the node is not running, or why it has just been restarted, or ""."""
+        return self._driver.machine.failure(time.monotonic())
+
+    def is_loading(self) -> bool:
+        """Returns whether a node is on its way; see ClientEnvironment."""
+        return not self._shared.is_closed and self._driver.machine.is_loading(time.monotonic())
+
+    def end_with_process(self, lease: LeaseState) -> None:
+        """Tells the node to revoke the lease when this process exits."""
+        self._follow_fork()
+        self._driver.add_lease(lease)
+
+    def close(self) -> None:
+        """Detaches without blocking, so that a finalizer can call this method."""
+        self._shared.is_closed = True
+        if not self._driver.is_inherited:
+            self._driver.interrupt()
+
+
+class _Driver:
+    """Performs the steps of the state machine in one process. A fork gets a new driver."""
+
+    def __init__(self, shared: _Shared, settings: dict[str, str], known: dict[str, str]) -> None:
+        self._process_id = os.getpid()
+        self._shared, self._launcher, self._folder = shared, shared.launcher, shared.launcher.folder
+        node = f"the node for {self._folder}"
+        start = Start(settings, __version__ if shared.may_replace else "", known)
+        count_starts = partial(progress.count_starts, self._folder)
         self.machine = ClientStateMachine(
-            node, __version__, self._may_replace, judge_release, _has_host, count_starts, start
+            node, __version__, shared.may_replace, judge_release, _has_host, count_starts, start
         )
         self._lock = threading.RLock()  # reentrant, because a signal handler may call `close`
         self._connection: socket.socket | None = None
@@ -105,88 +165,65 @@ class Attachment(ForkAware):
         self._restart_at = 0.0
         self._has_settled = threading.Event()
         self._is_needed = threading.Event()
-        self._driver = threading.Lock()  # ensures that only one thread runs `machine`
-        self._reset_in = os.getpid()
+        self._has_thread = threading.Lock()  # taken for good by the one thread that runs `machine`
 
-    def _restart(self) -> None:
-        if self._reset_in != os.getpid():  # reset once per fork, even if `_restart` is retried
-            leak(self._connection)
-            self._reset({}, self.machine.start.known)
-        self._keep_attached()
+    @property
+    def is_inherited(self) -> bool:
+        return os.getpid() != self._process_id
+
+    def start_thread(self) -> None:
+        """Performs all further steps in the background. Idempotent."""
+        if not self._shared.is_closed:
+            threading.Thread(target=self._run, name="metastore-folder", daemon=True).start()
+
+    def step(self, *, is_opening: bool = False) -> str:
+        """Performs the step of the current state, and moves to the next state. Returns the cause
+        of a failure, unless the previous restart has failed in the same way."""
+        try:
+            return self._handle(self._perform())
+        except (MetastoreError, OSError, ValueError, TypeError) as error:
+            if is_opening and self._is_from_signal_handler(error):
+                raise
+            return self._handle(self._explain(error))
 
     def problem(self) -> str:
-        """Returns why the node is not running, or "". Also retries a node that has failed."""
-        self._follow_fork()
         # Since a fork, the folder may have got a node that this process must not use.
         if self._has_settled.wait(FORK_S_MAX) and self.machine.state is not State.ATTACHED:
             self._is_needed.set()
         return self.machine.problem()
 
-    def failure(self) -> str:
-        """Returns why the node is not running, or why it has just been restarted, or ""."""
-        return self.machine.failure(time.monotonic())
-
-    def is_loading(self) -> bool:
-        """Returns whether a node is on its way; see ClientEnvironment."""
-        return not self._is_closed and self.machine.is_loading(time.monotonic())
-
-    def end_with_process(self, lease: LeaseState) -> None:
-        """Tells the node to revoke the lease when this process exits."""
-        self._follow_fork()
+    def add_lease(self, lease: LeaseState) -> None:
         with self._lock:
             self._leases.add(lease)
             self._send_leases()
 
-    def _send_leases(self) -> None:
-        """A node that hangs must not block a client that uses the other members. A lease that the
-        node has missed ends with its time to live, unless the next message names it."""
-        with self._lock:
-            if (
-                self.machine.state is State.ATTACHED
-                and self._connection
-                and _is_writable(self._connection)
-            ):
-                control_socket.send(self._connection, Leases([lease.id for lease in self._leases]))
+    def interrupt(self) -> None:
+        """Ends the thread's wait for a retry or for a message."""
+        self._is_needed.set()
+        if (connection := self._connection) is not None:
+            # Unlike close, shutdown also ends the copies of this connection that forked children
+            # have inherited.
+            with suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
 
-    def close(self) -> None:
-        """Detaches without blocking, so that a finalizer can call this method."""
-        self._is_closed = True
-        if os.getpid() == self._process_id:
-            self._is_needed.set()
-            if (connection := self._connection) is not None:
-                # Unlike close, shutdown also ends the copies of this connection that forked
-                # children have inherited.
-                with suppress(OSError):
-                    connection.shutdown(socket.SHUT_RDWR)
+    def close_connection(self) -> None:
+        with self._lock, suppress(OSError):  # the application may have closed all descriptors
+            connection, self._connection = self._connection, None
+            if connection is not None:
+                connection.close()
 
-    def _keep_attached(self) -> None:
-        if not self._is_closed:
-            thread = threading.Thread(target=self._run, args=(os.getpid(),), daemon=True)
-            thread.name = "metastore-folder"
-            thread.start()
-
-    def _run(self, process_id: int) -> None:
-        if os.getpid() != process_id or not self._driver.acquire(blocking=False):
+    def _run(self) -> None:
+        if self.is_inherited or not self._has_thread.acquire(blocking=False):
             return
-        while self._continues(process_id):
-            if failure := self._step(process_id):
+        while self._continues():
+            if failure := self.step():
                 LOG.error("%s", failure)
-        if os.getpid() == process_id:
-            self._close_connection()
+        if not self.is_inherited:
+            self.close_connection()
 
-    def _continues(self, process_id: int) -> bool:
+    def _continues(self) -> bool:
         # Under gevent, the thread is a greenlet, which a fork copies in the middle of a step.
-        return os.getpid() == process_id and not self._is_closed
-
-    def _step(self, process_id: int, *, is_opening: bool = False) -> str:
-        """Performs the step of the current state, and moves to the next state. Returns the cause
-        of a failure, unless the previous restart has failed in the same way."""
-        try:
-            return self._handle(self._perform(), process_id)
-        except (MetastoreError, OSError, ValueError, TypeError) as error:
-            if is_opening and self._is_from_signal_handler(error):
-                raise
-            return self._handle(self._explain(error), process_id)
+        return not self.is_inherited and not self._shared.is_closed
 
     def _is_from_signal_handler(self, error: Exception) -> bool:
         """Returns whether the current step cannot have raised this error itself."""
@@ -197,25 +234,25 @@ class Attachment(ForkAware):
         # In the WAITING states, a node's malformed message can raise ValueError or TypeError.
         return self.machine.state not in WAITING
 
-    def _handle(self, outcome: Outcome, process_id: int) -> str:
-        if not self._continues(process_id):
+    def _handle(self, outcome: Outcome) -> str:
+        if not self._continues():
             return ""
-        machine, reported = self.machine, self.failure()
+        machine, reported = self.machine, self.machine.failure(time.monotonic())
         machine.handle(outcome, time.monotonic())
         if machine.warning:
             _warn_once(machine.warning)
         if machine.state in SETTLED:
             self._has_settled.set()
         if machine.state not in CONNECTED:
-            self._close_connection()
+            self.close_connection()
         return "" if str(machine.error or "") in reported else str(machine.error)
 
     def _perform(self) -> Outcome:
         match self.machine.state:
             case State.CONNECTING:
                 self._launcher.check_folder()
-                permissions.check_user(self.folder)
-                self._connection = control_socket.connect_or_none(self.folder)
+                permissions.check_user(self._folder)
+                self._connection = control_socket.connect_or_none(self._folder)
                 return Event.NO_NODE if self._connection is None else Event.DONE
             case State.STARTING | State.REPLACING:
                 return self._launch()
@@ -224,7 +261,7 @@ class Attachment(ForkAware):
             case State.LOADING if self._connection:
                 return self._await_reply(self._connection)
             case State.GIVING_UP:
-                return _exits_every_time(self.folder)
+                return _exits_every_time(self._folder)
             case State.ATTACHED:
                 self._send_leases()
                 news = (one for one in self._received if isinstance(one, Failed | Stopping))
@@ -237,7 +274,7 @@ class Attachment(ForkAware):
                 with self._lock:  # the cluster has refused this node, so mark the leases as lost
                     for lease in self._leases:
                         lease.lose(self.machine.problem())
-                if os.path.exists(self.folder / files.REFUSAL):
+                if os.path.exists(self._folder / files.REFUSAL):
                     time.sleep(RESTART_S_MIN)
                     return Event.REFUSAL
             case State.DETACHED:
@@ -247,9 +284,9 @@ class Attachment(ForkAware):
 
     def _launch(self) -> Outcome:
         machine = self.machine
-        with start_lock(self.folder) as has_waited:
+        with start_lock(self._folder) as has_waited:
             # After a crash or a deployment, many workers get here at once, and one start is enough.
-            if self._is_closed or (has_waited and machine.attempts <= SHARED_ATTEMPTS_MAX):
+            if self._shared.is_closed or (has_waited and machine.attempts <= SHARED_ATTEMPTS_MAX):
                 return Event.DONE
             failure = self._launcher.run(machine.start, machine.replaces)
         return failure or Event.DONE
@@ -257,7 +294,7 @@ class Attachment(ForkAware):
     def _ask(self, connection: socket.socket) -> Outcome:
         connection.settimeout(self._launcher.wait_s)
         control_socket.send(connection, Attach(self.machine.start))
-        observer = progress.Observer(self.folder, self._launcher.wait_s, self._notify)
+        observer = progress.Observer(self._folder, self._launcher.wait_s, self._shared.notify)
         self._received = observer.messages_of(connection)
         return self._await_reply(connection)
 
@@ -267,32 +304,37 @@ class Attachment(ForkAware):
         )
         if isinstance(reply := next(replies, Event.NO_NODE), Ready):
             connection.settimeout(None)
-            self.address = reply.address
-            self.secret_file = files.secret_in(self.folder, reply.secret_file)
+            self._shared.address = reply.address
+            self._shared.secret_file = files.secret_in(self._folder, reply.secret_file)
         return reply or Event.PROGRESS
 
-    def _close_connection(self) -> None:
-        with self._lock, suppress(OSError):  # the application may have closed all descriptors
-            connection, self._connection = self._connection, None
-            if connection is not None:
-                connection.close()
+    def _send_leases(self) -> None:
+        """A node that hangs must not block a client that uses the other members. A lease that the
+        node has missed ends with its time to live, unless the next message names it."""
+        with self._lock:
+            if (
+                self.machine.state is State.ATTACHED
+                and self._connection
+                and _is_writable(self._connection)
+            ):
+                control_socket.send(self._connection, Leases([lease.id for lease in self._leases]))
 
     def _explain(self, error: Exception) -> MetastoreError:
         match error:
             case MetastoreError():
                 return error
             case permissions.UnsafeFolder():
-                return SettingsInvalid(f"the folder {self.folder} {error}")
+                return SettingsInvalid(f"the folder {self._folder} {error}")
             case TimeoutError():
                 return NodeStopped(
-                    f"the node for {self.folder} did not respond within {self._launcher.wait_s:g} "
+                    f"the node for {self._folder} did not respond within {self._launcher.wait_s:g} "
                     "s, and shows no progress. Its process or container may be paused, or its "
-                    f"disk may be hanging; see {self.folder / files.LOG}"
+                    f"disk may be hanging; see {self._folder / files.LOG}"
                 )
-            case FileNotFoundError() if not os.path.lexists(self.folder):
-                text = f"the folder {self.folder} was moved or deleted; restart the application"
+            case FileNotFoundError() if not os.path.lexists(self._folder):
+                text = f"the folder {self._folder} was moved or deleted; restart the application"
                 return NodeStopped(f"{text}, or put a folder at that path")
-        return NodeStopped(f"cannot use the folder {self.folder}: {error}")
+        return NodeStopped(f"cannot use the folder {self._folder}: {error}")
 
 
 @cache
