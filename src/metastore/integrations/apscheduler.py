@@ -3,9 +3,13 @@
 The job store hides its jobs from the scheduler while another process is the leader. Unlike pausing
 the scheduler, this lets it record each run before the run starts, and leaves `pause` to the
 application.
+
+LastRuns stores a job's planned first run under `_first_run_of(job)`. Once the job has run, it
+stores the last run under `_name_of(job)` instead.
 """
 
 import re
+from collections.abc import Iterable
 from datetime import datetime, timedelta
 
 from metastore.client.arguments import to_ttl
@@ -52,7 +56,7 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         super().__init__()
         self._store, self._name, self._ttl_s = store, name, to_ttl(ttl_s)
         self._leader: Leader | None = None
-        # The current leadership, and the IDs of the jobs that already continue its times.
+        # The current leadership, and the IDs of the jobs whose schedule it has restored.
         self._leading: tuple[LastRuns, set[str]] | None = None
 
     @property
@@ -72,29 +76,17 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
     def get_due_jobs(self, now: datetime) -> list[Job]:
         if (leading := self._leading) is None:
             return []
-        runs, continued = leading
+        runs, restored = leading
         jobs = {job.id: job for job in self.get_all_jobs()}
-        times: dict[str, datetime] = {}
-        for job in jobs.values():
-            if job.id in continued or job.next_run_time is None:  # paused jobs have no next run
-                continue
-            if (name := _name_of(job)) in runs.inherited:
-                self._continue_after(job, runs.times[name], now)
-            elif name not in runs.times:
-                times |= self._plan_first_run(job, runs, now)
-        continued.clear()
-        continued.update(jobs)
+        new_jobs = [job for job in jobs.values() if job.id not in restored]
+        first_runs = self._restore_schedule(new_jobs, runs, now)
+        restored.clear()  # a job that was removed is restored again if it returns
+        restored.update(jobs)
         due: list[Job] = super().get_due_jobs(now)
-        for job in due:
-            times[_name_of(job)] = job._get_run_times(now)[-1]
-            times.pop(_first_run_of(job), None)
-            runs.times.pop(_first_run_of(job), None)
-        if times:
-            known = {name(job) for job in jobs.values() for name in (_name_of, _first_run_of)}
-            try:
-                runs.record(times, known)
-            except LeaseLost:
-                return []
+        try:
+            _record_runs(runs, due, first_runs, jobs.values(), now)
+        except LeaseLost:
+            return []
         return due
 
     def get_next_run_time(self) -> datetime | None:
@@ -114,6 +106,20 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
                 )
         finally:
             self._leading = None
+
+    def _restore_schedule(
+        self, jobs: list[Job], runs: LastRuns, now: datetime
+    ) -> dict[str, datetime]:
+        """Reschedules the jobs by their stored times. Returns the first runs to store."""
+        first_runs: dict[str, datetime] = {}
+        for job in jobs:
+            if job.next_run_time is None:  # the job is paused
+                continue
+            if (name := _name_of(job)) in runs.inherited:
+                self._continue_after(job, runs.times[name], now)
+            elif name not in runs.times:
+                first_runs |= self._plan_first_run(job, runs, now)
+        return first_runs
 
     def _plan_first_run(self, job: Job, runs: LastRuns, now: datetime) -> dict[str, datetime]:
         """Returns the time to store. Without it, the wait would begin again at each restart."""
@@ -136,6 +142,25 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         elif job.next_run_time <= last:
             # Remove the finished job, unless it was rescheduled for later.
             self._scheduler.remove_job(job.id, self._alias)
+
+
+def _record_runs(
+    runs: LastRuns,
+    due: list[Job],
+    first_runs: dict[str, datetime],
+    jobs: Iterable[Job],
+    now: datetime,
+) -> None:
+    """Stores the due runs and the planned first runs in one write. Raises LeaseLost."""
+    times = dict(first_runs)
+    for job in due:
+        times[_name_of(job)] = job._get_run_times(now)[-1]
+        # The run replaces the job's planned first run, whether that is new or already stored.
+        times.pop(_first_run_of(job), None)
+        runs.times.pop(_first_run_of(job), None)
+    if times:
+        known = {name for job in jobs for name in (_name_of(job), _first_run_of(job))}
+        runs.record(times, known)
 
 
 def _name_of(job: Job) -> str:
