@@ -19,7 +19,7 @@ from integration.support.celery_workers import running_workers
 from integration.support.opened_folders import Programs, node_of
 from metastore import Client, Unavailable
 from metastore.integrations import urls
-from metastore.integrations.celery import outages
+from metastore.integrations.celery import outages, roles
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -89,14 +89,14 @@ def test_a_sender_with_more_retries_outlasts_an_outage(tmp_path: Path) -> None:
 def test_only_a_worker_waits_to_store_a_result(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(outages, "is_worker", threading.Event())
+    monkeypatch.setattr(roles, "is_worker", threading.Event())
     with ThreadPoolExecutor() as threads, LocalCluster(1) as cluster:
         options = {"secret_url": cluster.endpoints[0]}
         with application(tmp_path, broker_transport_options=options) as app:
             cluster.kill(1)
             with pytest.raises(Unavailable):
                 threads.submit(app.backend.store_result, "task", None, "SENT").result(WAIT_S)
-            outages.is_worker.set()
+            roles.is_worker.set()
             stored = threads.submit(app.backend.mark_as_revoked, "task")
             eventually("it fails", lambda: stored.done() or "cannot store" in caplog.text, WAIT_S)
             cluster.start(1)
