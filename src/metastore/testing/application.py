@@ -5,6 +5,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from enum import Enum, auto
 from types import ModuleType
 
 from metastore import Client, aio
@@ -19,21 +20,29 @@ CLOSE_S = 5.0  # how long teardown waits for a job that is still running
 AnyClient = Client | aio.Client
 
 
+class Scope(Enum):
+    TEST = auto()  # closed at the end of the current test
+    FIXTURE = auto()  # was already open when a test began, so later tests may need it
+
+
+# A client that an import has opened lives for as long as that module stays imported.
+Lifetime = Scope | ModuleType
+
+
 class Application:
-    """Tracks the application's clients. A client is closed with its test, unless it predates the
-    test or was opened at import time."""
+    """Tracks the application's clients, and closes each at the end of its lifetime."""
 
     def __init__(self) -> None:
         self.frozen_s: float | None = None  # the jobs' fake time, while a test controls the clock
-        # Client -> the module whose import created it, if any.
-        self._clients: dict[AnyClient, ModuleType | None] = {}
-        # The clients and dispatchers that existed before the current test began.
-        self._older: set[AnyClient | Dispatcher] = set()
-        self._held: list[Dispatcher] = []
+        self._clients: dict[AnyClient, Lifetime] = {}
+        self._started_before_test: set[Dispatcher] = set()
+        self._held: list[Dispatcher] = []  # declared by modules; they run only in `held_running`
 
     def adopt(self, client: AnyClient, cluster: LocalCluster, module: ModuleType | None) -> None:
+        """Takes over a client of this cluster. `module` is the module whose import opened it."""
         if _belongs_to(client, cluster):
-            self._clients[client] = module
+            self._clients[client] = Scope.TEST if module is None else module
+            # Set on the instance, because the clients of other stores must keep the real time.
             vars(client._environment)["wall_time"] = lambda: self.frozen_s or time.time()
             if module is not None:
                 self._keep_open(client)
@@ -64,20 +73,20 @@ class Application:
             for one in running:
                 one.rewind()
 
-    def keep_all(self) -> None:
+    def begin_test(self) -> None:
+        """Protects the existing clients and jobs from `end_test`, and forgets closed clients."""
         self._clients = {
-            client: module
-            for client, module in list(self._clients.items())
+            client: Scope.FIXTURE if lifetime is Scope.TEST else lifetime
+            for client, lifetime in list(self._clients.items())
             if not client._renewer.is_closing
         }
-        self._older = {*self._clients, *dispatchers()}
+        self._started_before_test = set(dispatchers())
 
     def end_test(self) -> None:
         """Stops everything that the test created, so that its jobs do not run in the next test."""
         _stop(self._started_by_test())
-        for client, module in list(self._clients.items()):
-            is_imported = module is not None and sys.modules.get(module.__name__) is module
-            if not is_imported and (module is not None or client not in self._older):
+        for client, lifetime in list(self._clients.items()):
+            if not _outlives_test(lifetime):
                 del self._clients[client]
                 _close(client)
 
@@ -93,7 +102,8 @@ class Application:
             vars(client._discovery).update(vars(fresh))
 
     def _started_by_test(self) -> list[Dispatcher]:
-        return [one for one in self.dispatchers() if one not in {*self._older, *self._held}]
+        others = {*self._started_before_test, *self._held}
+        return [one for one in self.dispatchers() if one not in others]
 
     def _keep_open(self, client: AnyClient) -> None:
         """An application closes its store at the end of its lifespan, and the next test begins
@@ -114,13 +124,19 @@ class Application:
         vars(client)["close"] = close if isinstance(client, Client) else close_in_loop
 
 
+def _outlives_test(lifetime: Lifetime) -> bool:
+    if isinstance(lifetime, Scope):
+        return lifetime is Scope.FIXTURE
+    return sys.modules.get(lifetime.__name__) is lifetime
+
+
 def _stop(stopped: list[Dispatcher]) -> None:
     for pause_s in finish(stopped, CLOSE_S):
         time.sleep(pause_s)
 
 
 def _close(client: AnyClient) -> None:
-    vars(client).pop("close", None)
+    vars(client).pop("close", None)  # undoes `_keep_open`
     if isinstance(client, Client):
         client.close(CLOSE_S)
         return

@@ -69,7 +69,7 @@ class Redirection:
             self._probe, self._may_have_faults = None, False
             self._main = self._take(self._options)
         if self._application is not None:
-            self._application.keep_all()
+            self._application.begin_test()
         try:
             yield
         finally:
