@@ -11,8 +11,8 @@ from integration.support.node_processes import NodeProcesses
 from integration.support.opened_folders import Programs, free_address
 from integration.support.replicas import details, findings_of
 from metastore import Client
-from metastore.cli.folder import stop_node
 from metastore.cli.main import cli
+from metastore.cli.stop import stop_node
 from metastore.embedded.files import read_last_start
 from metastore.node.storage.identity import IDENTITY_FILE, read_identity
 from metastore.testing.waiting import eventually

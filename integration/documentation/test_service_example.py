@@ -5,7 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from metastore.cli.folder import stop_node
+from metastore.cli.stop import stop_node
 
 SERVICE = Path(__file__).resolve().parents[2] / "examples" / "service"
 

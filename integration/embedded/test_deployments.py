@@ -9,7 +9,7 @@ import pytest
 
 import metastore
 from integration.support.opened_folders import Programs, next_line, node_of
-from metastore.cli.folder import stop_node
+from metastore.cli.stop import stop_node
 from metastore.embedded import attachment, control_socket, files
 from metastore.testing.waiting import eventually
 

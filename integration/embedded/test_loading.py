@@ -10,7 +10,7 @@ import pytest
 
 import metastore
 from integration.support.opened_folders import Programs, next_line, node_of, nodes_below
-from metastore.cli.folder import stop_node
+from metastore.cli.stop import stop_node
 from metastore.embedded import attachment, client_machine, files, progress, spawning
 from metastore.embedded.messages import Start
 from metastore.testing.waiting import eventually
@@ -178,7 +178,7 @@ def test_stop_waits_for_a_node_that_is_loading(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     lines: list[str] = []
-    monkeypatch.setattr("metastore.cli.folder.warn", lines.append)
+    monkeypatch.setattr("metastore.cli.stop.warn", lines.append)
     monkeypatch.setattr(progress, "NOTICE_AFTER_S", 0.0)
     gate = begin(programs, "reading")
     spawning.Launcher(programs.folder, 60).run(Start({}, "", {}))

@@ -8,7 +8,7 @@ import pytest
 
 import metastore
 from integration.support.opened_folders import Programs, free_address, node_of, nodes_below
-from metastore.cli.folder import stop_node
+from metastore.cli.stop import stop_node
 from metastore.embedded import files
 from metastore.testing.waiting import eventually
 from metastore.transport.addresses import parse_node_address

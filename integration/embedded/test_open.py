@@ -28,7 +28,7 @@ from integration.support.opened_folders import (
     other_release,
 )
 from metastore.base import file_locks
-from metastore.cli.folder import stop_node
+from metastore.cli.stop import stop_node
 from metastore.embedded import attachment, control, control_socket, files, messages, spawning
 from metastore.testing.waiting import eventually
 

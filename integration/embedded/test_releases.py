@@ -17,7 +17,7 @@ from integration.support.opened_folders import (
     next_release,
     node_of,
 )
-from metastore.cli.folder import stop_node
+from metastore.cli.stop import stop_node
 from metastore.embedded import control_socket, files, messages
 from metastore.testing.waiting import eventually
 from metastore.transport.encryption.secret import create_secret_file

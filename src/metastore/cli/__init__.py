@@ -3,7 +3,9 @@
 main           the table of subcommands, and error handling
 options        the global options, which precede the command name
 addresses      creates a client from options, environment variables or ./cluster.json
-folder         the --dir option for a `metastore.open` folder, and `stop`
+folder         the --dir option for a `metastore.open` folder
+stop           stops a folder's node
+privileges     makes root act as the owner of a folder or data directory
 exit_codes     the exit code for each error, and how a command reports a problem
 keys, txn      commands for keys, watches and transactions
 bulk           `load` and `dump`, which import and export many keys

@@ -1,38 +1,21 @@
-"""The `--dir` option, which points commands at a `metastore.open` folder, and `stop`."""
+"""The `--dir` option, which points commands at a `metastore.open` folder."""
 
 import os
 import shlex
-import shutil
-import socket
-import time
-from contextlib import closing, suppress
-from importlib import import_module
+from contextlib import suppress
 from pathlib import Path
 
 import click
 from msgspec.structs import replace
 
-from metastore.base import file_locks, system, trusted_paths
-from metastore.base.atomic_files import NamelessFile
-from metastore.base.private_files import DIRECTORY_MODE
-from metastore.cli.exit_codes import fail, warn
 from metastore.cli.options import global_options
 from metastore.client.errors import NodeStopped
 from metastore.client.target import URL_VARIABLE
-from metastore.embedded import control_socket, files, messages, permissions, progress
+from metastore.embedded import files, permissions
 from metastore.embedded.spawning import LAUNCHER
 
-STOP_S_MAX = 60.0
 POLL_INTERVAL_S = 0.02
 _RUN_NODES = ("local", "serve", "gateway", "etcd")
-# What the commands import late. The owner of a folder may be unable to read root's installation.
-_LATE_IMPORTS = (
-    "encodings.idna",
-    "click._termui_impl",
-    "metastore.offline.etcd.importing",
-    "metastore.engines.rocksdb.rocksdict_binding",
-    "metastore.engines.rocksdb.rocksdb_module_binding",
-)
 
 
 def use_folder(ctx: click.Context, folder: Path) -> None:
@@ -48,111 +31,6 @@ def use_folder(ctx: click.Context, folder: Path) -> None:
         "restore": data | {"node_id": 1},
         "secret": {"rotate": secret, "finish": secret},
     }
-
-
-def enter_folder(ctx: click.Context, path: Path) -> Path:
-    """Makes root work inside the --dir folder, as its owner, until the command finishes.
-
-    Returns the new name of `path`. Does nothing for other users, or without --dir.
-    """
-    folder = global_options(ctx).folder
-    if folder is None or os.geteuid() != 0:
-        return path
-    path = path.absolute()
-    _change_directory(ctx, folder)
-    _become_owner(ctx)
-    return moved(path, folder, Path())
-
-
-def enter_data_directory(ctx: click.Context, data_dir: Path) -> Path:
-    """Does the same as `enter_folder` for a data directory that another user can change, and
-    returns its new name."""
-    if not _is_exposed(data_dir):
-        return data_dir
-    data_dir = data_dir.absolute()
-    _change_directory(ctx, data_dir)
-    _become_owner(ctx)
-    # A directory that is a mount point contains lost+found, which belongs to root.
-    names = set(os.listdir()) - {"lost+found"}
-    if not all(os.access(name, os.W_OK, effective_ids=True) for name in names):
-        user, shown = os.geteuid(), shlex.quote(str(data_dir))
-        ctx.fail(
-            f"root acts as the owner of {data_dir}, but user {user} cannot write the files in it; "
-            f"run `chown -R {user} {shown}`, or `chown root {shown}` if the node runs as root"
-        )
-    return _name_of_working_directory(data_dir)
-
-
-def enter_with_backup(ctx: click.Context, directory: Path, backup: Path) -> tuple[Path, Path]:
-    """Creates and enters the --dir folder or, without --dir, the data directory. Returns the names
-    of the directory and of the backup, which is a temporary copy if only root can read the
-    original."""
-    if global_options(ctx).folder is not None or _is_exposed(directory):
-        trusted_paths.make_directories(directory, DIRECTORY_MODE)
-    if not _is_exposed(directory):
-        return directory, backup
-    directory, backup = directory.absolute(), backup.absolute()
-    with trusted_paths.open_to_read(backup) as original:
-        _change_directory(ctx, directory)
-        # The copy has no name, so the owner of the directory cannot read a file that is refused.
-        copy = ctx.with_resource(closing(NamelessFile(Path()))).file
-        os.fchmod(copy.fileno(), 0o444)
-        _become_owner(ctx)
-        if not os.access(backup, os.R_OK, effective_ids=True):
-            shutil.copyfileobj(original, copy)
-            copy.flush()
-            backup = Path(f"/dev/fd/{copy.fileno()}")
-    return _name_of_working_directory(directory), backup
-
-
-def _name_of_working_directory(path: Path) -> Path:
-    """Returns the full path, which is clearer in messages, unless root would be the one to follow
-    it or the owner cannot reach it."""
-    with suppress(OSError):
-        if os.geteuid() != 0 and path.samefile("."):
-            return path
-    return Path()
-
-
-def _is_exposed(directory: Path) -> bool:
-    """Returns whether this process is root, and another user could put links into its way."""
-    return os.geteuid() == 0 and not trusted_paths.is_controlled_by_root(directory)
-
-
-def _change_directory(ctx: click.Context, directory: Path) -> None:
-    """Relative paths keep working if the owner cannot reach the directory, or replaces it."""
-    former = os.open(".", system.SEARCH_DIRECTORY)
-    ctx.call_on_close(lambda: os.close(former))
-    ctx.call_on_close(lambda: os.fchdir(former))
-    descriptor = trusted_paths.open_path(directory, system.SEARCH_DIRECTORY)
-    try:
-        if os.fstat(descriptor).st_uid != 0:
-            for name in _LATE_IMPORTS:
-                # The module may belong to an extra that is not installed.
-                with suppress(ImportError):
-                    import_module(name)
-        os.fchdir(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-def _become_owner(ctx: click.Context) -> None:
-    """Acts as the owner of the working directory. The owner can replace any file in it with a link
-    at any time, and the engines open their files by name, so no check could protect root."""
-    if not (user := permissions.node_user(Path())):
-        return
-    groups, group = os.getgroups(), os.getegid()
-    ctx.call_on_close(lambda: os.setgroups(groups))
-    ctx.call_on_close(lambda: os.setegid(group))
-    ctx.call_on_close(lambda: os.seteuid(0))
-    os.setgroups(user["extra_groups"])
-    os.setegid(user["group"])
-    os.seteuid(user["user"])
-
-
-def moved(path: Path, folder: Path, inside: Path) -> Path:
-    """Returns the new name of an absolute path, now that `folder` is known as `inside`."""
-    return inside / path.relative_to(folder) if path.is_relative_to(folder) else path
 
 
 def refuse_folder(ctx: click.Context, path: Path) -> None:
@@ -240,50 +118,6 @@ def existing_folder(ctx: click.Context) -> Path:
     return folder
 
 
-@click.command()
-@click.pass_context
-def stop(ctx: click.Context) -> None:
-    """Stop a folder's node, and wait for it to exit.
-
-    \b
-    metastore --dir data stop
-
-    A single-node store stops by itself a few seconds after the last process closes it, but a
-    cluster member keeps running until you stop it. Stop the applications that use the folder first,
-    or they will restart the node. A node that is loading its data finishes that first.
-    """
-    folder = existing_folder(ctx)
-    users = stop_node(folder)
-    if users is None:
-        _remove_sockets(ctx, folder)
-        click.echo(f"the node for {folder} is not running")
-    elif users:
-        listed = ", ".join(str(one or "a process in another container") for one in users)
-        text = (
-            f"the node has stopped, but these processes use {folder} and will restart it: {listed}"
-        )
-        fail(text)
-    else:
-        click.echo(f"the node for {folder} has stopped")
-
-
-def _remove_sockets(ctx: click.Context, folder: Path) -> None:
-    """Removes the sockets of a killed node, which many tools cannot copy. Raises NodeStopped if a
-    node runs, but does not accept this user."""
-    check_access(folder)
-    lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        if not file_locks.try_lock(lock):
-            raise NodeStopped(
-                f"another process has locked {folder}, but no node is responding there"
-            )
-        inside = enter_folder(ctx, folder)
-        for name in (files.SOCKET, files.STATUS):
-            (inside / name).unlink(missing_ok=True)
-    finally:
-        os.close(lock)
-
-
 def check_access(folder: Path, *, writes: bool = False) -> None:
     """Raises NodeStopped if this user may not use the folder. With `writes`, the command itself
     will write into it."""
@@ -293,51 +127,3 @@ def check_access(folder: Path, *, writes: bool = False) -> None:
             permissions.check_entries(folder, files.STORED)
     except permissions.UnsafeFolder as error:
         raise NodeStopped(f"the folder {folder} {error}") from None
-
-
-def keep_stopped(ctx: click.Context, folder: Path) -> Path:
-    """Stops the node, and keeps applications from restarting it until the command finishes.
-
-    Files that the command creates then get the folder's permissions. Returns the folder's name
-    after `enter_folder`.
-    """
-    check_access(folder, writes=True)
-    lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    ctx.call_on_close(lambda: os.close(lock))
-    while not file_locks.try_lock(lock):
-        if stop_node(folder) is None:
-            time.sleep(POLL_INTERVAL_S)
-        else:
-            warn(
-                "the node was stopped; applications that use the folder will restart it afterwards"
-            )
-    inside = enter_folder(ctx, folder)
-    files.prepare_files(inside)
-    ctx.call_on_close(lambda: files.correct_modes(inside))
-    return inside
-
-
-def stop_node(folder: Path) -> list[int] | None:
-    """Stops the node, and returns its users' process IDs, or None if no node is running."""
-    users = None
-    # A node that is replaced at this moment ends the connection without an answer.
-    while users is None and (connection := control_socket.connect_or_none(folder)) is not None:
-        with connection:
-            users = _ask_to_stop(folder, connection)
-    return users
-
-
-def _ask_to_stop(folder: Path, connection: socket.socket) -> list[int] | None:
-    users = None
-    connection.settimeout(STOP_S_MAX)
-    control_socket.send(connection, messages.Stop())
-    try:
-        for message in progress.Observer(folder, STOP_S_MAX, warn).messages_of(connection):
-            if isinstance(message, messages.Stopping):
-                users = message.users
-    except messages.LaterRelease as error:
-        raise NodeStopped(f"cannot use the folder {folder}: {error}") from None
-    except TimeoutError:
-        text = f"the node did not stop within {STOP_S_MAX:g} s; see {folder / files.LOG}"
-        raise NodeStopped(text) from None
-    return users

@@ -38,7 +38,7 @@ SECTIONS = {
         "queues": ("activity.queues:queues", "List or pause queues, and manage their messages."),
         "locks": ("activity.locks:locks", "Show who holds each lock, and who is waiting."),
         "dashboard": ("cluster.dashboard:dashboard", "Show keys, jobs and nodes in a browser."),
-        "stop": ("folder:stop", "Stop a folder's node (see --dir)."),
+        "stop": ("stop:stop", "Stop a folder's node (see --dir)."),
     },
     "Keys": {
         "get": ("keys:get", "Print the value of a key, or of many keys."),

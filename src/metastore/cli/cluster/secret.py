@@ -13,8 +13,9 @@ from click.core import ParameterSource
 
 from metastore.base.trusted_paths import entry_of
 from metastore.cli.exit_codes import fail, warn
-from metastore.cli.folder import enter_folder, last_start
+from metastore.cli.folder import last_start
 from metastore.cli.options import TrustedPath, given_globals
+from metastore.cli.privileges import as_owner_of_folder
 from metastore.cli.terminal.outputs import output_argument, stream_or_none
 from metastore.transport.encryption.secret import (
     begin_rotation,
@@ -112,13 +113,13 @@ def _change(ctx: click.Context, file: Path, change: Callable[[Path], None]) -> t
             change(file)
         return file, f"metastore secret finish {file}"
     folder = file.parent
-    inside = enter_folder(ctx, folder)
-    file = Path(last_start(inside).secret_file or inside / file.name)
-    try:
-        change(file)
-    except SecretFileInvalid as error:
-        hint = " (root acts as the folder's owner, unless you specify a FILE)"
-        fail(f"{error}{hint if os.geteuid() != user else ''}")
+    with as_owner_of_folder(folder) as place:
+        file = Path(last_start(place.inside).secret_file or place.inside / file.name)
+        try:
+            change(file)
+        except SecretFileInvalid as error:
+            hint = " (root acts as the folder's owner, unless you specify a FILE)"
+            fail(f"{error}{hint if os.geteuid() != user else ''}")
     return folder / file, f"metastore --dir {folder} secret finish"
 
 

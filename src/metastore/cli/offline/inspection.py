@@ -7,8 +7,9 @@ from typing import Any
 import click
 
 from metastore.cli.exit_codes import ExitCode, fail
-from metastore.cli.folder import enter_folder, refuse_folder
+from metastore.cli.folder import refuse_folder
 from metastore.cli.options import global_options
+from metastore.cli.privileges import as_owner_of_folder
 from metastore.cli.terminal.outputs import InputPath
 from metastore.cli.terminal.printing import (
     TABLE,
@@ -64,7 +65,8 @@ def inspect(
     """
     refuse_folder(ctx, path)
     if (folder := global_options(ctx).folder) is not None and path.is_relative_to(folder):
-        path = enter_folder(ctx, path)
+        place = ctx.with_resource(as_owner_of_folder(folder))  # until the command ends
+        path = place.path(path)
     if verify or path.is_file():
         if first or last or keys:
             ctx.fail("--from, --to and --keys work only on a data directory, and without --verify")

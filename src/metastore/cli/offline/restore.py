@@ -7,19 +7,14 @@ from typing import Any, NamedTuple
 
 import click
 
+from metastore.base import trusted_paths
+from metastore.base.private_files import DIRECTORY_MODE
 from metastore.cli.etcd.etcd_mapping import initial_members_of
 from metastore.cli.exit_codes import ExitCode, fail, warn
-from metastore.cli.folder import (
-    check_access,
-    enter_data_directory,
-    enter_with_backup,
-    keep_stopped,
-    last_start,
-    moved,
-    refuse_folder,
-    remember,
-)
+from metastore.cli.folder import check_access, last_start, refuse_folder, remember
 from metastore.cli.options import TrustedPath, global_options
+from metastore.cli.privileges import as_owner_of_data_directory, as_owner_with_backup
+from metastore.cli.stop import as_owner_of_stopped_folder
 from metastore.cli.terminal.outputs import InputPath
 from metastore.cli.terminal.printing import progress_bar
 from metastore.engines.snapshots.snapshot_format import is_snapshot
@@ -186,7 +181,15 @@ def restore(
         "skip_hash_check": flags["skip_hash_check"],
     }
     backup, folder = file.absolute(), global_options(ctx).folder
-    inside, data_dir, source = _enter(ctx, target.data_dir, file)
+    if folder is None:
+        place, source = ctx.with_resource(as_owner_with_backup(target.data_dir, file))
+        data_dir = place.inside
+    else:
+        data_dir = target.data_dir.absolute()
+        trusted_paths.make_directories(folder, DIRECTORY_MODE)
+        place, source = ctx.with_resource(as_owner_with_backup(folder, file))
+        check_access(place.inside, writes=True)
+        data_dir = place.path(data_dir)
     try:
         with progress_bar() as show:
             result = restore_backup(source, data_dir, identity, initial_members, show, **options)
@@ -200,6 +203,7 @@ def restore(
         is_refused = isinstance(error, RestoreRefused) or is_damage(error)
         ctx.exit(ExitCode.FAILED if is_refused else ExitCode.UNAVAILABLE)
     _note(data_dir, "restore", backup=str(backup))
+    inside = None if folder is None else place.inside
     member = f"node {target.node_id} of cluster '{target.cluster_id}'"
     contents = f"engine {target.engine}, {result.key_count} keys, revision {result.revision}"
     click.echo(f"{target.data_dir}: {member}, {contents}; {_prepare_start(inside, target)}")
@@ -212,17 +216,6 @@ def restore(
         warn(f"{count} keys refer to leases that are not in {file}; they are kept without a lease")
     if result.largest_bytes > target.request_bytes_max:
         warn(_too_large_line(result.largest_bytes, target))
-
-
-def _enter(ctx: click.Context, data_dir: Path, backup: Path) -> tuple[Path | None, Path, Path]:
-    """Returns the names under which the command uses the --dir folder, the data directory and the
-    backup."""
-    if (folder := global_options(ctx).folder) is None:
-        return None, *enter_with_backup(ctx, data_dir, backup)
-    data_dir = data_dir.absolute()
-    inside, backup = enter_with_backup(ctx, folder, backup)
-    check_access(inside, writes=True)
-    return inside, moved(data_dir, folder, inside), backup
 
 
 def _too_large_line(size_bytes: int, target: _Target) -> str:
@@ -372,9 +365,10 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
     refuse_folder(ctx, data_dir)
     shown = data_dir
     if (folder := global_options(ctx).folder) is not None:
-        data_dir = moved(data_dir.absolute(), folder, keep_stopped(ctx, folder))
+        data_dir = data_dir.absolute()
+        data_dir = ctx.with_resource(as_owner_of_stopped_folder(folder)).path(data_dir)
     else:
-        data_dir = enter_data_directory(ctx, data_dir)
+        data_dir = ctx.with_resource(as_owner_of_data_directory(data_dir)).inside
     try:
         with (
             progress_bar() as show,
