@@ -75,7 +75,7 @@ SECTIONS = {
     "Backup and recovery": {
         "backup": ("cluster.backup:backup", "Back up a running cluster to a file."),
         "restore": ("offline.restore:restore", "Create a member of a new cluster from a backup."),
-        "recover": ("offline.restore:recover", "Recover from a lost majority, using one node."),
+        "recover": ("offline.recover:recover", "Recover from a lost majority, using one node."),
     },
     "Replace etcd": {
         "etcd": ("etcd.etcd:etcd", "Run a node with etcd's flags."),
