@@ -4,6 +4,7 @@ main           the table of subcommands, and error handling
 options        the global options, which precede the command name
 addresses      creates a client from options, environment variables or ./cluster.json
 folder         the --dir option for a `metastore.open` folder
+folder_node    attaches to a folder's node, or starts it
 stop           stops a folder's node
 privileges     makes root act as the owner of a folder or data directory
 exit_codes     the exit code for each error, and how a command reports a problem

@@ -6,45 +6,30 @@ and --dir also override the variables, and METASTORE_URL overrides the other var
 
 import json
 import shlex
-import threading
-import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import click
 from click.core import ParameterSource
 
 from metastore.base.trusted_paths import read_bytes
-from metastore.cli.exit_codes import warn
-from metastore.cli.folder import (
-    POLL_INTERVAL_S,
-    check_access,
-    existing_folder,
-    last_start,
-    node_process_hint,
-)
-from metastore.cli.options import ReachedFolder, global_options
+from metastore.cli.folder_node import attach_or_start_node
+from metastore.cli.options import given_globals, global_options
 from metastore.client.client import Client
 from metastore.client.connections.client_keys import ClientSecurity, read_security
-from metastore.client.errors import InvalidRequest, NodeStopped
+from metastore.client.errors import InvalidRequest
 from metastore.client.target import (
     URL_VARIABLE,
     Target,
     parse_endpoints,
     url_of_environment_or_none,
 )
-from metastore.embedded import control_socket, files
-from metastore.embedded.attachment import START_S_MAX, Attachment
 from metastore.transport.addresses import DEFAULT_ADDRESS, folder_endpoint
 from metastore.transport.encryption.secret import read_secret_file
-from metastore.transport.encryption.tokens import Token, Url, format_url, is_url
+from metastore.transport.encryption.tokens import Token, format_url, is_url
 from metastore.transport.errors import SecretFileInvalid
-from metastore.transport.protocol.detailed_status import DetailedStatus
 
-NOTICE_AFTER_S = 5.0  # print a notice after waiting this long for the --dir folder's node
-# By default, `status` and `doctor` wait this long if the --dir folder's node is unresponsive.
-DIAGNOSIS_S = 3.0
 CLUSTER_FILE = "cluster.json"
 
 
@@ -57,6 +42,48 @@ class ClusterFile:
     secret_file: str  # "" if the cluster has no secret
 
 
+@dataclass(frozen=True, slots=True)
+class _Sources:
+    """The options and variables that apply. A token takes precedence over a secret file.
+
+    If `endpoints` or `secret_file` is empty, the folder or the cluster file provides it. They are
+    used only then, because that can start a node, or fail."""
+
+    endpoints: list[str]
+    secret_file: str
+    token: Token | None = None
+    folder: Path | None = None
+    cluster_file: Path | None = None
+
+
+def _resolve(ctx: click.Context) -> _Sources:
+    """Chooses the sources, in the order of precedence. Raises click.UsageError."""
+    options, given = global_options(ctx), given_globals(ctx)
+    parts = (part.strip() for text in options.endpoints for part in text.split(","))
+    with_variables = _Sources([part for part in parts if part], options.secret_file or "")
+    # With --dir, --cluster or METASTORE_URL, a variable may belong to another cluster or user.
+    flags = _Sources(
+        endpoints=with_variables.endpoints if "--endpoints" in given else [],
+        secret_file=with_variables.secret_file if "--secret-file" in given else "",
+    )
+    if options.folder is not None:
+        return replace(flags, folder=options.folder)
+    if options.cluster is not None:
+        path = Path(options.cluster)
+        return replace(flags, cluster_file=path / CLUSTER_FILE if path.is_dir() else path)
+    if "--endpoints" in given and "--secret-file" in given:
+        return flags
+    try:
+        url = url_of_environment_or_none()
+    except InvalidRequest as error:
+        raise click.UsageError(str(error), ctx) from None
+    if url is not None:
+        return replace(flags, endpoints=flags.endpoints or list(url.addresses), token=url.token)
+    if not options.endpoints and Path(CLUSTER_FILE).is_file():
+        return replace(with_variables, cluster_file=Path(CLUSTER_FILE))
+    return with_variables
+
+
 def open_client(
     ctx: click.Context,
     *,
@@ -66,7 +93,7 @@ def open_client(
     """Returns a client with the global options. Raises click.UsageError for invalid addresses or
     keys."""
     endpoints = [endpoint] if endpoint else find_endpoints(ctx)
-    token = _token_or_none(ctx)
+    token = _resolve(ctx).token
     try:
         target: str | Target
         if token is None:
@@ -101,29 +128,21 @@ def command_for_same_store(ctx: click.Context) -> str:
     return shlex.join(words)
 
 
-def given_timeout(ctx: click.Context) -> float | None:
-    """Returns --timeout in seconds, or None if it was not given, in which case each call uses its
-    own default."""
-    source = ctx.find_root().get_parameter_source("timeout_s")
-    is_given = source not in (None, ParameterSource.DEFAULT)
-    return global_options(ctx).timeout_s if is_given else None
-
-
 def find_security(ctx: click.Context) -> ClientSecurity | None:
     """Returns the keys for a connection without a Client, or None. Raises click.UsageError for
     invalid keys."""
     try:
-        token = _token_or_none(ctx)
+        token = _resolve(ctx).token
         return ClientSecurity(token) if token else read_security(_find_secret_file(ctx))
     except InvalidRequest as error:
         raise click.UsageError(str(error), ctx) from None
 
 
 def _find_secret_file(ctx: click.Context) -> str:
-    given = global_options(ctx).secret_file
-    if given and not _is_ignored(ctx, "secret_file"):
-        return given
-    if global_options(ctx).folder is not None:
+    sources = _resolve(ctx)
+    if sources.secret_file:
+        return sources.secret_file
+    if sources.folder is not None:
         reached = attach_or_start_node(ctx)
         try:
             if reached.is_running and reached.secret_file:
@@ -137,47 +156,16 @@ def _find_secret_file(ctx: click.Context) -> str:
     return "" if cluster is None else cluster.secret_file
 
 
-def _token_or_none(ctx: click.Context) -> Token | None:
-    url = _url_or_none(ctx)
-    return url.token if url else None
-
-
-def _url_or_none(ctx: click.Context) -> Url | None:
-    """Returns METASTORE_URL, unless the options name both the nodes and their secret."""
-    source_of = ctx.find_root().get_parameter_source
-    if source_of("endpoints") is source_of("secret_file") is ParameterSource.COMMANDLINE:
-        return None
-    try:
-        return None if _names_a_store(ctx) else url_of_environment_or_none()
-    except InvalidRequest as error:
-        raise click.UsageError(str(error), ctx) from None
-
-
-def _names_a_store(ctx: click.Context) -> bool:
-    options = global_options(ctx)
-    return options.cluster is not None or options.folder is not None
-
-
-def _is_ignored(ctx: click.Context, name: str) -> bool:
-    """Returns whether a global option comes from a variable that does not apply. With --cluster,
-    --dir or METASTORE_URL, the variable may belong to another cluster or user."""
-    is_variable = ctx.find_root().get_parameter_source(name) is ParameterSource.ENVIRONMENT
-    return is_variable and (_names_a_store(ctx) or _url_or_none(ctx) is not None)
-
-
 def find_endpoints(ctx: click.Context) -> list[str]:
-    texts = () if _is_ignored(ctx, "endpoints") else global_options(ctx).endpoints
-    given = [part.strip() for text in texts for part in text.split(",")]
-    given = [part for part in given if part]
-    if any(map(is_url, given)):
+    """Returns the addresses of the nodes. Raises click.UsageError."""
+    sources = _resolve(ctx)
+    if any(map(is_url, sources.endpoints)):
         text = f"pass a URL in {URL_VARIABLE}, because other users can see command-line arguments"
         raise click.UsageError(f"--endpoints takes addresses; {text}", ctx)
-    if given:
-        return given
-    if global_options(ctx).folder is not None:
+    if sources.endpoints:
+        return sources.endpoints
+    if sources.folder is not None:
         return attach_or_start_node(ctx).endpoints
-    if url := _url_or_none(ctx):
-        return list(url.addresses)
     cluster = read_cluster_or_none(ctx)
     return [DEFAULT_ADDRESS] if cluster is None else list(cluster.addresses.values())
 
@@ -185,15 +173,7 @@ def find_endpoints(ctx: click.Context) -> list[str]:
 def read_cluster_or_none(ctx: click.Context) -> ClusterFile | None:
     """Returns the contents of the cluster.json that applies, or None. Raises click.UsageError if
     the file is invalid."""
-    options = global_options(ctx)
-    if options.folder is not None:
-        return None
-    if options.cluster is not None:
-        path = Path(options.cluster)
-        path = path / CLUSTER_FILE if path.is_dir() else path
-    elif not options.endpoints and not _url_or_none(ctx) and Path(CLUSTER_FILE).is_file():
-        path = Path(CLUSTER_FILE)
-    else:
+    if (path := _resolve(ctx).cluster_file) is None:
         return None
     try:
         document = json.loads(read_bytes(path))
@@ -210,73 +190,3 @@ def read_cluster_or_none(ctx: click.Context) -> ClusterFile | None:
     if not found.addresses:
         raise click.UsageError(f"{path} lists no nodes; use --endpoints", ctx)
     return found
-
-
-def attach_or_start_node(ctx: click.Context) -> ReachedFolder:
-    """Returns how to reach the folder's node.
-
-    A single-node store is started for the duration of the command. A stopped cluster member is not
-    started, and the result then points to the other members.
-    """
-    options = global_options(ctx)
-    if options.reached is not None:
-        return options.reached
-    folder = existing_folder(ctx)
-    check_access(folder)
-    last = last_start(folder)
-    if (connection := control_socket.connect_or_none(folder)) is not None:
-        connection.close()
-    if connection is None and last.others and not (folder / files.REFUSAL).exists():
-        addresses = [last.address, *last.others]
-        options.reached = ReachedFolder(False, addresses, last.address, last.secret_file)
-        return options.reached
-    wait_s = given_timeout(ctx)
-    if wait_s is None and connection is not None and ctx.info_name in ("status", "doctor"):
-        wait_s = DIAGNOSIS_S
-    attachment = _attach(folder, wait_s)
-    ctx.find_root().call_on_close(attachment.close)
-    # The node names its members. The listed addresses can belong to another store.
-    options.reached = ReachedFolder(
-        True, [str(folder)], attachment.address, attachment.secret_file, attachment.failure
-    )
-    if not last.others and ctx.info_name in ("status", "doctor", "ready"):
-        if connection is None:
-            warn("the node was not running, so this command started it")
-        _wait_until_ready(folder, options.timeout_s)
-    return options.reached
-
-
-def _attach(folder: Path, wait_s: float | None) -> Attachment:
-    """Raises the errors of Attachment. After a timeout, the error names the node's process."""
-    text = f"waiting for the node for {folder}, which may be starting, paused or hanging"
-    notice = threading.Timer(NOTICE_AFTER_S, warn, [text])
-    notice.daemon = True
-    notice.start()
-    deadline = time.monotonic() + (wait_s or START_S_MAX)
-
-    def on_loading(line: str) -> None:
-        notice.cancel()
-        warn(line)
-
-    try:
-        # A command often runs in a container of its own, whose end would also end a new node.
-        return Attachment(folder, {}, may_replace=False, wait_s=wait_s, notify=on_loading)
-    except NodeStopped as error:
-        if time.monotonic() < deadline:
-            raise
-        raise NodeStopped(f"{error}{node_process_hint(folder)}") from None
-    finally:
-        notice.cancel()
-
-
-def _wait_until_ready(folder: Path, timeout_s: float) -> None:
-    """A node listens before it leads. Without this wait, a command would report its own start as a
-    problem."""
-    deadline = time.monotonic() + timeout_s
-    with Client(Target([folder_endpoint(folder)], None), timeout_s=timeout_s) as client:
-        while time.monotonic() < deadline:
-            nodes = client.admin.status().values()
-            statuses = [DetailedStatus.from_dict(node.details) for node in nodes if node.details]
-            if statuses and not any(status.waits_for for status in statuses):
-                return
-            time.sleep(POLL_INTERVAL_S)

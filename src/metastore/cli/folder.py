@@ -12,7 +12,6 @@ from metastore.cli.options import global_options
 from metastore.client.errors import NodeStopped
 from metastore.client.target import URL_VARIABLE
 from metastore.embedded import files, permissions
-from metastore.embedded.spawning import LAUNCHER
 
 POLL_INTERVAL_S = 0.02
 _RUN_NODES = ("local", "serve", "gateway", "etcd")
@@ -81,28 +80,6 @@ def remember(folder: Path, **settings: str) -> None:
     last = last_start(folder)
     files.write_last_start(folder, replace(last, settings=last.settings | settings))
     files.correct_modes(folder)
-
-
-def node_process_hint(folder: Path) -> str:
-    """Returns a hint that names the process of a node that does not respond, or "".
-
-    The peer of the socket would be the launcher, which has exited, so this reads the lock file."""
-    import psutil
-
-    # Imported late, because most commands do not need the node package.
-    from metastore.node.storage.identity import LOCK_FILE
-
-    try:
-        process_id = int(files.read_end(folder / files.DATA / LOCK_FILE))
-    except (OSError, ValueError):
-        return ""
-    with suppress(psutil.Error, OSError, ValueError, OverflowError):
-        process = psutil.Process(process_id)
-        if LAUNCHER in process.cmdline() and folder.samefile(process.cwd()):
-            if process.status() == psutil.STATUS_STOPPED:
-                return f". Its process {process_id} is stopped; run `kill -CONT {process_id}`"
-            return f". Its process ID is {process_id}"
-    return f". Its last known process ID is {process_id}, possibly in another container"
 
 
 def existing_folder(ctx: click.Context) -> Path:

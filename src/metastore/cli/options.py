@@ -85,6 +85,14 @@ def given_globals(ctx: click.Context) -> list[str]:
     ]
 
 
+def given_timeout(ctx: click.Context) -> float | None:
+    """Returns --timeout in seconds, or None if it was not given, in which case each call uses its
+    own default."""
+    source = ctx.find_root().get_parameter_source("timeout_s")
+    is_given = source not in (None, ParameterSource.DEFAULT)
+    return global_options(ctx).timeout_s if is_given else None
+
+
 def warn_of_unused_globals(ctx: click.Context, command: str, used: Collection[str] = ()) -> None:
     """Warns of the given global options that are not in `used`. They are not refused, because a
     shell alias can add the same options to every command."""

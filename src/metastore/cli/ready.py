@@ -11,8 +11,8 @@ from typing import Any
 import click
 import zmq
 
-from metastore.cli.addresses import attach_or_start_node
 from metastore.cli.exit_codes import ExitCode, fail, warn
+from metastore.cli.folder_node import attach_or_start_node
 from metastore.cli.options import UnlistedOption, global_options, with_secret_file
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity, read_security
@@ -73,7 +73,7 @@ def _find_node(
     """Returns the status socket of the node, the keys for it, and its id if that is known."""
     try:
         if (folder := global_options(ctx).folder) is not None:
-            attach_or_start_node(ctx)
+            attach_or_start_node(ctx, reports_health=True)
             return folder_status(folder), None, 0
         settings = from_flags(with_secret_file(ctx, flags), os.environ)
         address = str(parse_bind_address(settings.binds.status).seen_from_here)

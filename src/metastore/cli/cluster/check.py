@@ -6,9 +6,9 @@ from typing import Any
 
 import click
 
-from metastore.cli.addresses import given_timeout, open_client
+from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import ExitCode, fail, warn
-from metastore.cli.options import global_options
+from metastore.cli.options import given_timeout, global_options
 from metastore.cli.terminal.printing import (
     TABLE,
     UNCUT_WIDTH,

@@ -14,8 +14,8 @@ from pathlib import Path
 import click
 import zmq
 
-from metastore.cli.addresses import find_security, given_timeout, open_client
-from metastore.cli.options import global_options
+from metastore.cli.addresses import find_security, open_client
+from metastore.cli.options import given_timeout, global_options
 from metastore.client.cluster.status_client import STATUS_TIMEOUT_S, ask_statuses
 from metastore.client.errors import Unavailable
 from metastore.transport.addresses import folder_or_none

@@ -9,9 +9,10 @@ from dataclasses import asdict
 
 import click
 
-from metastore.cli.addresses import find_security, given_timeout, open_client
+from metastore.cli.addresses import find_security, open_client
 from metastore.cli.exit_codes import warn
 from metastore.cli.keys import level_option
+from metastore.cli.options import given_timeout
 from metastore.cli.terminal.printing import (
     TABLE,
     UNCUT_WIDTH,

@@ -14,16 +14,11 @@ from typing import TYPE_CHECKING, Any
 import click
 import zmq
 
-from metastore.cli.addresses import (
-    find_endpoints,
-    find_security,
-    given_timeout,
-    open_client,
-    read_cluster_or_none,
-)
+from metastore.cli.addresses import find_endpoints, find_security, open_client, read_cluster_or_none
 from metastore.cli.exit_codes import ExitCode
 from metastore.cli.folder import folder_hint
-from metastore.cli.options import global_options
+from metastore.cli.folder_node import attach_or_start_node
+from metastore.cli.options import given_timeout, global_options
 from metastore.cli.terminal.interrupts import exit_on_closed_stdout, until_interrupted
 from metastore.cli.terminal.printing import (
     TABLE,
@@ -64,6 +59,8 @@ EXIT_CODES = {
     Health.DEGRADED: ExitCode.FAILED,
     Health.UNAVAILABLE: ExitCode.UNAVAILABLE,
 }
+# By default, `status` and `doctor` wait this long if the --dir folder's node is unresponsive.
+DIAGNOSIS_S = 3.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,6 +123,8 @@ def reply_timeout_s(ctx: click.Context) -> float:
 def _find_nodes(ctx: click.Context) -> tuple[dict[int, str], str | None]:
     """Returns the status addresses by node id, and the `endpoint` of the view. Raises Unavailable
     if no node can be found."""
+    if global_options(ctx).folder is not None:
+        attach_or_start_node(ctx, reports_health=True, running_wait_s=DIAGNOSIS_S)
     cluster = read_cluster_or_none(ctx)
     if cluster is not None:
         return cluster.status, None

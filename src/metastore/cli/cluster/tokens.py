@@ -9,7 +9,8 @@ from collections.abc import Collection, Sequence
 import click
 import zmq
 
-from metastore.cli.addresses import attach_or_start_node, find_endpoints, find_security, open_client
+from metastore.cli.addresses import find_endpoints, find_security, open_client
+from metastore.cli.folder_node import attach_or_start_node
 from metastore.cli.options import global_options
 from metastore.cli.terminal.printing import (
     TABLE,

@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from metastore.cli import addresses
 from metastore.cli.cluster import member as member_module
 from metastore.transport.encryption.secret import create_secret_file
 from metastore.transport.protocol.failures import Reason
@@ -204,7 +203,7 @@ def test_member_changes_use_the_timeout_option_or_their_own_default(
     cluster: Any, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     limits: list[float | None] = []
-    given = addresses.given_timeout
+    given = member_module.given_timeout
 
     def noted(ctx: Any) -> float | None:
         limits.append(given(ctx))
