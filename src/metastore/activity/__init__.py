@@ -10,6 +10,7 @@ locks          the keys of locks, semaphores, elections and barriers, and who ho
 search         finds the namespaces that have jobs, queues or locks
 job_listing    reads the jobs of a namespace
 messages       reads the messages of a queue, with their claims and workers
+backlog        finds how long the oldest ready message of a queue has waited
 queue_listing  reads the queues of a namespace
 findings       the rules that decide which jobs, queues and locks need attention
 survey         reads and checks all jobs, queues and locks at a bounded cost
