@@ -8,7 +8,7 @@ happened to it.
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any, Literal, NamedTuple, TypeVar
 
 from metastore.metrics.time_series import SPAN_S, STEP_S, ClusterState, Sample
 from metastore.transport.protocol.operations import Alarm
@@ -27,16 +27,26 @@ _JOINS: dict[str, Callable[[list[float]], float]] = {
 
 Reply = Mapping[str, Any]
 _Record = TypeVar("_Record", Sample, ClusterState)
-# A cluster condition as (kind, subject, term), such as ("leader", "2", 7). The subject is a node
-# ID, an alarm name or "". The Raft term is 0 unless the kind is "leader".
-Condition = tuple[str, str, int]
+
+
+class Condition(NamedTuple):
+    """A fact that holds for a period, such as "node 2 is the leader in term 7"."""
+
+    kind: Literal["leader", "leaderless", "alone", "stalled", "silent", "alarm"]
+    subject: str = ""  # a node ID or the name of an alarm
+    term: int = 0  # set only for "leader"
 
 
 @dataclass(slots=True)
 class _Period:
     condition: Condition
     begin_age_s: float
-    end_age_s: float | None = None
+    end_age_s: float | None = None  # None while the condition holds
+
+    def resumes_at(self, age_s: float) -> bool:
+        """Returns whether the period continues if its condition holds again at this age."""
+        gap_s = (self.end_age_s or 0) - age_s
+        return self.condition.kind == "silent" and gap_s < SILENCE_GAP_S
 
 
 def join(replies: Mapping[int, Reply], now_s: float) -> dict[str, Any]:
@@ -58,7 +68,7 @@ def join(replies: Mapping[int, Reply], now_s: float) -> dict[str, Any]:
         "series": {name: [_joined(name, samples) for samples in steps] for name in _JOINS},
         "uptimes_s": {str(node_id): reply["uptime_s"] for node_id, reply in replies.items()},
         "periods": [
-            dict(zip(("kind", "subject", "term"), period.condition, strict=True))
+            period.condition._asdict()
             | {"begin_age_s": period.begin_age_s, "end_age_s": period.end_age_s}
             for period in _periods(replies)
             if (period.end_age_s or 0) < SPAN_S
@@ -89,28 +99,30 @@ def _joined(name: str, samples: Sequence[Sample]) -> float | None:
     return round(_JOINS[name](values), 2) if values else None
 
 
+def _changes(replies: Mapping[int, Reply]) -> list[tuple[float, int, ClusterState]]:
+    """Returns the states that the nodes recorded as (age, node ID, state), the oldest first."""
+    changes = []
+    for node_id, reply in replies.items():
+        for fields in reply["situations"]:
+            state = _decode(ClusterState, fields)
+            changes.append((reply["uptime_s"] - state.uptime_s, node_id, state))
+    return sorted(changes, key=lambda change: -change[0])
+
+
 def _periods(replies: Mapping[int, Reply]) -> list[_Period]:
-    changes = [
-        (reply["uptime_s"] - fields[0], node_id, _decode(ClusterState, fields))
-        for node_id, reply in replies.items()
-        for fields in reply["situations"]
-    ]
+    """Replays the changes, and returns when each condition began and ended."""
     states: dict[int, ClusterState] = {}
     periods: list[_Period] = []
     latest: dict[Condition, _Period] = {}
     holding: set[Condition] = set()
-    for age_s, node_id, state in sorted(changes, key=lambda change: -change[0]):
+    for age_s, node_id, state in _changes(replies):
         states[node_id] = state
         before, holding = holding, set(_conditions(states, holding))
         for condition in before - holding:
             latest[condition].end_age_s = age_s
         for condition in sorted(holding - before):
             period = latest.get(condition)
-            if (
-                period
-                and condition[0] == "silent"
-                and (period.end_age_s or 0) - age_s < SILENCE_GAP_S
-            ):
+            if period and period.resumes_at(age_s):
                 period.end_age_s = None
             else:
                 latest[condition] = _Period(condition, age_s)
@@ -119,27 +131,40 @@ def _periods(replies: Mapping[int, Reply]) -> list[_Period]:
 
 
 def _conditions(states: Mapping[int, ClusterState], before: set[Condition]) -> Iterator[Condition]:
-    """Yields the state of the cluster. If the leader has a record, its view counts, because all
-    other nodes are silent to a node that is cut off.
-
-    Otherwise, the records of a minority prove no outage. The other voters may have served clients,
-    and lost their records in a later restart. Nor do they prove that a silent node is
-    back, so a silence in `before`, the previous state, continues."""
+    """Yields the conditions that hold, given each node's latest state and the conditions that held
+    before."""
     newest = max(states.values(), key=lambda one: (one.term, one.leader_id))
-    leader_id, voters = newest.leader_id, set(newest.voters)
-    views = {n: one for n, one in states.items() if one.leader_id == leader_id}
-    views = {leader_id: states[leader_id]} if leader_id in states else views
-    is_conclusive = leader_id in views or 0 < len(voters) >= 2 * len(voters - views.keys())
+    leader_id = newest.leader_id
+    views = _trusted_views(states, leader_id)
+    is_conclusive = leader_id in views or _blocks_a_quorum(set(views), set(newest.voters))
     if leader_id:
-        yield ("leader", str(leader_id), newest.term)
+        yield Condition("leader", str(leader_id), newest.term)
     elif is_conclusive:
-        yield ("leaderless", "", 0)
+        yield Condition("leaderless")
     else:
-        yield from (("alone", str(node_id), 0) for node_id in views)
-    if is_conclusive and all(view.is_stalled for view in views.values()):
-        yield ("stalled", "", 0)
-    if not is_conclusive:
-        yield from (condition for condition in before if condition[0] == "silent")
+        yield from (Condition("alone", str(node_id)) for node_id in views)
+    if is_conclusive:
+        if all(view.is_stalled for view in views.values()):
+            yield Condition("stalled")
+        for view in views.values():
+            yield from (Condition("silent", str(node_id)) for node_id in view.silent)
+    else:
+        # The records of a minority do not prove that a silent node is back.
+        yield from (condition for condition in before if condition.kind == "silent")
     for view in views.values():
-        yield from (("silent", str(node_id), 0) for node_id in view.silent if is_conclusive)
-        yield from (("alarm", Alarm(alarm).name, 0) for alarm in view.alarms)
+        yield from (Condition("alarm", Alarm(alarm).name) for alarm in view.alarms)
+
+
+def _trusted_views(states: Mapping[int, ClusterState], leader_id: int) -> dict[int, ClusterState]:
+    """Returns the states of the nodes that agree on `leader_id`, which can be 0. If the leader has
+    a record, only its view counts, because all other nodes are silent to a node that is cut off."""
+    if leader_id in states:
+        return {leader_id: states[leader_id]}
+    return {node_id: state for node_id, state in states.items() if state.leader_id == leader_id}
+
+
+def _blocks_a_quorum(node_ids: set[int], voters: set[int]) -> bool:
+    """Returns whether the voters have no majority without these nodes. Only then do their records
+    prove an outage. Otherwise, the other voters may have served clients, and lost their records in
+    a later restart."""
+    return bool(voters) and 2 * len(voters - node_ids) <= len(voters)
