@@ -5,6 +5,7 @@ and --dir also override the variables, and METASTORE_URL overrides the other var
 """
 
 import json
+import os
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -79,7 +80,8 @@ def _resolve(ctx: click.Context) -> _Sources:
         raise click.UsageError(str(error), ctx) from None
     if url is not None:
         return replace(flags, endpoints=flags.endpoints or list(url.addresses), token=url.token)
-    if not options.endpoints and Path(CLUSTER_FILE).is_file():
+    # Path.is_file can raise an error if this user cannot search the working directory.
+    if not options.endpoints and os.path.isfile(CLUSTER_FILE):
         return replace(with_variables, cluster_file=Path(CLUSTER_FILE))
     return with_variables
 
