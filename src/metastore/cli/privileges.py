@@ -26,6 +26,9 @@ from metastore.embedded import permissions
 _LATE_IMPORTS = (
     "encodings.idna",
     "click._termui_impl",
+    "rich.progress",
+    "rich._emoji_codes",
+    "yaml",
     "metastore.offline.etcd.importing",
     "metastore.engines.rocksdb.rocksdict_binding",
     "metastore.engines.rocksdb.rocksdb_module_binding",

@@ -1,6 +1,8 @@
 """No command of root follows a symbolic link that another user has placed in its way."""
 
 import os
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -127,3 +129,26 @@ def test_recover_explains_the_files_of_root_in_the_directory_of_another_user() -
     assert "chown root" in refused.output
     os.chown("data", 0, 0)
     assert command("recover data --node-id 1 --force --yes").exit_code == 0
+
+
+PRINTS_AS_OWNER = """
+import sys
+from pathlib import Path
+from metastore.cli.privileges import as_owner_of_folder
+from metastore.cli.terminal.printing import progress_bar, write_item
+
+sys.stderr.isatty = lambda: True
+with as_owner_of_folder(Path("home")):
+    before = set(sys.modules)
+    with progress_bar() as show:
+        show("reading", 1, 2)
+    write_item({"keys": 1}, "yaml")
+assert set(sys.modules) == before, set(sys.modules) - before
+"""
+
+
+@pytest.mark.extended
+def test_the_owner_imports_nothing_for_a_progress_bar_or_yaml() -> None:
+    """The owner may be unable to read root's installation."""
+    environment = os.environ | {"TERM": "xterm"}
+    subprocess.run([sys.executable, "-c", PRINTS_AS_OWNER], env=environment, check=True)
