@@ -16,7 +16,8 @@ from metastore.client.target import (
     Target,
 )
 from metastore.embedded import control_socket, files
-from metastore.embedded.attachment import LAUNCHER, START_S_MAX, Attachment
+from metastore.embedded.attachment import START_S_MAX, Attachment
+from metastore.embedded.spawning import LAUNCHER
 from metastore.transport.addresses import folder_endpoint
 from metastore.transport.protocol.detailed_status import DetailedStatus
 
