@@ -263,7 +263,7 @@ class _Zap(ZapHandler):
         self._refusals = Refusals()
 
     def asked(self, parts: Parts) -> list[bytes] | None:
-        return self._answer_or_none(parts)
+        return self._reply_or_none(parts)
 
 
 def _key_question(parts: Parts) -> Any:

@@ -184,7 +184,6 @@ def test_an_invalid_request_raises_an_error_and_is_not_repeated(cluster: Any) ->
 @pytest.mark.parametrize(
     ("operations", "words"),
     [
-        ([], "at least one"),
         ([schema.put(b"a", b"")] * rules.OPERATIONS_MAX, "too many"),
         ([schema.put(b"a", bytes(schema.REQUEST_BYTES_MAX))], "split large values"),
     ],

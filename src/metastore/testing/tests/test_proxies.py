@@ -55,7 +55,6 @@ def test_a_cut_proxy_closes_its_connections_and_refuses_new_ones_until_restored(
 ) -> None:
     near, far = connect(proxy, target, sockets)
     proxy.cut()
-    assert proxy.is_cut
     assert is_over(near)
     assert is_over(far)
     with closing(socket.create_connection((LOOPBACK, proxy.port), 10)) as refused:

@@ -52,7 +52,7 @@ def with_a_client_that_is_not_read(body: Any) -> None:
 
 
 @pytest.mark.parametrize("how", ["close", "reset"])
-def test_a_disconnect_cancels_the_is_in_task_although_more_requests_are_unread(
+def test_a_disconnect_cancels_the_waiting_call_although_more_requests_are_unread(
     monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     monkeypatch.setattr(listener, "LEFT_POLL_S", 0.01)
