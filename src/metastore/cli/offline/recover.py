@@ -72,10 +72,10 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
         except (*DATA_ERRORS, RecoveryRefused) as error:
             fail(f"nothing was changed: {error}")
         record_action(inside, "recover")
-    click.echo(
-        f"{data_dir}: node {node_id} is the only member, {done.key_count} keys, revision "
-        f"{done.revision}; the previous contents are in {data_dir / done.kept.name}"
-    )
+        click.echo(
+            f"{data_dir}: node {node_id} is the only member, {done.key_count} keys, revision "
+            f"{done.revision}; the previous contents are in {data_dir / done.kept.name}"
+        )
 
 
 @contextmanager
