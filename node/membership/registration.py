@@ -101,8 +101,8 @@ class Probed(Struct, frozen=True):
     answers: Mapping[str, ProbeReply]
 
 
-Final: TypeAlias = Registered | Enrolled | PermanentRefusal
-Report: TypeAlias = Final | RoundFailed | Probed
+FinalOutcome: TypeAlias = Registered | Enrolled | PermanentRefusal
+Report: TypeAlias = FinalOutcome | RoundFailed | Probed
 
 
 class _Redirect(Struct, frozen=True):
@@ -117,7 +117,7 @@ class _OwnAddress:
 
 
 Retryable: TypeAlias = _Redirect | NotAccepted | _OwnAddress
-Outcome: TypeAlias = Final | Retryable
+Outcome: TypeAlias = FinalOutcome | Retryable
 
 
 class _Task(Enum):
@@ -219,7 +219,7 @@ class Registrar:
         except BaseException as error:  # report any crash, or the node could wait forever
             self._died(error)
 
-    def _register(self) -> Final:
+    def _register(self) -> FinalOutcome:
         self._logged_reasons.clear()
         backoff_s, timeout_s, began_s = BACKOFF_S, TIMEOUT_S, time.monotonic()
         is_enrollment = isinstance(self._registration, EnrollmentRequest)
@@ -254,7 +254,7 @@ class Registrar:
                     return decode_probe_reply_or_none(reply.results)
         return None
 
-    def _round(self, timeout_s: float) -> Final | RoundFailed:
+    def _round(self, timeout_s: float) -> FinalOutcome | RoundFailed:
         """Asks each address once and follows redirects."""
         queue = deque(self._candidates())
         outcomes: dict[str, Retryable] = {}
@@ -263,7 +263,7 @@ class Registrar:
             if address in outcomes:
                 continue
             outcome = self._try_address(address, timeout_s)
-            if isinstance(outcome, Final):
+            if isinstance(outcome, FinalOutcome):
                 return outcome
             outcomes[address] = outcome
             if isinstance(outcome, _Redirect) and outcome.address:

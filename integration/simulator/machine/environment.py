@@ -34,7 +34,7 @@ from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.membership.registration import (
     NO_NODE_REPLIES,
     PROBE_S,
-    Final,
+    FinalOutcome,
     Probed,
     Report,
     RoundFailed,
@@ -212,7 +212,7 @@ class SimulatedRegistrar:
             self._end(outcome)
         return True
 
-    def _end(self, outcome: Final) -> None:
+    def _end(self, outcome: FinalOutcome) -> None:
         self._is_asking = False
         self._waiting.clear()
         self._attempt = 0
