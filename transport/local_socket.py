@@ -3,8 +3,8 @@
 The frames are those of client_socket.py. Each one follows its length, as four bytes in network
 order. There is no encryption, because the permissions of the socket file decide who may connect.
 
-The socket also carries the control messages of the folder (embedded/links.py), so a connection for
-requests begins with the byte REQUESTS. No call in this module blocks.
+The socket also carries the control messages of the folder (embedded/control_socket.py), so a
+connection for requests begins with the byte REQUESTS. No call in this module blocks.
 """
 
 import itertools

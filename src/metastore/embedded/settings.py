@@ -47,7 +47,7 @@ class StillRefused(Exception):
 class FolderState(Enum):
     """What the folder remembers, compared with what a user knows from its previous node."""
 
-    NEW = auto()  # nothing: it is new, or was emptied
+    NEW = auto()  # nothing: it is new, or was emptied and belonged to no cluster
     LOST_ITS_MEMBERS = auto()  # not the user's cluster: it was replaced, or the cluster refused it
     RESTORED = auto()  # at most its IDs and its engine, as after a restore from a backup
     NORMAL = auto()
