@@ -257,6 +257,7 @@ def test_a_wrapped_coroutine_fails_if_it_does_not_await_the_stop(application: Ap
     waits = []
 
     async def handle(stop: Any) -> None:
+        waits.append(asyncio.create_task(Work().await_stop(stop)))  # must not hide the next one
         waits.append(stop.wait(0))
 
     has_finished = partial(application.has_finished, "consume")
