@@ -22,6 +22,7 @@ groups:
             Finding: {{ .Labels.rule }}, nodes {{ .Labels.nodes }}.
             {{- end }}
           action: "Run `metastore status`. It shows each finding and what to do."
+          runbook: docs/operations/runbooks/README.md
 
       # A partitioned node reports all others as missing, so only the leader's view counts.
       - record: metastore:missing_members
@@ -57,6 +58,7 @@ groups:
           summary: "{{ $labels.job }} needs attention: {{ $labels.rule }}, nodes {{ $labels.nodes }}"
           description: "Clients are being served, but another failure could cause an outage. docs/operations/monitoring.md describes the rules."
           action: "Run `metastore status`. It shows each finding and what to do."
+          runbook: docs/operations/runbooks/README.md
 
       # Every node reports the same queues. Age is a better signal than length, because it does not
       # depend on a queue's throughput.
@@ -70,6 +72,7 @@ groups:
           summary: "{{ $labels.job }}: a message in the queue {{ $labels.queue_namespace }}{{ $labels.queue }} has waited for {{ $value | humanizeDuration }}"
           description: "The queue is paused or has no workers, its workers cannot keep up, or higher priorities starve a lower one."
           action: "Run `metastore queues`, which shows pauses and consumers. Resume the queue, or start or add workers."
+          runbook: docs/operations/runbooks/failing-queue.md
 
       # Every node counts the same jobs and queues. `min` ignores a lagging node, and the five
       # minutes allow for deployments, during which a job has no process. A backlog is left out
@@ -87,6 +90,7 @@ groups:
           summary: "{{ $labels.job }}: {{ $value }} jobs, queues or locks need attention: {{ $labels.rule }}"
           description: "The cluster is not affected, but an application's work is not getting done."
           action: "Run `metastore jobs`, `metastore queues` and `metastore locks`. They show each finding and what to do."
+          runbook: docs/operations/runbooks/failing-queue.md
 
       # The remaining alerts cover what a node cannot report itself: being down, and trends over time.
       - alert: MetaStoreMajorityDown
@@ -98,7 +102,8 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: a majority of the nodes is down"
           description: "Only {{ $value }} nodes respond. Without a majority, no client can write."
-          action: "Start the missing nodes. If their disks are permanently lost, see docs/operations/runbooks/lost-quorum.md."
+          action: "Start the missing nodes. If their disks are permanently lost, follow the runbook."
+          runbook: docs/operations/runbooks/lost-quorum.md
 
       - alert: MetaStoreJobVanished
         expr: >
@@ -136,7 +141,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not responding"
           description: "Fault tolerance is reduced while a node is down."
-          action: "Read the last line of the node's log, which gives the reason and what to do."
+          action: "Read the last line of the node's log, which gives the reason and what to do. If its disk or machine is lost, follow the runbook."
+          runbook: docs/operations/runbooks/replace-a-node.md
 
       - alert: MetaStoreManyRestarts
         expr: changes(process_start_time_seconds{job=~"metastore.*"}[30m]) > 3
@@ -154,6 +160,7 @@ groups:
           summary: "{{ $labels.job }}: {{ $value }} elections in 15 minutes"
           description: "During an election, clients wait. Elections without restarts mean that heartbeats arrive late."
           action: "Check sync latency, round-trip times and machine load. If the network is slow, increase election_timeout_ms."
+          runbook: docs/operations/runbooks/slow-disk.md
 
       - alert: MetaStoreSlowSyncs
         expr: >
@@ -165,6 +172,7 @@ groups:
           summary: "{{ $labels.instance }}: log syncs take {{ $value | humanizeDuration }}"
           description: "Each write waits until a majority of the nodes has synced its log."
           action: "Look for disk errors and for other processes that use this disk, or move data_dir to a faster disk."
+          runbook: docs/operations/runbooks/slow-disk.md
 
       - alert: MetaStoreSlowWrites
         expr: >
@@ -176,6 +184,7 @@ groups:
           summary: "{{ $labels.job }}: {{ $labels.kind }} takes {{ $value | humanizeDuration }}"
           description: "The 99th percentile of write latency exceeds one second."
           action: "Compare the sync, round-trip and apply latencies in Grafana to find the bottleneck."
+          runbook: docs/operations/runbooks/slow-disk.md
 
       - alert: MetaStoreFailedWrites
         expr: increase(etcd_server_proposals_failed_total{job=~"metastore.*"}[15m]) > 10
@@ -184,3 +193,4 @@ groups:
           summary: "{{ $labels.instance }}: {{ $value | humanize }} writes failed in 15 minutes"
           description: "The leader proposed these writes, but their clients did not get a result."
           action: "This happens when a leader fails. If it continues, see MetaStoreManyElections."
+          runbook: docs/operations/runbooks/slow-disk.md

@@ -1,13 +1,16 @@
 """Lets Prometheus evaluate the alert rules on series that the test makes up."""
 
 import json
+import re
 import shutil
 import subprocess
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 RULES = Path(__file__).resolve().parents[2] / "deploy" / "monitoring" / "alerts.yml"
+DASHBOARD = RULES.with_name("dashboard.json")
 PAGE = RULES.parents[2] / "docs" / "operations" / "metrics.md"
 UP = {("up", node, ""): "1x300" for node in "abc"}
 STALLED = 'rule="stalled",severity="error",nodes="2,3"'
@@ -154,6 +157,40 @@ def test_the_documented_autoscaler_query_tells_empty_from_unknown(tmp_path: Path
         for state, count in (("ready", "5"), ("taken", "2"), ("dead", "100"))
     }
     crowded = dict.fromkeys(counted, "1")
+    cases = [(counted | messages, [7]), (counted, [0]), (crowded, []), (UP, [])]
+    check_query(tmp_path, query, cases)
+
+
+@pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed")
+def test_the_dashboard_shows_a_problem_if_no_node_responds(tmp_path: Path) -> None:
+    query = stat_panels()["Problems"]["targets"][0]["expr"].replace("$job", "metastore")
+    down = dict.fromkeys(UP, "0")
+    folder = down | {("up", "a", ""): "1"}  # only one of a folder's containers runs the node
+    cases = [(UP, [0]), (folder, [0]), (WITHOUT_B, [3]), (down, [1]), ({}, [1])]
+    check_query(tmp_path, query, cases)
+
+
+def test_no_panel_is_green_without_current_data() -> None:
+    for title, panel in stat_panels().items():
+        # A range query would keep showing the last value from before an outage.
+        assert all(target["instant"] for target in panel["targets"]), title
+        # Grafana shows "No data" in the colour of the first step.
+        assert panel["fieldConfig"]["defaults"]["thresholds"]["steps"][0]["color"] == "gray", title
+
+
+def test_the_pages_that_the_alerts_name_exist() -> None:
+    pages = re.findall(r"docs/\S+\.md", RULES.read_text())
+    assert "docs/operations/runbooks/lost-quorum.md" in pages
+    assert [page for page in pages if not (RULES.parents[2] / page).exists()] == []
+
+
+def stat_panels() -> dict[str, Any]:
+    panels = json.loads(DASHBOARD.read_text())["panels"]
+    return {panel["title"]: panel for panel in panels if panel["type"] == "stat"}
+
+
+def check_query(tmp_path: Path, query: str, cases: list[tuple[Series, list[int]]]) -> None:
+    """Each case has the input series, and the values that the query must return for them."""
     tests = [
         {
             "interval": "15s",
@@ -162,7 +199,7 @@ def test_the_documented_autoscaler_query_tells_empty_from_unknown(tmp_path: Path
                 {"expr": query, "exp_samples": [{"labels": "{}", "value": one} for one in values]}
             ],
         }
-        for series, values in ((counted | messages, [7]), (counted, [0]), (crowded, []), (UP, []))
+        for series, values in cases
     ]
     (tmp_path / "query.yml").write_text(json.dumps({"tests": tests}))
     check_with_promtool([tmp_path / "query.yml"])
