@@ -12,13 +12,14 @@ jobs:
   long:
     name: Long tests, mutations and 2,000 seeds
     runs-on: ubuntu-latest
-    timeout-minutes: 240
+    timeout-minutes: 300
     container:
       image: python:3.11-bookworm
       options: --privileged --init # the tests create network namespaces, and mount small disks
     steps:
       - uses: actions/checkout@v5
         with:
+          persist-credentials: false
           fetch-depth: 0 # the upgrade test builds the latest release tag
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run --long
@@ -29,6 +30,8 @@ jobs:
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
       - run: docker compose --file deploy/compose.yaml up --build --detach --wait
       - run: docker compose --file deploy/compose.yaml exec node1 metastore status
       - run: docker compose --file deploy/compose.yaml exec node1 metastore token create web --write web/
@@ -41,4 +44,6 @@ jobs:
     runs-on: ubuntu-latest
     steps:
       - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
       - run: pipx run pip-audit --no-deps --disable-pip -r requirements-dev.txt

@@ -24,6 +24,8 @@ jobs:
         python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     steps:
       - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
@@ -43,6 +45,8 @@ jobs:
       options: --privileged --init # the tests create network namespaces, and mount small disks
     steps:
       - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run
 
@@ -52,6 +56,8 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"

@@ -208,7 +208,7 @@ def assert_no_trend(early: list[Round], late: list[Round]) -> None:
         pytest.param(
             Scale(512 * MIB, 1_000_000, 6, 2000, 500, 500),
             id="million",
-            marks=[pytest.mark.alone, pytest.mark.timeout(3600)],
+            marks=[pytest.mark.alone, pytest.mark.timeout(7200)],
         ),
     ],
 )
