@@ -1,12 +1,13 @@
 """`close`, signal handlers and Ctrl-C at any point leave no call waiting, and harm no thread."""
 
+import gc
 import itertools
 import os
 import signal
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from types import FrameType
 from typing import Any, TypeVar
@@ -196,7 +197,16 @@ def test_a_lease_can_be_queried_by_a_thread_that_already_holds_its_internal_lock
             assert lease.is_alive
 
 
+@pytest.fixture
+def without_garbage_collection() -> Iterator[None]:
+    """Keeps the finalizers of other tests' objects from running inside a traced call."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
+@pytest.mark.usefixtures("without_garbage_collection")
 def test_a_client_works_after_ctrl_c_at_the_start_of_any_function(
     cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
