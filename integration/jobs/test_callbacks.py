@@ -39,7 +39,7 @@ Callback = Callable[..., Any]
 
 @dataclass
 class Result:
-    """What became of one run. Elections store no outcome."""
+    """The outcome of one run. Elections store no outcome."""
 
     stored: str | None = None
     raised: type[BaseException] | None = None

@@ -1,4 +1,4 @@
-"""Who can get in? One row for each way to listen that SECURITY.md describes.
+"""Tests anonymous access, with one row for each way to listen that SECURITY.md describes.
 
 The callers are anonymous, and do not use MetaStore's client: they are curl, etcdctl, a plain ZeroMQ
 socket, and a TCP socket that sends what a browser sends. Rows with a public address run in network

@@ -1,4 +1,4 @@
-"""What the threads that save, send and receive snapshots report to the loop."""
+"""Reports to the loop from the threads that save, send and receive snapshots."""
 
 from pathlib import Path
 from typing import Any

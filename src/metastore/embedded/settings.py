@@ -45,7 +45,7 @@ class StillRefused(Exception):
 
 
 class FolderState(Enum):
-    """What the folder remembers, compared with what a user knows from its previous node."""
+    """The state of the folder's saved settings, compared with those of a user's previous node."""
 
     NEW = auto()  # nothing: it is new, or was emptied and belonged to no cluster
     LOST_ITS_MEMBERS = auto()  # not the user's cluster: it was replaced, or the cluster refused it

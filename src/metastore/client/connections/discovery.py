@@ -52,7 +52,7 @@ class Backoff:
 
 @dataclass(slots=True)
 class Endpoint:
-    """What Discovery remembers about an endpoint from one connection to the next."""
+    """The state of an endpoint that is kept from one connection to the next."""
 
     backoff: Backoff | None = None  # None unless the last attempt to reach it has failed
     lost_at: float = -math.inf  # when a working connection broke

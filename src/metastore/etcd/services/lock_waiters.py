@@ -104,7 +104,7 @@ class QueuePosition:
 
 @dataclass(slots=True)
 class _Calls:
-    """What Waiters knows about the concurrent calls that share a queue key."""
+    """The state of the concurrent calls that share a queue key."""
 
     count: int = 0
     # Whether the key is new or had to wait, so its lease did not already hold the lock.

@@ -60,7 +60,7 @@ def hear(of: Connection) -> None:
     assert list(of.receive())
 
 
-def test_an_unanswered_request_alone_makes_a_node_doubtful_but_not_silent(
+def test_an_unanswered_request_alone_causes_a_ping_but_does_not_make_a_node_silent(
     asked: Connection, clock: Clock
 ) -> None:
     assert asked.health(clock.now + SILENCE_S_MAX) is not Health.NEEDS_PING
@@ -81,7 +81,7 @@ def test_a_node_that_does_not_answer_the_greeting_is_silent(
     assert asked.is_unresponsive(clock.now + PING_TIMEOUT_S + 0.1)
 
 
-def test_an_answered_greeting_restarts_the_time_until_a_node_is_doubtful(
+def test_an_answered_greeting_restarts_the_time_until_a_node_needs_a_ping(
     asked: Connection, clock: Clock
 ) -> None:
     clock.now += SILENCE_S_MAX + 0.1
@@ -221,7 +221,7 @@ def test_a_watch_moves_to_another_node_if_a_node_stops_answering(
         join(reader)
 
 
-def test_a_doubtful_node_is_sent_a_greeting_while_no_caller_waits(cluster: Any) -> None:
+def test_a_node_that_needs_a_ping_is_sent_a_greeting_while_no_caller_waits(cluster: Any) -> None:
     node = cluster.leader
     node.script.append("hold")
     with Client(node.address) as client:
