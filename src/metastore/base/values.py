@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import is_dataclass
 from types import UnionType
 from typing import Any, TypeVar, Union, get_args, get_origin, overload
@@ -52,24 +53,28 @@ class HasValue:
             return _to_model(kind, found)
         if _has_outer_type(found, kind):
             return found
-        try:
-            # Without `builtin_types`, msgspec would decode a string as Base64.
-            return msgspec.convert(found, kind, builtin_types=(bytes, bytearray))
-        except msgspec.ValidationError:
-            name = kind.__name__ if isinstance(kind, type) else kind
-            raise ValueError(f"the value is not of type {name}: {found!r:.60}") from None
+        # Nothing converts to a list or a dict, and msgspec rejects some valid types of their items.
+        if _outer_type(kind) not in (list, dict):
+            with suppress(msgspec.ValidationError):
+                # Without `builtin_types`, msgspec would decode a string as Base64.
+                return msgspec.convert(found, kind, builtin_types=(bytes, bytearray))
+        name = kind.__name__ if isinstance(kind, type) else kind
+        raise ValueError(f"the value is not of type {name}: {found!r:.60}")
+
+
+def _outer_type(kind: object) -> object:
+    outer = get_origin(kind) or kind
+    # A TypedDict. `typing.is_typeddict` does not recognize the one from typing_extensions.
+    return dict if hasattr(outer, "__required_keys__") else outer
 
 
 def _has_outer_type(value: object, kind: object) -> bool:
     """Returns whether the value is of this type, without looking at the items of a container."""
-    outer: object = get_origin(kind) or kind
+    outer = _outer_type(kind)
     if outer is Any:
         return True
     if outer in (Union, UnionType):
         return any(_has_outer_type(value, member) for member in get_args(kind))
-    # A TypedDict. `typing.is_typeddict` does not recognize the one from typing_extensions.
-    if hasattr(outer, "__required_keys__"):
-        return isinstance(value, dict)
     if outer is int:
         return type(value) is int  # excludes bool
     return isinstance(outer, type) and isinstance(value, outer)

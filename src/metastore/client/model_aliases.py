@@ -2,9 +2,11 @@
 
 Pydantic writes a field under its serialization alias, but reads it under its validation alias. If
 the two differ, a stored field would silently be read back as its default.
+
+Only keys are renamed: every dumped value is kept, in its order, whatever a serializer has done.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping, Sequence, Set
 from dataclasses import is_dataclass
 from typing import Any
 
@@ -17,16 +19,22 @@ def with_readable_names(value: Any, dumped: object) -> object:
     if getattr(value, "__pydantic_root_model__", False):
         return with_readable_names(value.root, dumped)
     if isinstance(dumped, list):
-        if isinstance(value, Collection) and len(value) == len(dumped):
-            return list(map(with_readable_names, value, dumped))
+        if isinstance(value, Sequence | Set):
+            return _rename_in_items(list(value), dumped)
     elif hasattr(type(value), "model_fields"):
         return _rename_fields(value, dumped)
     elif is_dataclass(value):
         return {key: with_readable_names(getattr(value, key, None), dumped[key]) for key in dumped}
-    elif isinstance(value, Mapping) and len(value) == len(dumped):
-        items = map(with_readable_names, value.values(), dumped.values())
+    elif isinstance(value, Mapping):
+        items = _rename_in_items(list(value.values()), list(dumped.values()))
         return dict(zip(dumped, items, strict=True))
     return dumped  # a custom serializer has changed the structure
+
+
+def _rename_in_items(values: list[object], dumped: list[object]) -> list[object]:
+    if len(values) != len(dumped):
+        return dumped  # a custom serializer has added or removed items
+    return list(map(with_readable_names, values, dumped))
 
 
 def _rename_fields(model: Any, dumped: dict[str, object]) -> dict[str, object]:
