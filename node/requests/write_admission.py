@@ -96,7 +96,7 @@ class WriteAdmission:
         is_overflowing: Callable[[], bool],
         on_accepted: Callable[[Sequence[Operation]], None],
     ) -> None:
-        """`is_overflowing` returns whether large writes must wait for a compaction."""
+        """`is_overflowing` returns whether large or multi-value writes must wait for compaction."""
         self._core = core
         self._store = store
         self._members = members

@@ -34,7 +34,7 @@ NO_CREDENTIAL = (
     "metastore: this cluster requires a token or a client certificate. Create a token with "
     "`metastore token create NAME`, and use it as the password for user NAME"
 )
-NO_SIGNING_KEY = "metastore: cannot sign tokens, because the cluster has no secret"
+NO_SIGNING_KEY = "metastore: cannot sign tokens, because the cluster has no signing key"
 
 
 def read_spec(spec: str, simple_ttl_s: float = TOKEN_TTL_S) -> Tokens:
