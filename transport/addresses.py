@@ -279,7 +279,7 @@ def resolve_bind_address(text: str) -> Address:
         return address
     try:
         results = socket.getaddrinfo(address.host, None, type=socket.SOCK_STREAM)
-    except OSError as error:
+    except (OSError, UnicodeError) as error:
         raise ListenFailed(text, f"{address.host!r} does not resolve: {error}") from None
     ipv4_results = [result for result in results if result[0] == socket.AF_INET]
     return Address(str((ipv4_results or results)[0][4][0]), address.port)

@@ -99,9 +99,10 @@ def test_a_host_name_in_a_bind_address_is_resolved() -> None:
     assert resolve_bind_address("tcp://localhost:7001") == Address("127.0.0.1", 7001)
 
 
-def test_a_name_that_does_not_resolve_cannot_be_listened_on() -> None:
+@pytest.mark.parametrize("host", ["no-such-host.invalid", "two..dots"])
+def test_a_name_that_does_not_resolve_cannot_be_listened_on(host: str) -> None:
     with pytest.raises(ListenFailed, match="does not resolve"):
-        resolve_bind_address("tcp://no-such-host.invalid:7001")
+        resolve_bind_address(f"tcp://{host}:7001")
 
 
 @pytest.mark.parametrize(
