@@ -6,7 +6,7 @@ the two differ, a stored field would silently be read back as its default.
 Only keys are renamed: every dumped value is kept, in its order, whatever a serializer has done.
 """
 
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Collection, Mapping, Sequence, Set
 from dataclasses import is_dataclass
 from typing import Any
 
@@ -20,21 +20,22 @@ def with_readable_names(value: Any, dumped: object) -> object:
         return with_readable_names(value.root, dumped)
     if isinstance(dumped, list):
         if isinstance(value, Sequence | Set):
-            return _rename_in_items(list(value), dumped)
+            return _rename_in_items(value, dumped)
     elif hasattr(type(value), "model_fields"):
         return _rename_fields(value, dumped)
     elif is_dataclass(value):
         return {key: with_readable_names(getattr(value, key, None), dumped[key]) for key in dumped}
     elif isinstance(value, Mapping):
-        items = _rename_in_items(list(value.values()), list(dumped.values()))
+        items = _rename_in_items(value.values(), list(dumped.values()))
         return dict(zip(dumped, items, strict=True))
     return dumped  # a custom serializer has changed the structure
 
 
-def _rename_in_items(values: list[object], dumped: list[object]) -> list[object]:
+def _rename_in_items(values: Collection[object], dumped: list[object]) -> list[object]:
     if len(values) != len(dumped):
         return dumped  # a custom serializer has added or removed items
-    return list(map(with_readable_names, values, dumped))
+    originals = iter(values)
+    return [with_readable_names(next(originals, None), item) for item in dumped]
 
 
 def _rename_fields(model: Any, dumped: dict[str, object]) -> dict[str, object]:
