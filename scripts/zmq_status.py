@@ -4,7 +4,7 @@
     python3 scripts/zmq_status.py HOST[:PORT] [ADDRESS ...] [--json] [--watch]
                                   [--secret-file PATH]
 
-Each address is a node's address, as in `--members`. The node's status socket is at PORT + 2. You
+Each address is a node's host and base port. The node's status socket is at PORT + 2. You
 can also give the status socket itself, as the launcher prints it: tcp://HOST:PORT.
 
 If the cluster has a secret, pass the secret file or set METASTORE_URL to a token URL. Exit codes:

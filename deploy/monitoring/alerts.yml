@@ -89,7 +89,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} jobs, queues or locks need attention: {{ $labels.rule }}"
           description: "The cluster is not affected, but an application's work is not getting done."
-          action: "Run `metastore jobs`, `metastore queues` and `metastore locks`. They show each finding and what to do."
+          action: "Run `metastore jobs`, `metastore queues` and `metastore locks`. They show each finding and what to do. The runbook covers queues."
           runbook: docs/operations/runbooks/failing-queue.md
 
       # The remaining alerts cover what a node cannot report itself: being down, and trends over time.
