@@ -64,7 +64,10 @@ class Lab(GatewayCluster):
 
     def is_ready(self, node_id: int) -> bool:
         command = self.command(node_id)
-        return self.run("ready", *command[command.index("--node-id") :]).returncode == 0
+        ready = [*METASTORE, "ready", *command[command.index("--node-id") :]]
+        done = subprocess.run(ready, capture_output=True, text=True, timeout=60)
+        assert "Usage:" not in done.stderr, done.stderr
+        return done.returncode == 0
 
     def can_write(self) -> bool:
         with self.client(timeout_s=8) as client:
