@@ -26,7 +26,7 @@ def with_readable_names(value: Any, dumped: object) -> object:
     elif is_dataclass(value):
         return {key: with_readable_names(getattr(value, key, None), dumped[key]) for key in dumped}
     elif isinstance(value, Mapping):
-        items = _rename_in_items(value.values(), list(dumped.values()))
+        items = _rename_in_items(list(value.values()), list(dumped.values()))
         return dict(zip(dumped, items, strict=True))
     return dumped  # a custom serializer has changed the structure
 
