@@ -43,6 +43,7 @@ class Terminal:
             # Without LINES, rich ignores COLUMNS in a dumb terminal, and wraps tables.
             env={
                 **environment,
+                "HISTFILE": "",  # bash would cut the user's history to its default of 500 lines
                 "TERM": "dumb",
                 "PS1": "",
                 "PS2": "",
