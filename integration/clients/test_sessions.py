@@ -98,18 +98,21 @@ def test_a_session_survives_an_installed_snapshot_and_a_restart_of_all_nodes(
     options = ("--snapshot-entries", "100", "--snapshot-trailing-entries", "10")
     with (
         linked(make_cluster, *options) as (cluster, by_node),
-        cluster.client(timeout_s=90) as client,
+        cluster.client(timeout_s=300) as client,
         Client(cluster.endpoints) as other,
     ):
         client.put("counter", "0")
         leader = cluster.leader()
         behind, third = cluster.others(leader)
         cluster.kill(behind)
+        for follower in (behind, third):  # it would forward the retry
+            by_node[follower].cut()
         proxy = by_node[leader]
-        writer = write_with_lost_replies(cluster, leader, proxy, lambda: client.put("counter", "1"))
-        proxy.heal()
+        revisions: list[int] = []
+        writer = write_with_lost_replies(
+            cluster, leader, proxy, lambda: revisions.append(client.put("counter", "1").revision)
+        )
         proxy.cut()  # the client must not reach the leader again yet
-        by_node[third].cut()
         applied = cluster.status(leader)["applied"]
         direct = Client(cluster.endpoint(leader), is_pinned=True)
         with direct:
@@ -123,11 +126,12 @@ def test_a_session_survives_an_installed_snapshot_and_a_restart_of_all_nodes(
         cluster.kill(*cluster.node_ids)
         cluster.start()
         cluster.leader()
+        assert writer.is_alive(), "the write ended before the restart"
         for each in by_node.values():
             each.heal()
         writer.join(60)
-        assert not writer.is_alive()
         found = counter(other)
+        assert revisions == [found.mod_revision], "the retry must return the original result"
         assert (found.value, found.version) == (b"1", 2)
         wait_for_same_hash(cluster, found.mod_revision)
 

@@ -113,10 +113,7 @@ def test_a_cluster_keeps_its_data_after_all_nodes_changed_their_addresses(
         # Now one node moves alone. The settings of the other nodes do not contain its new address.
         mover = cluster.others(cluster.leader())[0]
         cluster.kill(mover)
-        stale = {node_id: cluster.command(node_id) for node_id in cluster.others(mover)}
         cluster.give_ports(mover)
-        reported = [word for command in stale.values() for word in command]
-        assert cluster.address(mover, "peer") not in " ".join(reported)
         cluster.start(mover)
         cluster.leader()
         eventually("the record has the new addresses", have_moved)

@@ -36,6 +36,8 @@ def test_traffic_resumes_within_an_election_timeout_after_every_restart(
             node_id = followers[number % 2]
             cluster.signal(node_id, signal.SIGKILL)
             cluster.wait_gone(node_id)
+            # A start begins a new log. The first log can contain the first election.
+            assert number < 2 or CAMPAIGN not in cluster.log(node_id)
             cluster.start(node_id)
             # The leader receives its messages: without the other follower, the leader needs this
             # node to commit ...

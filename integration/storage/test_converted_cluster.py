@@ -6,6 +6,7 @@ from signal import SIGKILL, SIGTERM
 import pytest
 
 from integration.support.node_processes import NodeProcesses
+from integration.support.replicas import wait_for_same_hash
 from integration.support.workloads.load import Written, start_writers
 from metastore.testing.waiting import eventually
 
@@ -40,6 +41,7 @@ def test_three_nodes_are_converted_one_by_one_under_load(
         assert client.get("leased") == leased
         engines = {node_id: one.engine for node_id, one in client.admin.status().items()}
         assert engines == dict.fromkeys((1, 2, 3), "rocksdb")
+        wait_for_same_hash(cluster, client.put("last", "").revision)
         assert client.admin.check_replicas().is_alike
 
 
@@ -58,4 +60,4 @@ def test_a_converted_node_sends_its_data_before_it_has_taken_a_snapshot(
         cluster.join(2)
         received = "rocksdb/snapshots/*.state"
         eventually("node 2 has the data", lambda: any(cluster.data_dir(2).glob(received)))
-        eventually("the replicas agree", lambda: client.admin.check_replicas().is_alike)
+        wait_for_same_hash(cluster, client.put("last", "").revision)

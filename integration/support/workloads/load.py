@@ -2,6 +2,7 @@
 
 import threading
 import time
+from collections import Counter
 
 from integration.support.node_processes import NodeProcesses
 from metastore import Client
@@ -24,6 +25,7 @@ class Writer(threading.Thread):
         self.stopping = threading.Event()
         self.acknowledged: dict[str, int] = {}
         self.attempted: dict[str, int] = {}
+        self.puts = Counter[str]()  # acknowledged ones, by key
         self.number = 0
         self.failures: list[MetastoreError] = []
 
@@ -41,6 +43,7 @@ class Writer(threading.Thread):
                 time.sleep(0.01)  # no leader yet: leave the processor to the election
             else:
                 self.acknowledged[key] = self.number
+                self.puts[key] += 1
                 time.sleep(self.pause_s)
 
 
@@ -50,6 +53,7 @@ class Written:
     def __init__(self) -> None:
         self.acknowledged: dict[str, int] = {}
         self.attempted: dict[str, int] = {}
+        self.puts = Counter[str]()
 
     def stop(self, writers: list[Writer]) -> None:
         for writer in writers:
@@ -58,16 +62,19 @@ class Written:
             writer.join(10)
             self.acknowledged |= writer.acknowledged
             self.attempted |= writer.attempted
+            self.puts |= writer.puts
 
     def check(self, client: Client, where: str) -> None:
         """Raises AssertionError if an acknowledged write is lost."""
         assert self.acknowledged, "no write was ever acknowledged, so nothing was tested"
-        stored = {kv.key.decode(): int(kv.value) for kv in client.scan("r", "s")}
+        stored = {kv.key.decode(): (int(kv.value), kv.version) for kv in client.scan("r", "s")}
         for key, value in self.acknowledged.items():
-            found = stored.get(key, -1)
+            found, version = stored.get(key, (-1, 0))
             assert value <= found <= self.attempted[key], (
                 f"{where}: {key} is {found}, acknowledged was {value}"
             )
+            # Only the version shows the loss of a put that a later one has overwritten.
+            assert version >= self.puts[key], f"{where}: {key}: {version} of {self.puts[key]} puts"
 
 
 def start_writers(
