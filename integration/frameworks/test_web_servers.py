@@ -103,6 +103,7 @@ class Shop:
             capture_output=True,
             text=True,
         )
+        assert done.returncode == 0, done.stdout + done.stderr
         assert not (self.root / "shop-store").exists()
         return done.stdout + done.stderr
 
