@@ -1,10 +1,12 @@
 """A cluster on IPv6 addresses: every socket, both APIs, the commands, and a member that joins."""
 
+import socket
 import subprocess
 import sys
 from collections.abc import Callable
 
 import grpc
+import pytest
 
 from integration.support.gateways import GatewayCluster, get_json
 from integration.support.replicas import details
@@ -18,6 +20,10 @@ HOST = "[::1]"
 def test_a_cluster_on_ipv6_addresses_accepts_a_new_member_commands_and_etcd_clients(
     make_gateways: Callable[..., GatewayCluster],
 ) -> None:
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("this machine has no IPv6")
     cluster = make_gateways(1)
     cluster.hosts = {1: HOST, 2: HOST}
     (port,) = free_ports(1)

@@ -137,6 +137,7 @@ def test_no_request_reaches_the_old_store_after_the_folders_are_swapped(programs
     assert store.get("key", timeout_s=60).text == "old"
 
 
+@pytest.mark.rocksdb
 @pytest.mark.parametrize(("engine", "is_inspected"), [("rocksdb", False), ("memory", True)])
 def test_a_running_application_gives_its_settings_to_a_restored_folder(
     programs: Programs, monkeypatch: pytest.MonkeyPatch, engine: str, is_inspected: bool

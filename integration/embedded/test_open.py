@@ -234,7 +234,8 @@ def test_a_temporary_file_of_the_first_start_is_not_foreign(programs: Programs, 
 
 
 def test_a_folder_with_other_files_stays_as_it_is(programs: Programs) -> None:
-    programs.folder.mkdir(mode=0o755)
+    programs.folder.mkdir()
+    programs.folder.chmod(0o755)
     (programs.folder / "orders.csv").touch()
     with pytest.raises(metastore.SettingsInvalid, match=r"such as 'orders\.csv'"):
         programs.open()
