@@ -366,10 +366,10 @@ def work_of(store: Any, operation: Operation) -> tuple[float, int]:
 
 
 @pytest.mark.parametrize("later", [[], [b""]], ids=["newest version", "past version"])
+@pytest.mark.parametrize("open_store", ["rocksdb"], indirect=True)
 def test_an_old_range_is_charged_for_the_values_that_it_skips(
-    open_store: OPEN, later: list[bytes]
+    store: Any, later: list[bytes]
 ) -> None:
-    store = open_store(engine="rocksdb")
     run(store, put(b"a", b""))
     old = range_(*ALL, revision=store.revision)
     for value in (bytes(LARGE), *later):
@@ -394,6 +394,7 @@ def test_a_missing_key_at_an_old_revision_costs_as_much_as_a_search(store: Any) 
     assert work_of(store, old)[0] >= rules.SEARCH_WORK
 
 
+@pytest.mark.rocksdb
 def test_an_old_count_is_charged_for_the_values_that_it_loads_after_a_snapshot(
     open_store: OPEN, tmp_path: Path, monkeypatch: Any
 ) -> None:
