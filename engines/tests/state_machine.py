@@ -36,10 +36,19 @@ from metastore.transport.protocol.auth_ops import (
 )
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
+    Add,
+    Cancel,
+    Claim,
     Compact,
+    Ending,
+    Enqueue,
+    ExtendedPut,
+    Flag,
     Hash,
+    Hit,
     LeaderAlarm,
     LeaseCheckpoint,
+    LeaseEvict,
     LeaseExpire,
     LeaseGrant,
     LeaseKeepAlive,
@@ -54,8 +63,12 @@ from metastore.transport.protocol.operations import (
     SessionClose,
     SessionHeader,
     SessionOpen,
+    SessionTrim,
+    Settle,
+    SharedLeaseGrant,
     Unquarantine,
 )
+from metastore.transport.protocol.queue_keys import BODIES, ready_key
 from metastore.transport.protocol.rules import SECRET_BYTES
 
 TERM = 3
@@ -140,7 +153,7 @@ def loaded(state: State, rows: Sequence[tuple[bytes, bytes]]) -> State:
 
 
 def random_entries(seed: int, count: int) -> Iterator[tuple[int, bytes]]:
-    """Yields (term, data) of random entries with every possible content."""
+    """Yields (term, data) of random entries with nearly every kind of operation."""
     rng = random.Random(seed)
     for number in range(count):
         if rng.random() < 0.15:
@@ -150,7 +163,7 @@ def random_entries(seed: int, count: int) -> Iterator[tuple[int, bytes]]:
             yield TERM, b""
         else:
             requests = [_request(rng) for _ in range(rng.randint(1, 4))]
-            yield TERM, schema.encode_batch(requests)
+            yield TERM, schema.encode_batch(requests, number * 300)
 
 
 def _request(rng: random.Random) -> bytes:
@@ -180,6 +193,8 @@ def _internal(rng: random.Random, number: int) -> Operation:
     return rng.choice(
         (
             LeaseExpire(lease, renewed_at),
+            LeaseEvict(lease, renewed_at, b"%02d" % rng.randint(0, 20)),
+            SessionTrim(rng.randint(1, 4)),
             LeaseCheckpoint(lease, renewed_at, rng.randint(-1, 50)),
             LeaseStamp(1, number * 300, number * 300),
             LeaseResume(rng.randint(1, 2), number * 300, number * 400, ()),
@@ -195,12 +210,14 @@ def _operation(rng: random.Random) -> Operation:
     drawn = rng.random()
     if drawn < 0.15:
         return _of_auth(rng)
-    if drawn < 0.6:
-        return _of_keys(rng, lease if rng.random() < 0.5 else 0)
+    if drawn < 0.7:
+        draw = _of_keys if drawn < 0.45 else _of_queues_and_counters
+        return draw(rng, lease if rng.random() < 0.5 else 0)
     return rng.choice(
         (
             LeaseGrant(lease, rng.randint(-5, 99)),
             LeaseGrant(lease, rng.randint(-5, 99)),
+            SharedLeaseGrant(lease, rng.randint(-5, 99)),
             LeaseRevoke(lease),
             LeaseKeepAlive(lease),
             LeaseTimeToLive(lease, True),
@@ -242,6 +259,24 @@ def _of_auth(rng: random.Random) -> Operation:
     )
 
 
+def _of_queues_and_counters(rng: random.Random, lease: int) -> Operation:
+    # The ID of an enqueued message depends on the state, so a message with a known ID is planted.
+    queue, message_id, delay_ms = b"q/", b"0" * 20, rng.choice((0, 0, 900))
+    index_key = ready_key(message_id, 0)
+    planted = [schema.put(queue + key, b"0") for key in (index_key, BODIES + message_id)]
+    return rng.choice(
+        (
+            schema.txn([], planted),
+            schema.txn([], [Enqueue(queue, b"", delay_ms, 0, rng.randint(0, 1), 0)] * 4),
+            Claim(queue, rng.randint(1, 12), lease, rng.choice((None, 30))),
+            Settle(queue, index_key, lease, 1 << 62, rng.choice(list(Ending)), delay_ms, b""),
+            Cancel(queue, message_id),
+            Hit(b"l/", b"%d" % rng.randint(0, 3), 1, 9_000, rng.choice((None, 2)), 3),
+            Add(b"n", 1, 0),
+        )
+    )
+
+
 def _of_keys(rng: random.Random, lease: int) -> Operation:
     key, end = sorted((b"%02d" % rng.randint(0, 20), b"%02d" % rng.randint(0, 20)))
     put = schema.put(key, rng.randbytes(3), lease=lease, prev_kv=rng.random() < 0.5)
@@ -255,6 +290,7 @@ def _of_keys(rng: random.Random, lease: int) -> Operation:
             put,
             put,
             put,
+            ExtendedPut(key, b"", 0, rng.choice((0, Flag.IF_ABSENT, Flag.SEQUENTIAL)), 5),
             delete,
             schema.range_(key, end, limit=2),
             schema.range_(*ALL, revision=rng.randint(0, 40)),
