@@ -204,11 +204,11 @@ def test_a_lease_checkpoint_never_extends_a_lease_and_is_ignored_after_a_renewal
     machine: Machine,
 ) -> None:
     grant(machine, 7, 30)
-    machine.lead(LeaseCheckpoint(7, SEEN, 20))
+    seen = machine.index
+    machine.lead(LeaseCheckpoint(7, seen, 20))
     for remaining_s in (25, 31, 0, -1):
         machine.lead(LeaseCheckpoint(7, SEEN, remaining_s))
     assert machine.read(LeaseTimeToLive(7, False)) == (0, 1, 20, 30, ())
-    seen = machine.index
     machine.one(LeaseKeepAlive(7))
     machine.lead(LeaseCheckpoint(7, seen, 5))
     assert machine.read(LeaseTimeToLive(7, False))[2] == 30
@@ -235,9 +235,9 @@ def test_a_loaded_state_reports_every_lease_with_its_remaining_time(
 ) -> None:
     grant(machine, 8, 40)
     grant(machine, 7, 30)
+    seen = machine.index
     put(machine, b"a", 7)
     machine.lead(LeaseCheckpoint(8, SEEN, 11))
-    seen = machine.index
     machine.one(LeaseKeepAlive(7))
     machine.reload()
     assert machine.state.leases.take_changes() == [LeaseChange(7, 30), LeaseChange(8, 11)]

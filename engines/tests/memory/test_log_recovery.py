@@ -467,8 +467,9 @@ def test_recovery_makes_the_name_of_a_segment_durable_after_the_process_was_kill
     log, _ = open_log(disk, segment_bytes_max=1)
     log.append([entry(1)], None, None)
     log.sync()
-    disk.cut_power_after(5)  # after sync, create, write, sync, rename; before the directory's sync
+    disk.cut_power_after(6)  # between the rename of the new segment and the directory's sync
     assert power_cuts(lambda: log.append([entry(2)], None, None))
+    assert DIRECTORY / "log-0000000000000003.segment" in disk.paths()
     disk.kill()  # the process was killed, the machine keeps running
     log, _ = open_log(disk)
     log.append([entry(2)], None, None)

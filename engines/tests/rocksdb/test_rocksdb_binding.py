@@ -214,7 +214,7 @@ def test_a_closed_binding_refuses_every_call_and_releases_the_database(
         lambda: binding.checkpoint(tmp_path / "late"),
     ]
     for call in calls:
-        with pytest.raises(StorageFailed, match="closed"):
+        with pytest.raises(StorageFailed, match="is closed"):
             call()
     with opened(tmp_path / "data", name) as again:
         assert list(again.iterate(LOG, b"", None)) == ROWS

@@ -79,13 +79,14 @@ def of_everything() -> Machine:
 def test_the_digest_depends_on_every_row_and_every_field_of_every_version() -> None:
     machine = of_everything()
     whole = frozen(machine.state)
+    scalars = [row for row in whole.meta_rows if row[0] == SCALARS_ROW]
     values = {value_of(machine.state)}
     rows, versions = list(whole.meta_rows), list(whole.versions)
     kinds = {name.split(b"/")[0] for name, _ in rows}
     assert kinds == {b"auth", b"lease", b"leased", b"reply", b"scalars", b"session"}
     changed = [altered(rows, versions, change) for change in range(changes_of(rows, versions))]
     for other_rows, other_versions in changed:
-        state = FrozenState(APPLIED, other_versions, other_rows, 0, whole.revision)
+        state = FrozenState(APPLIED, other_versions, other_rows + scalars, 0, whole.revision)
         digest = digest_of(state, FOREVER)
         assert digest is not None
         values.add(digest.value)
@@ -129,10 +130,12 @@ def test_the_digest_depends_on_all_scalars_except_the_size() -> None:
     others = [
         first._replace(revision=6),
         first._replace(compacted_revision=3),
+        first._replace(live_bytes=79),
+        first._replace(timeline=first.timeline._replace(lineage=7)),
         first._replace(alarms=()),
         first._replace(quarantined=((3, 34),)),
     ]
-    assert len({value(scalars) for scalars in [first, *others]}) == 5
+    assert len({value(scalars) for scalars in [first, *others]}) == len(first)
 
 
 def test_default_scalars_have_the_same_digest_as_missing_scalars() -> None:
