@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 import zmq
 
@@ -22,6 +23,10 @@ from metastore.transport.sockets import open_dealer, open_router
 SIZES: dict[str, Any] = {"frame_bytes_max": 4096, "send_max": 5, "receive_max": 6}
 NAMES = "127.0.0.1 localhost only-4 both\n::1 only-6 both\n"
 WAIT_S = 20.0
+needs_ipv6 = pytest.mark.skipif(
+    all(one.address != "::1" for interface in psutil.net_if_addrs().values() for one in interface),
+    reason="IPv6 is disabled",
+)
 
 
 @pytest.fixture
@@ -144,6 +149,7 @@ def test_a_name_with_several_addresses_does_not_wait_long_for_a_silent_one(
     assert has_given_up
 
 
+@needs_ipv6
 @pytest.mark.parametrize("later", [["::1"], ["127.0.0.1", "::1"]], ids=["moved", "both"])
 def test_a_peer_is_reached_though_its_name_led_to_another_node_before(
     node: Callable[..., PeerTransport], answers: Any, later: list[str]
@@ -176,6 +182,7 @@ def test_a_peer_is_reached_though_its_name_led_to_another_node_before(
     eventually("the message arrives", is_heard)
 
 
+@needs_ipv6
 @pytest.mark.parametrize("host", ["127.0.0.1", "[::1]", "localhost"])
 def test_a_socket_on_all_interfaces_accepts_ipv4_and_ipv6(
     context: "zmq.Context[Any]", host: str
@@ -238,6 +245,7 @@ def play(script: str, mounts: dict[str, Path]) -> str:
 
 
 @pytest.mark.extended
+@needs_ipv6
 def test_names_with_ipv4_or_ipv6_addresses_are_reached(tmp_path: Path) -> None:
     hosts = tmp_path / "hosts"
     hosts.write_text(NAMES)

@@ -9,6 +9,7 @@ import msgpack
 import pytest
 import zmq
 
+from metastore.testing.waiting import eventually
 from metastore.transport import limits
 from metastore.transport.encryption.curve_keys import STATUS_DOMAIN, CurveServer
 from metastore.transport.status_socket import StatusServer, UnknownMethod
@@ -112,10 +113,13 @@ def test_a_request_without_an_empty_delimiter_frame_is_answered_without_one(
 def test_clients_that_disconnect_before_the_reply_do_not_stop_the_status_socket(
     server: StatusServer, raw: Any
 ) -> None:
-    for _ in range(20):
-        socket = raw(server.address, zmq.REQ)
-        socket.send(method("raft_status"))
-        socket.close(0)
+    with zmq.Context() as own:  # ends when the requests have been sent
+        for _ in range(20):
+            socket = own.socket(zmq.DEALER)
+            socket.connect(server.address)
+            for _ in range(5):
+                socket.send(method("raft_status"))
+            socket.close(keyed.WAIT_MS)
     assert ask(raw, server, method("raft_status")) == ANSWER
 
 
@@ -163,9 +167,10 @@ def test_with_keys_only_an_allowed_key_gets_an_answer(context: zmq.Context[Any])
     keyed.try_to_send(stranger, b"", method("raft_status"))
     plain = keyed.connect(context, server.address, None)
     keyed.try_to_send(plain, b"", method("raft_status"))
+    eventually("the stranger is refused", lambda: zap.counters() or stranger.poll(0))
     known = keyed.connect(context, server.address)
     known.send_multipart([b"", method("raft_status")])
     assert msgpack.unpackb(known.recv_multipart()[-1]) == ANSWER
-    assert set(asked) == {"status"}
+    assert (set(asked), stranger.poll(0), plain.poll(0)) == ({"status"}, 0, 0)
     server.close()
     zap.close()

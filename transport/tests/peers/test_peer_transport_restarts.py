@@ -1,6 +1,4 @@
-"""A peer repeatedly fails and returns with its old id. The tests also check which messages would be
-queued for it meanwhile. Each protecting option is disabled once to show its effect (H2, H3).
-"""
+"""A peer repeatedly fails and returns with its old id (H3)."""
 
 import contextlib
 import itertools

@@ -375,7 +375,7 @@ def test_results_that_do_not_fit_the_request_are_refused(content: object) -> Non
 
 
 @settings(derandomize=True, deadline=None, max_examples=300)
-@given(data=st.binary(max_size=40), place=st.integers(0, 60), byte=st.integers(0, 255))
+@given(data=st.binary(max_size=40), place=st.integers(0, 255), byte=st.integers(0, 255))
 def test_damaged_and_random_bytes_raise_only_malformed_request(
     data: bytes, place: int, byte: int
 ) -> None:
