@@ -46,7 +46,7 @@ def test_the_variables_of_the_service_manager_are_removed_from_the_environment()
         ({}, 0.0),
         ({"WATCHDOG_USEC": "3000000"}, 3.0),
         ({"WATCHDOG_USEC": "3000000", "WATCHDOG_PID": str(os.getpid())}, 3.0),
-        ({"WATCHDOG_USEC": "3000000", "WATCHDOG_PID": "1"}, 0.0),
+        ({"WATCHDOG_USEC": "3000000", "WATCHDOG_PID": str(os.getpid() + 1)}, 0.0),
         ({"WATCHDOG_USEC": "soon"}, 0.0),
     ],
 )

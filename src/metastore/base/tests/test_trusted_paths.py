@@ -150,7 +150,7 @@ def test_other_errors_are_the_usual_ones_and_name_the_whole_path(path: str, numb
 
 
 def test_other_users_follow_any_link(victim: Path) -> None:
-    for path in (Path(), victim.parent, victim):
+    for path in (Path(), Path("home"), victim.parent, victim):
         path.chmod(0o755)
     plant("home/link", "../private/file")
     os.seteuid(EVE + 1)

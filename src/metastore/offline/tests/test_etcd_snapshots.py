@@ -304,7 +304,7 @@ def test_an_etcd_snapshot_with_a_wrong_hash_is_refused(tmp_path: Path) -> None:
 def test_a_truncated_etcd_snapshot_is_refused(tmp_path: Path) -> None:
     snapshot = etcd.write(tmp_path / "etcd", KEYS)
     snapshot.write_bytes(snapshot.read_bytes()[:-7])
-    assert "truncated" in refused(snapshot, tmp_path)
+    assert "was truncated" in refused(snapshot, tmp_path)
 
 
 def test_a_database_without_a_hash_is_accepted_only_with_skip_hash_check(tmp_path: Path) -> None:
