@@ -175,8 +175,9 @@ class Mix:
         if server.is_running and not server.is_paused:
             # Kills the member immediately or at a stage of its next work.
             server.dies_at = self.random.choice((None, *Stage))
-            if server.dies_at is not None and server.core.has_ready():
-                self.network.work(server)
+            if server.dies_at is not None:
+                self.propose()  # no member has work left between two steps
+                self.network.pass_ticks()
             self.network.kill(server.id, power=self.random.random() < 0.7)
 
     def restart(self) -> None:

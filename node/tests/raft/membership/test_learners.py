@@ -82,10 +82,9 @@ def test_a_learner_stays_a_learner_after_restarts_and_isolation_until_it_is_prom
         network.restart(4)
         assert network[4].members == "voters=(1 2 3) learners=(4)"
         network.partition((1, 2, 3), (4,))
-        term = network[4].core.term
         network.pass_ticks(50)
         network[4].core.campaign()
-        assert network[4].core.term == term
+        assert network[4].core.role is RaftRole.FOLLOWER
         network.heal()
         network.catch_up()
     network.try_change(1, "v4")

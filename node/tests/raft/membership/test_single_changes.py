@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from metastore.node.raft.model import RaftRole
 from metastore.node.tests.raft.raft_checks import LOST, Broken
 from metastore.node.tests.raft.raft_network import Network
 
@@ -117,6 +118,8 @@ def a_restart_with_a_change_to_apply() -> Network:
     network.try_propose(4, "decided by three of five")
     network.catch_up(3, 5)
     network.restart(1)
+    network[1].core.campaign()  # before its first work, which applies the change
+    assert network[1].core.role is RaftRole.FOLLOWER
     network.partition((3, 4, 5), (1, 2))
     network.pass_ticks(60)
     return network

@@ -261,6 +261,7 @@ def test_a_deposed_leader_drops_its_unconfirmed_reads() -> None:
     server.read()
     server.elect()
     server.step(HeartbeatReply(sender=2, to=1, term=3, read_sequence=99))
+    server.read()
     assert server.read_states == []
 
 
