@@ -178,7 +178,10 @@ def test_a_client_that_does_not_read_is_disconnected(
         assert 0 < received < size
 
 
-def test_https_uses_a_renewed_certificate_without_a_restart(board: Board, tmp_path: Path) -> None:
+def test_https_uses_a_renewed_certificate_without_a_restart(
+    board: Board, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
     authority = Authority(tmp_path)
     cert_file, key_file = authority.issue(tmp_path, "one")
     files = TlsFiles(cert_file=cert_file, key_file=key_file)

@@ -246,6 +246,7 @@ def test_the_file_of_a_backup_stays_open_until_all_its_reads_have_ended(node: No
         os.fstat(exported.descriptor)
 
 
+@pytest.mark.linux  # open_files
 def test_closing_the_backups_closes_all_their_files(node: Node) -> None:
     node.ready(1)
     node.ask(2)
