@@ -132,7 +132,7 @@ REFUSED = {
     "a flag that is a number": row(6, 1, 3, 1),
     "bytes that are text": row(9, 1, 0, "read"),
     "a context too long": row(9, 1, 0, bytes(codec.CONTEXT_BYTES_MAX + 1)),
-    "term 0 of a heartbeat": row(3, 1, 0, 4, 1),
+    "term 0 of a heartbeat": row(3, 1, 0, 4, 1, []),
     "a term in a read": row(9, 1, 3, b"read"),
     "a gap before the entries": row(1, 1, 3, 4, 2, 4, [ENTRY]),
     "a gap between entries": row(1, 1, 3, 5, 2, 4, [ENTRY, [8, 3, 0, b""]]),
@@ -312,7 +312,9 @@ def test_a_map_anywhere_in_a_message_is_malformed(message: m.Message) -> None:
 
 @pytest.mark.parametrize("name", ["message_term", "index", "term", "configuration"])
 def test_wrong_or_missing_snapshot_metadata_raises_only_malformed_message(name: str) -> None:
-    metadata = {"message_term": TERM, "index": 7, "term": 5, "configuration": b"\x80"}
+    record = Membership(ConfigurationState((OWN,))).encode()
+    metadata = {"message_term": TERM, "index": 7, "term": 5, "configuration": record}
+    assert unpack_snapshot_metadata(metadata, SENDER, OWN).term == TERM
     for value in (*VALUES, {}, {"a": 1}):
         with contextlib.suppress(MalformedMessage):
             unpack_snapshot_metadata({**metadata, name: value}, SENDER, OWN)

@@ -71,7 +71,11 @@ def test_a_received_snapshot_is_logged_at_level_info() -> None:
 
 
 def test_an_event_below_the_log_level_is_not_formatted() -> None:
-    assert json_lines("info", (EventKind.BECAME_LEADER, {})) == []
+    class Value:
+        def __str__(self) -> str:
+            pytest.fail("the value was formatted")
+
+    assert json_lines("info", (EventKind.BECAME_LEADER, {"term": Value()})) == []
 
 
 def test_a_value_cannot_add_a_line_or_a_field_to_the_text() -> None:

@@ -254,11 +254,10 @@ def test_one_connection_too_many_is_refused_until_another_is_idle(admitter: Admi
 
 
 def test_every_frame_keeps_its_connection_from_becoming_idle(admitter: Admitter) -> None:
-    assert admitter.is_done(A)
-    for frame in (GET, Credit(1, 1), Hello(1, 0)):
-        admitter.ticks(IDLE_TICKS)
+    for frame in (GET, Credit(1, 1), Hello(1, 0), GET):
         assert admitter.is_done(A, frame)
-    assert admitter.connections == 1
+        admitter.ticks(IDLE_TICKS)
+        assert admitter.connections == 1
 
 
 def test_a_connection_with_a_pending_request_or_a_watch_is_not_idle(admitter: Admitter) -> None:

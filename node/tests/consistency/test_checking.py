@@ -107,9 +107,9 @@ def test_the_requests_of_several_started_nodes_cause_only_one_replica_check(
 ) -> None:
     one = Checked(leader, settings, corruption_check_ms=0)
     before = one.node.core.last_index
-    one.tick(REQUESTED_INTERVAL_MS // settings.tick_ms - 1)
     one.hears(3, CaughtUp(wants_check=True))
     one.hears(2, CaughtUp(wants_check=True))
+    one.tick(REQUESTED_INTERVAL_MS // settings.tick_ms - 1)
     assert one.node.core.last_index == before, (
         "the requests must not start a check before the interval ends"
     )

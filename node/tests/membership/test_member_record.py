@@ -103,9 +103,9 @@ def test_encoded_edits_decode_to_the_same_edits() -> None:
     [
         b"\x01",
         msgpack.packb((3, [], [])),
-        msgpack.packb((2, [], ["x"])),
-        msgpack.packb((2, [()], [])),
-        msgpack.packb((2, [UNNAMED], [])),
+        msgpack.packb((2, [], ["x"], 0)),
+        msgpack.packb((2, [()], [], 0)),
+        msgpack.packb((2, [UNNAMED], [], 0)),
         msgpack.packb(([2], [], [])),
         DEEP_AND_MORE,
     ],

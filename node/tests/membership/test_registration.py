@@ -368,7 +368,7 @@ def test_another_bootstrap_at_all_addresses_ends_the_registration(node: Any, ask
     assert "empty its data_dir" in str(error)
 
 
-def test_another_bootstrap_at_one_address_is_reported_and_skipped(node: Any, asking: Any) -> None:
+def test_another_bootstrap_at_one_address_is_skipped(node: Any, asking: Any) -> None:
     mistaken, leader = node(1), node(2)
     mistaken.answers = [APART]
     asked = asking([mistaken.address, leader.address])

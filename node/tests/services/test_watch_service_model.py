@@ -14,6 +14,7 @@ import pytest
 
 from metastore.engines import mvcc, watch_frames
 from metastore.engines.memory.store import MemoryStore
+from metastore.engines.records import MOD
 from metastore.engines.watched_ranges import is_in_range
 from metastore.node.services import watch_service
 from metastore.node.tests.watchers import PROGRESS_TICKS, Bench, commit, install
@@ -237,11 +238,11 @@ class World:
         if frame.is_fragment or (viewer.fragments and not frame.events):
             next_ = max(viewer.next_revision, frame.revision + 1)
             parts = expected + self.model.seen(next_, viewer)
-            assert same(whole, parts[: len(whole)])
+            assert same(whole, parts[: len(whole)], self.model.compacted)
             self.fragments_seen += frame.is_fragment
             viewer.fragments = whole
             return
-        assert same(whole, expected)
+        assert same(whole, expected, self.model.compacted)
         viewer.fragments = []
         viewer.next_revision = max(viewer.next_revision, frame.revision + 1)
 
@@ -262,10 +263,10 @@ class World:
         self.bench.store.close()
 
 
-def same(left: list[WatchEvent], right: list[WatchEvent]) -> bool:
+def same(left: list[WatchEvent], right: list[WatchEvent], compacted: int) -> bool:
     """Returns whether the events are equal, except for previous versions that were compacted."""
     return len(left) == len(right) and all(
-        ours == theirs or (ours[0] == theirs[0] and ours[1] is None)
+        ours == theirs or (ours[0] == theirs[0] and ours[1] is None and ours[0][MOD] <= compacted)
         for ours, theirs in zip(left, right, strict=True)
     )
 
