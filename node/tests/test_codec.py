@@ -153,6 +153,12 @@ def test_messages_with_invalid_fields_are_malformed(data: bytes) -> None:
         decode_messages(data, SENDER)
 
 
+@pytest.mark.parametrize("data", [row(4, 1, 3), row(4, 1, 0, 5)])
+def test_the_error_for_a_malformed_message_names_its_type(data: bytes) -> None:
+    with pytest.raises(MalformedMessage, match="HeartbeatReply"):
+        decode_messages(data, SENDER)
+
+
 def test_a_payload_above_its_limit_is_refused_before_it_is_decoded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
