@@ -58,7 +58,6 @@ class StandingCheckers:
         self._durable: dict[int, _Durable] = {}
         self.emptied: set[int] = set()  # nodes whose disk was replaced with an empty one
         self.rotten: set[int] = set()  # nodes whose disks were damaged
-        self.excused: set[int] = set()  # nodes whose disks were made to lose durable data
         self.trusts_clocks = False  # whether no clock drifts or jumps
         self._nodes: dict[int, SimulatedNode] = {}
 
@@ -66,6 +65,7 @@ class StandingCheckers:
         """Drops the stored votes of a node, because its disk was replaced with an empty one."""
         self._durable.pop(node_id, None)
         self.emptied.add(node_id)
+        self.rotten.discard(node_id)
         others = (progress for other, progress in self._progress.items() if other != node_id)
         if not self.elections and not any(progress.last_applied for progress in others):
             self._states.clear()  # the only copy of a bootstrap can be lost, and another follows
@@ -76,7 +76,7 @@ class StandingCheckers:
         core = node.real.core
         self._nodes[node.node_id] = node
         durable = self._durable.get(node.node_id)
-        if durable is not None and core.term < durable.term and node.node_id not in self.excused:
+        if durable is not None and core.term < durable.term:
             raise Violation(
                 f"node {node.node_id} starts in term {core.term}; term {durable.term} was durable"
             )
@@ -225,7 +225,7 @@ class StandingCheckers:
             if state is None:
                 continue
             durable.term = max(durable.term, state.term)
-            if not state.voted_for or node.node_id in self.excused:
+            if not state.voted_for:
                 continue
             known = durable.votes.setdefault(state.term, state.voted_for)
             if known != state.voted_for:
@@ -240,10 +240,12 @@ class StandingCheckers:
         self._progress.pop(node.node_id, None)
         if error is None or getattr(error, "is_simulated", False):
             return
-        expected: tuple[type[BaseException], ...] = (StorageFailed, OSError, RemovedFromCluster)
+        expected: tuple[type[BaseException], ...] = (RemovedFromCluster,)
+        if node.disk.errors_count > node.disk_errors_at_start:
+            expected += (StorageFailed, OSError)  # a log also reports its own defects in this way
         if node.node_id in self.emptied:
             expected += (LostData, LogLost)
         if node.node_id in self.rotten:
-            expected += (StorageDamaged,)
+            expected += (StorageDamaged, StorageFailed)
         if not isinstance(error, expected):
             raise Violation(f"node {node.node_id} ended by itself: {error!r}") from error

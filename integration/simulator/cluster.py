@@ -220,9 +220,11 @@ class SimulatedNodes:
         core = leader.real.core
         applied = leader.real.store.applied
         return applied.term == core.term and all(
-            node.real.store.last_applied == applied.index and node.real.core.term == core.term
-            for node in self.running()
-            if not node.is_asleep
+            node.loop is not None  # otherwise it is still starting
+            and node.real.store.last_applied == applied.index
+            and node.real.core.term == core.term
+            for node in self.nodes.values()
+            if node.is_running and not node.is_asleep
         )
 
     def settle(self, limit_s: float = 60.0) -> None:

@@ -20,17 +20,18 @@ from integration.simulator.options import BOOTSTRAPS, CHANGES, Options, draw
 from integration.simulator.recipes.user import Programs
 from integration.simulator.recovery import Recovery
 from integration.simulator.simulation import Simulation
-from integration.support.store_contents import items_of
+from integration.support.store_contents import records_of
 from metastore.engines.contract import StorageDamaged
+from metastore.engines.records import KeyValue
 from metastore.node.raft.model import RaftRole
 
 
 def check_replicas(cluster: SimulatedNodes) -> None:
-    """Compares all keys and values of all running nodes."""
-    first: tuple[int, list[tuple[bytes, bytes]]] | None = None
+    """Compares all keys of all running nodes, with their values, revisions and leases."""
+    first: tuple[int, list[KeyValue]] | None = None
     for node in cluster.running():
         try:
-            held = items_of(node.real.store)
+            held = records_of(node.real.store)
         except StorageDamaged:
             if node.node_id not in cluster.checkers.rotten:
                 raise

@@ -126,6 +126,11 @@ class SimulatedDisk:
         self._faults.fail_next(operation, error)
 
     @property
+    def errors_count(self) -> int:
+        """How many operations have failed because of `fail_next` or `free_bytes`."""
+        return self._faults.errors_count
+
+    @property
     def free_bytes(self) -> int | None:
         """The free space in bytes, or None if the space is unlimited. A write that does not fit is
         cut off at the end of the space, and fails."""

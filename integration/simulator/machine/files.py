@@ -41,6 +41,7 @@ class DiskFaults:
         self.is_quiet = True
         self.lies = False  # syncs report success without making anything durable
         self.keeps_pages = False  # data that a failed sync did not write stays readable
+        self.errors_count = 0  # of the operations that a planned fault has failed
         self._failures: dict[str, OSError] = {}
         self._operations_left: int | None = None
         self._free_bytes: int | None = None
@@ -85,6 +86,7 @@ class DiskFaults:
             self._operations_left -= 1
         if operation in self._failures:
             error = self._failures.pop(operation)
+            self.errors_count += 1
             self._look()
             raise error
 
@@ -94,6 +96,7 @@ class DiskFaults:
             return size_bytes
         fitting = min(size_bytes, self._free_bytes)
         self._free_bytes -= fitting
+        self.errors_count += fitting < size_bytes
         return fitting
 
     def give_space(self, size_bytes: int) -> None:

@@ -106,6 +106,7 @@ class SimulatedNode:
         self.loop: NodeLoop | None = None
         self.process: SimulatedProcess | None = None
         self.starts = 0
+        self.disk_errors_at_start = 0
         self.lease_marks: RecordLocksInterface | None = None  # set for the node of a folder
         self.has_mixed_settings = False  # whether each start draws some settings anew
         self._copied_starts = 0  # gives each copy of a disk its own, higher incarnations
@@ -175,6 +176,7 @@ class SimulatedNode:
         if self.process is not None:
             raise RuntimeError(f"node {self.node_id} runs already")
         self.starts += 1
+        self.disk_errors_at_start = self.disk.errors_count
         if self.has_mixed_settings:
             rng = self.simulation.rng(f"settings {self.node_id}/{self.starts}")
             self.settings = replace(self.settings, **draw_node_settings(rng))

@@ -32,7 +32,7 @@ class Connection:
     def write(self, value: str) -> None:
         """Writes the value, and returns when the write is acknowledged."""
         self.send(ops.put(KEY, value))
-        self.answer()
+        assert self.answer() is not None, f"the write of {value!r} was not acknowledged"
 
     def ask(self, level: ReadLevel) -> None:
         self.send(ops.get(KEY), level)

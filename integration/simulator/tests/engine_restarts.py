@@ -8,7 +8,6 @@ with many seeds, and with disks that report false syncs.
 import errno
 import random
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -74,11 +73,14 @@ class Machine:
     def live(self) -> None:
         """Runs from a start to a kill, a power failure, or an exit because of a disk error."""
         self._plan_end()
+        errors_count = self.disk.errors_count
         try:
             self._run()
         except PowerLost:
             pass
         except StorageFailed:
+            if self.disk.errors_count == errors_count:
+                raise
             self.disk.free_bytes = None
         self.ends += 1
         if self.rng.random() < 0.7:
@@ -214,9 +216,8 @@ def first_problem(
         try:
             for _ in range(lives):
                 machine.live()
-            with suppress(StorageFailed):
-                machine.disk.kill()
-                machine._run()
+            machine.disk.calm()
+            machine._run()
         except Exception as problem:
             return f"seed {seed}, life {machine.ends}: {problem!r}"
     return ""

@@ -102,7 +102,7 @@ def test_a_simulated_cluster_writes_nothing_to_the_real_disk(
         cluster.run_for(10)
         assert cluster.status(cluster.leader())["log"]["snapshot_index"] > 5
     assert not list(tmp_path.iterdir())
-    assert not Path("/data").exists()
+    assert not Path("/data/wal").exists()  # many machines have a folder /data
 
 
 @pytest.mark.parametrize(

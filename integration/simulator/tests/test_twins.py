@@ -16,6 +16,7 @@ from msgspec import structs
 from integration.simulator.machine.disk import SimulatedDisk
 from integration.simulator.options import Options, draw
 from integration.simulator.run import Run
+from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.storage import disk as disk_module
 
 SEEDS = 40
@@ -81,6 +82,14 @@ def test_the_simulator_detects_terms_and_votes_that_are_not_written(
 
     monkeypatch.setattr(disk_module.DiskWriter, "_write", without_state)
     assert re.search(LOST_TERM_OR_VOTE, first_violation(harsh))
+
+
+def test_the_simulator_detects_a_log_that_fails_on_a_healthy_disk(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.delattr(WriteAheadLog, "_remove_covered")
+    options = Options(fault_s=1.0, settings={"snapshot_entries": 20})
+    assert "ended by itself: StorageFailed" in Run(1, options=options).play().violation
 
 
 @pytest.mark.long

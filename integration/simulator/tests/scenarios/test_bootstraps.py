@@ -10,6 +10,7 @@ from integration.simulator.mistaken_node import MistakenNode
 from integration.simulator.nemesis import Harm, ask_leader
 from integration.simulator.run import check_replicas
 from integration.simulator.simulation import Simulation
+from integration.support.store_contents import items_of
 from metastore.client import ops
 from metastore.node.exit_codes import NodeExitCode, describe
 from metastore.node.storage.identity import OtherBootstrap
@@ -30,9 +31,10 @@ def cluster_without_the_first(seed: int) -> SimulatedNodes:
 
 def write(cluster: SimulatedNodes, key: str) -> None:
     """Writes a key, and waits until it is committed."""
-    simulation, before = cluster.simulation, cluster.checkers.last_committed
+    simulation = cluster.simulation
     assert simulation.run_until(lambda: cluster.leader_or_none() is not None, 30.0)
     simulation.run_until(cluster.has_settled, 30.0)
+    before = cluster.checkers.last_committed  # an election also commits an entry
     ask_leader(Harm(cluster, simulation.rng(key)), ops.put(key, "value"))
     assert simulation.run_until(lambda: cluster.checkers.last_committed > before, 30.0)
 
@@ -68,8 +70,10 @@ def test_a_node_that_once_bootstrapped_its_own_cluster_is_refused_and_no_data_is
     assert isinstance(mistaken.node.ended_by, OtherBootstrap)
     write(cluster, "real/after")
 
-    cluster.nodes[MISTAKEN].start()
+    emptied = cluster.nodes[MISTAKEN]
+    emptied.start()
     cluster.settle()
+    assert [key for key, _ in items_of(emptied.real.store)] == [b"real/after", b"real/before"]
     check_replicas(cluster)
 
 
