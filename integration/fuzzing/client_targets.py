@@ -55,8 +55,16 @@ from metastore.transport.protocol.member_ops import (
     Role,
 )
 from metastore.transport.protocol.operations import (
+    Add,
+    Cancel,
+    Claim,
     Compact,
+    Ending,
+    Enqueue,
+    ExtendedPut,
+    Flag,
     Hash,
+    Hit,
     LeaderAlarm,
     LeaseCheckpoint,
     LeaseExpire,
@@ -70,7 +78,10 @@ from metastore.transport.protocol.operations import (
     SessionClose,
     SessionHeader,
     SessionOpen,
+    Settle,
+    SharedLeaseGrant,
 )
+from metastore.transport.protocol.queue_keys import ready_key
 from metastore.transport.protocol.results import DeleteOk, GrantOk, PutOk, RangeOk, TxnOk
 from metastore.transport.refusals import Refusals
 from metastore.transport.zap import ZapHandler
@@ -121,6 +132,19 @@ OPERATIONS: tuple[tuple[Operation, ...], ...] = (
     *AUTH_OPERATIONS,
 )
 REQUESTS = tuple(map(schema.encode_request, OPERATIONS))
+_NOW_MS = 1_800_000_000_000
+_MESSAGE_ID = b"00000000000000020000"  # of the first message at revision 2
+_RECIPE_OPERATIONS: tuple[Operation, ...] = (
+    SharedLeaseGrant(7, 60),
+    Enqueue(b"q/", b"body", 0, 0, 0, 0),
+    Claim(b"q/", 1, 7, 5),
+    Settle(b"q/", ready_key(_MESSAGE_ID, _NOW_MS), 7, 1 << 62, Ending.RETRY, 1_000, b"note"),
+    Cancel(b"q/", _MESSAGE_ID),
+    Hit(b"l/", b"a", 1, 1_000, 5, 100),
+    Add(b"n", 1, 0),
+    ExtendedPut(b"s/", b"1", 0, Flag.SEQUENTIAL, 60),
+)
+_RECIPE_REQUESTS = tuple(schema.encode_request([one]) for one in _RECIPE_OPERATIONS)
 _INTERNAL = (
     schema.encode_internal(3, (LeaseExpire(7, 1), LeaderAlarm(1, True))),
     schema.encode_internal(3, (LeaseCheckpoint(7, 1, 30), Compact(1, False))),
@@ -243,7 +267,7 @@ def _applied(parts: Parts) -> Any:
 
 def _requests(batch: bytes) -> Sequence[bytes]:
     try:
-        return schema.decode_batch(batch)
+        return schema.split_time(schema.decode_batch(batch))[0]
     except schema.MalformedRequest:
         return ()
 
@@ -275,7 +299,8 @@ def _key_question(parts: Parts) -> Any:
 
 def targets() -> Sequence[Target]:
     batches = tuple((schema.encode_batch(REQUESTS[start:]),) for start in (0, 4, 9))
-    applied = (*batches, *each(*_INTERNAL), (*batches[0], *batches[1], _INTERNAL[0]))
+    recipes = schema.encode_batch(_RECIPE_REQUESTS, _NOW_MS)
+    applied = (*batches, *each(recipes, *_INTERNAL), (*batches[0], *batches[1], _INTERNAL[0]))
     one, malformed, request = of_one, (Malformed,), (schema.MalformedRequest,)
     key = (b"\0\1", b"", b"1.0", b"7", b"client", b"127.0.0.1", b"", b"CURVE", b"k" * 32)
     clients = (each(*CLIENT_FRAMES), one(envelope.decode_client_frame), malformed, _encoded)
@@ -294,7 +319,7 @@ def targets() -> Sequence[Target]:
         ),
         Target(
             "request",
-            each(*REQUESTS),
+            each(*REQUESTS, *_RECIPE_REQUESTS),
             one(schema.decode_request),
             request,
             lambda operations: (schema.encode_request(operations),),

@@ -42,12 +42,11 @@ def check(target: Target, parts: Parts) -> bool:
         raise Broken(f"{target.name} raised {type(error).__name__}: {error}") from error
     if target.encode is not None:
         try:
-            packed = target.encode(value)
-            again = target.decode(packed)
+            again = target.decode(target.encode(value))
         except Exception as error:
             raise Broken(f"{target.name} accepted {value!r:.300}, then {error!r}") from error
-        # A NaN is not equal to itself, but its encoding is.
-        if again != value and target.encode(again) != packed:
+        # A NaN is not equal to itself, but its text is.
+        if again != value and repr(again) != repr(value):
             raise Broken(f"{target.name}: {value!r:.300} came back as {again!r:.300}")
     return True
 

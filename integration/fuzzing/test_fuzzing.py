@@ -189,6 +189,8 @@ def test_the_fuzzer_reports_an_undocumented_error() -> None:
 def test_the_fuzzer_reports_a_value_that_changes_when_encoded_and_decoded_again() -> None:
     with pytest.raises(Broken, match="came back as"):
         check(broken(lambda parts: parts[0], encode=lambda value: (value + b"!",)), (b"x",))
+    with pytest.raises(Broken, match="came back as"):
+        check(broken(lambda parts: parts[0], encode=lambda value: (value[:1],)), (b"xy",))
     with pytest.raises(Broken, match="accepted"):
         check(broken(lambda parts: parts[0], encode=lambda value: value.wrong), (b"x",))
 
