@@ -14,6 +14,7 @@ import re
 import signal
 import threading
 import time
+import traceback
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
@@ -86,13 +87,23 @@ class BadPrograms(threading.Thread):
         super().__init__(name="bad programs", daemon=True)
         self._arguments = (tuple(endpoints), history, seed)
         self._stopping = stopping
+        self.problems: list[str] = []
 
     def run(self) -> None:
+        try:
+            self._run()
+        except Exception:
+            self.problems.append(f"the producer of messages died:\n{traceback.format_exc()}")
+
+    def _run(self) -> None:
         endpoints, history, seed = self._arguments
         rng, programs = random.Random(seed), list[SpawnProcess]()
         with Client(endpoints, timeout_s=2) as client:
             for number in itertools.count():
-                programs = [one for one in programs if one.is_alive()]
+                for ended in [one for one in programs if not one.is_alive()]:
+                    programs.remove(ended)
+                    if ended.exitcode != -signal.SIGKILL:
+                        self.problems.append(f"a program ended by itself, code {ended.exitcode}")
                 programs += [self._start_program() for _ in range(PROGRAMS - len(programs))]
                 text = f"{_draw(rng)}/{number}"
                 with suppress(OperationalError):

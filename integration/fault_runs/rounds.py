@@ -95,6 +95,9 @@ def judge_as_they_come(history: Path, clients: Sequence[str]) -> None:
                 _judge_and_note(folder)
                 judged += 1
         if is_over and not judged:
+            # The watchers write the late changes at their end, long after most verdicts.
+            for folder in {path.parent for path in history.glob("round-*/*.late")}:
+                _judge_and_note(folder)
             return
         if not judged:
             time.sleep(POLL_INTERVAL_S)

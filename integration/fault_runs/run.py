@@ -203,7 +203,7 @@ class _Running:
         report.problems += check_recipes(self._history, self._client)
         self._programs.join(2 * STOP_S)
         problems, counts = check_programs(self._history, self._client)
-        report.problems += problems
+        report.problems += [*problems, *self._programs.problems]
         summaries.counts.update(counts)
         fill_in(
             report,

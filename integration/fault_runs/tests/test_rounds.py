@@ -1,5 +1,11 @@
 """The checks of a round that go beyond those of integration.histories."""
 
+from pathlib import Path
+
+import pytest
+
+from integration.fault_runs import rounds
+from integration.fault_runs.records import round_folder, save
 from integration.fault_runs.rounds import check_round
 from integration.histories.history import (
     Change,
@@ -52,6 +58,20 @@ def test_a_late_event_is_accepted_for_an_unknown_write_but_not_for_a_failed_writ
     watched, late = {"w": [CHANGED]}, [change(9, "late")]
     assert not check_round([PUT, unknown("b", 2, Put("x", "late"), 3)], watched, late)
     assert check_round([PUT, failed("b", 2, 3, Put("x", "late"))], watched, late)
+
+
+def test_a_write_that_is_applied_again_after_the_verdict_on_its_round_is_detected(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rounds, "NICE", 0)
+    folder = round_folder(tmp_path, 0)
+    save(folder / "a.operations", [PUT])
+    save(folder / "w.changes", [CHANGED])
+    save(folder / rounds.VERDICT, [])
+    save(folder / "w.late", [change(9, "one")])
+    (tmp_path / rounds.OVER).touch()
+    rounds.judge_as_they_come(tmp_path, [])
+    assert rounds.verdicts(tmp_path) == {folder.name: ["'one' was written more than once"]}
 
 
 def test_the_deletion_at_the_end_explains_a_later_creation_but_no_missing_key() -> None:
