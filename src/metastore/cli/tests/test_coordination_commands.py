@@ -341,9 +341,8 @@ def test_lock_forwards_signals_to_its_command(cluster: Any) -> None:
 
 def test_the_command_under_a_lock_inherits_the_umask_of_the_caller(cluster: Any) -> None:
     use_real_state(cluster)
-    ours = subprocess.run(["sh", "-c", "umask"], capture_output=True, check=True).stdout
-    with running(cluster, "lock", "jobs", "--", "sh", "-c", "umask") as process:
-        assert line_of(process) == ours.rstrip(b"\n") != b"0077"
+    with running(cluster, "lock", "jobs", "--", "sh", "-c", "umask", umask=0o027) as process:
+        assert line_of(process) == b"0027"
 
 
 def test_lock_forwards_a_signal_that_arrives_during_the_start_of_its_command(

@@ -24,8 +24,9 @@ NOTHING: Mapping[str, str] = {}
 
 
 @pytest.fixture(autouse=True)
-def _quick_local_disk(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Makes the results independent of the disk of the machine on which the tests run."""
+def _suitable_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes the results independent of the disk and the limits of the machine."""
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (1 << 20, 1 << 20))
     monkeypatch.setattr(psutil, "disk_partitions", lambda all: [])
     monkeypatch.setattr(disk, "SYNC_MS_MAX", 60_000)
     monkeypatch.setattr(disk, "FREE_BYTES_MIN", 0)
@@ -56,9 +57,10 @@ def test_a_variable_without_a_setting_is_a_warning(arguments: list[str]) -> None
 
 
 def test_every_port_in_use_is_an_error(arguments: list[str], used_address: str) -> None:
-    used = [f"--listen={used_address}+0+0+0", f"--etcd=http://{used_address[6:]}"]
-    found = [*check_start(parse_flags([*arguments, *used]), NOTHING)]
-    assert [finding.severity for finding in found] == [ERROR]
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        used = [f"--listen={used_address}+0+0+0", f"--etcd=127.0.0.1:{other.getsockname()[1]}"]
+        found = [*check_start(parse_flags([*arguments, *used]), NOTHING)]
+    assert [finding.severity for finding in found] == [ERROR, ERROR]
     assert used_address in found[0].text
     assert "choose another port" in found[0].advice
 

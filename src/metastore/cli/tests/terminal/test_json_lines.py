@@ -60,9 +60,9 @@ def test_the_range_of_a_prefix_holds_exactly_the_keys_that_start_with_it(
     prefix: bytes, key: bytes
 ) -> None:
     start, end = prefix_range(prefix)
-    is_within = start <= key and (end == b"\0" or key < end)
-    # An empty key is not valid, so the range of all keys begins at the smallest key of one byte.
-    assert is_within == (key.startswith(prefix) and key >= start)
+    for one in filter(None, (key, prefix, prefix + key, prefix[:-1] + key)):
+        is_within = start <= one and (end == b"\0" or one < end)
+        assert is_within == one.startswith(prefix)
 
 
 def test_a_lease_can_also_be_a_number() -> None:
