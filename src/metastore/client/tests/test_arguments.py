@@ -271,8 +271,5 @@ def test_a_time_to_live_can_be_a_timedelta(metastore_store: Client) -> None:
     ):
         metastore_store.barrier("barrier", 1, ttl_s=minute).wait()
         assert metastore_store.once("once", lambda: None, ttl_s=minute)
-        keys = ("key", "_locks/", "registry", "queue", "_jobs/")
-        items = [
-            item for key in keys for item in metastore_store.range(key, prefix=True) if item.lease
-        ]
+        items = [item for item in metastore_store.range("", prefix=True) if item.lease]
         assert {metastore_store.time_to_live(item.lease).granted_ttl_s for item in items} == {60}

@@ -14,7 +14,7 @@ from metastore.client.connections.health import PING_TIMEOUT_S, SILENCE_S_MAX, H
 from metastore.client.connections.request import PendingRequest
 from metastore.client.system_environment import SocketEnvironment
 from metastore.client.tests.fake_node import FakeNode
-from metastore.client.tests.scripted_watches import put, send_events, watches
+from metastore.client.tests.scripted_watches import keys, put, send_events, watches
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ReadLevel
 
@@ -214,11 +214,13 @@ def test_a_watch_moves_to_another_node_if_a_node_stops_answering(
     monkeypatch.setattr(pool, "REFRESH_S", 0.05)
     cluster = make_cluster(2, leader_id=1)
     with Client(cluster[1].address) as client, client.watch("a") as watch:
-        reader = in_background(lambda: watch.get(timeout_s=WAIT_S))
+        seen: list[bytes] = []
+        reader = in_background(lambda: seen.extend(keys(watch, 1)))
         fall_silent(cluster, client)
         cluster[2].wait_for(lambda: len(watches(cluster[2])) == 1)
         send_events(cluster[2], 9, put(b"a", 9))
         join(reader)
+    assert seen == [b"a"]
 
 
 def test_a_node_that_needs_a_ping_is_sent_a_greeting_while_no_caller_waits(cluster: Any) -> None:
@@ -258,12 +260,13 @@ def test_a_message_holds_a_bounded_number_of_frames(cluster: Any) -> None:
 
 
 def test_a_frame_that_needs_no_reply_does_not_make_the_node_count_as_silent(
-    cluster: Any,
+    cluster: Any, clock: Clock
 ) -> None:
     node = cluster.leader
-    connection = connect(cluster, Clock())
+    connection = connect(cluster, clock)
+    clock.now += 1.0
     connection.queue_notice(envelope.Credit(1, 8).encode())
     connection.send_queued()
     node.wait_for(lambda: len(node.watch_frames) > 0)
-    assert not connection.is_unresponsive(Clock().now + 2 * SILENCE_S_MAX)
+    assert connection.health(clock.now + 2 * SILENCE_S_MAX) is Health.OK
     connection.close()

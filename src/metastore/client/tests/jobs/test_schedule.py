@@ -1,5 +1,6 @@
 """The ticks of periods and of cron expressions, and the clock of a job."""
 
+import inspect
 import math
 import re
 from bisect import bisect_right
@@ -10,7 +11,7 @@ from zoneinfo import ZoneInfo
 import pytest
 import pytz
 
-from metastore import InvalidRequest
+from metastore import Client, InvalidRequest
 from metastore.client.jobs.schedule import to_datetime, to_schedule
 
 YEAR_S = 365 * 86400
@@ -96,8 +97,9 @@ def test_the_ticks_around_a_change_of_the_daylight_saving_time(
 
 
 def test_the_default_zone_is_not_that_of_the_machine() -> None:
-    assert to_schedule("0  9 * * *", "UTC").text == "0 9 * * * UTC"
-    assert to_schedule(60, "UTC").zone is UTC
+    default = inspect.signature(Client.every).parameters["timezone"].default
+    assert to_schedule("0  9 * * *", default).text == "0 9 * * * UTC"
+    assert to_schedule(60, default).zone is UTC
 
 
 @pytest.mark.parametrize(
