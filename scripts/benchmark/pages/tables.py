@@ -10,6 +10,7 @@ from benchmark import comparison
 from benchmark.comparison import Samples
 from benchmark.failover import ELECTION_TIMEOUT_MS
 from benchmark.programs import rows as programs
+from benchmark.programs.libraries import ATTEMPT_S
 
 Results = Mapping[str, Any]
 
@@ -68,7 +69,8 @@ its worst round beats the best one of the others, and its median leads by more t
   collects these confirmations while the leader reads. ZooKeeper replies from the copy of one
   server, which can be outdated.
 * The tasks share one client. kazoo has no asyncio, so they await its `set_async` and `get_async`.
-  redis-py and psycopg open one connection for each task.
+  redis-py and psycopg open one connection for each task. Both run without their optional
+  extensions in C.
 * The hits of a rate limit use the fixed window of `limits`, with 1,000 visitors in turn.
 * Celery has one prefork worker with two processes and `task_acks_late`, which empties a backlog of
   empty tasks. After a kill, a cluster waits for the lease of 10 s. Redis has no figure there: it
@@ -81,7 +83,8 @@ its worst round beats the best one of the others, and its median leads by more t
 * The programs connect to the leader. Before a failure of the leader, those of etcd and ZooKeeper
   move to a follower, which is their best case. They repeat a failed put at once, and a put to etcd
   also after 100 ms without a reply. kazoo reconnects without its default backoff. The program for
-  MetaStore makes one call.
+  MetaStore makes one call. The figures of etcd can therefore be up to 100 ms too high, and a
+  smaller lead is not bold.
 * A silent leader is stopped with SIGSTOP. The default timeout for this is 1 s in MetaStore and in
   etcd, and 10 s in ZooKeeper.
 {queues}{age}
@@ -121,6 +124,9 @@ per second. The systems take turns, and the ratios are medians of the rounds.
 {size_context}
 
 {size}
+
+The latencies favour MetaStore. Its requests are evenly spaced, whereas h2load sends those for etcd
+in bursts of 64, one on each connection.
 
 The process of one gateway has {gateway_mb:.0f} MB.
 """
@@ -224,6 +230,7 @@ def _cells(name: str, samples: Samples, columns: Sequence[Sequence[programs.Peer
     """Returns the best median of the peers in each column. A clear winner among the replicated
     systems is bold, and so is one among the others."""
     is_delay = name.endswith("ms")
+    step = ATTEMPT_S * 1000 if name in (programs.CRASH, programs.SILENCE) else 0
     best = min if is_delay else max
     groups: dict[str, dict[int, Sequence[float]]] = {"yes": {}, "no": {}}
     for place, peers in enumerate(columns):
@@ -237,7 +244,7 @@ def _cells(name: str, samples: Samples, columns: Sequence[Sequence[programs.Peer
                 for at, one in group.items()
                 if at != place and not _are_both_ours(columns[at][0], columns[place][0])
             ]
-            wins = [_exceeds(one, own) if is_delay else _exceeds(own, one) for one in rivals]
+            wins = [_exceeds(one, own, step) if is_delay else _exceeds(own, one) for one in rivals]
             text = number(statistics.median(own))
             cells[place] = f"**{text}**" if wins and all(wins) else text
     return cells
@@ -248,10 +255,11 @@ def _are_both_ours(first: programs.Peer, second: programs.Peer) -> bool:
     return first.module == second.module == "metastore"
 
 
-def _exceeds(first: Sequence[float], second: Sequence[float]) -> bool:
-    """Returns whether the rounds of `first` are larger by more than the noise."""
+def _exceeds(first: Sequence[float], second: Sequence[float], step: float = 0) -> bool:
+    """Returns whether the rounds of `first` are larger by more than the noise. `step` is the
+    resolution of the measurement."""
     leads = statistics.median(first) > (1 + TIE_SHARE) * statistics.median(second)
-    return leads and min(first) > max(second)
+    return leads and min(first) > max(second) + step
 
 
 def _readme_table(rows: Mapping[str, Samples]) -> str:
