@@ -249,8 +249,8 @@ def run(
     show_progress: Callable[[str], None],
 ) -> int:
     """Runs the soak test, with a reset of a connection every `reset_s` seconds. Returns the exit
-    code, which is 1 if there was an election or a request took longer than `slowest_s` and the
-    allowed wait for deletes of `large_keys` keys.
+    code, which is 1 if there was an election, a change of the members failed, or a request took
+    longer than `slowest_s` and the allowed wait for deletes of `large_keys` keys.
     """
     with LocalCluster(3, engine=engine, settings=SETTINGS) as cluster, ThreadPoolExecutor() as pool:
         endpoints = [cluster.address(node_id, "client") for node_id in cluster.node_ids]
@@ -263,7 +263,7 @@ def run(
             soak.run(seconds)
         finally:
             is_over.set()
-        members.result()
+        failed_changes = members.result()
         reset_count = resetting.result() if resetting else 0
         elections = _term(cluster) - first_term
         turns = {
@@ -288,7 +288,7 @@ def run(
     too_slow = [name for name, times in soak.times.items() if times.judged_s > slowest_s]
     if too_slow:
         show_progress(f"slower than {slowest_s:g} s: {', '.join(too_slow)}")
-    if too_slow or elections:
+    if too_slow or elections or failed_changes:
         return 1
     if missing := [name for name, times in soak.times.items() if not times.count]:
         show_progress(f"error: not measured: {', '.join(missing)}; raise --seconds")
@@ -303,8 +303,10 @@ def _term(cluster: LocalCluster) -> int:
 
 def _change_members(
     cluster: LocalCluster, is_over: Event, show_progress: Callable[[str], None]
-) -> None:
-    """Repeatedly adds a node under load and removes it again. Each new node receives a snapshot."""
+) -> int:
+    """Repeatedly adds a node under load and removes it again. Each new node receives a snapshot.
+    Returns the number of failures."""
+    failures = 0
     while not is_over.wait(MEMBER_S):
         try:
             started_at = time.monotonic()
@@ -314,3 +316,5 @@ def _change_members(
             cluster.remove_node(node_id)
         except (MetastoreError, TimeoutError) as error:
             show_progress(f"no change of the members: {error}")
+            failures += 1
+    return failures
