@@ -182,4 +182,5 @@ def test_the_example_tests_of_the_testing_guide_pass(tmp_path: Path) -> None:
         capture_output=True,
         text=True,
     )
+    assert done.returncode == 0, done.stdout
     assert f"{code.count('def test_')} passed" in done.stdout, done.stdout

@@ -14,7 +14,8 @@ def test_the_tests_of_the_service_pass(tmp_path: Path) -> None:
     shutil.copytree(SERVICE, tmp_path / "shop", ignore=shutil.ignore_patterns("data"))
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
     tests = subprocess.run(command, cwd=tmp_path / "shop", capture_output=True, text=True)
-    assert "2 passed" in tests.stdout, tests.stdout + tests.stderr
+    assert tests.returncode == 0, tests.stdout + tests.stderr
+    assert "2 passed" in tests.stdout
     assert not (tmp_path / "shop" / "data").exists()
 
 

@@ -70,9 +70,10 @@ def npm_modules() -> Path:
     if not (shutil.which("node") and shutil.which("npm")):
         pytest.skip("node and npm are not installed: npm's etcd3 did not run")
     folder = Path(tempfile.gettempdir()) / f"metastore-npm-{NPM_PACKAGE}-{os.getuid()}"
+    folder.mkdir(mode=0o700, exist_ok=True)
+    assert folder.lstat().st_uid == os.getuid(), f"{folder} belongs to another user"
     stamp = folder / "installed"
     if not stamp.exists():
-        folder.mkdir(mode=0o700, exist_ok=True)
         command = ["npm", "install", "--no-audit", "--no-fund", "--ignore-scripts", NPM_PACKAGE]
         installed = subprocess.run(
             command, cwd=folder, capture_output=True, text=True, timeout=90, check=False

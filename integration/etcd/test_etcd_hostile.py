@@ -24,6 +24,7 @@ from integration.etcd.raw_http2 import connect
 from integration.etcd.services.compared_systems import stub
 from integration.support.gateways import GatewayCluster, get_json
 from integration.support.node_processes import ask_status
+from metastore.base import system
 from metastore.etcd.protocol.messages import pool, rpc
 from metastore.etcd.web.paths import PATHS
 from metastore.testing.waiting import eventually
@@ -203,6 +204,7 @@ def test_a_flood_of_immediately_reset_calls_does_not_disturb_other_clients(targe
 
 
 def test_a_thousand_idle_connections_do_not_disturb_other_clients(target: Target) -> None:
+    system.allow_descriptors(2048)  # a shell usually allows only 1024
     with ExitStack() as stack:
         for number in range(1000):
             first = (b"", h2.GREETING, b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")[number % 3]
@@ -250,7 +252,7 @@ def test_100_mb_of_unread_watch_events_use_limited_memory_and_are_not_lost(targe
         for _ in range(100):
             put(data, timeout=STATUS_TIMEOUT_S)
         target.check_well()
-        assert target.memory()[0] - before < GROWTH_BYTES_MAX
+        assert target.memory()[0] - before < 100 * MIB  # less than one copy of the events
         count = 0
         while count < 100:  # the client reads now, and no event is lost
             response = next(slow)

@@ -237,6 +237,7 @@ def test_the_dashboard_command_has_only_the_rights_of_its_token(
     browser, record = tmp_path / "xdg-open", tmp_path / "opened"
     browser.write_text(f'#!/bin/sh\necho "$@" > {record}\n')
     browser.chmod(0o700)
+    (tmp_path / "open").symlink_to(browser)  # its name on macOS
     variables = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
     variables["METASTORE_URL"] = url_of(cluster, add_token(cluster.client(), "viewer", read="a"))
     command = [*METASTORE, "dashboard", "--open"]

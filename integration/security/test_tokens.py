@@ -276,7 +276,7 @@ def test_a_token_reads_the_status_until_it_is_revoked_and_appears_in_no_log(
         client.get("none/k", timeout_s=WAIT_S)
     with client_of(cluster, keys) as client, pytest.raises(PermissionDenied, match="revoked"):
         client.admin.status(timeout_s=WAIT_S)
-    assert keys.secret not in str(refused.value) + cluster.log_tail()
+    assert keys.secret not in str(refused.value) + "".join(map(cluster.logs, cluster.node_ids))
 
 
 def test_only_a_token_of_root_may_administer_the_cluster(

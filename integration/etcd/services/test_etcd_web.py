@@ -68,7 +68,7 @@ def test_json_requests_get_the_same_replies_as_from_etcd(systems: tuple[System, 
     differences = []
     for path, body in [*REQUESTS, *QUIRKS]:
         theirs, ours = (system.ask_json(path, body) for system in systems)
-        if isinstance(body, str) and body and theirs != ours:
+        if isinstance(body, str) and body and theirs[0] != 200:
             theirs, ours = without_words(theirs), without_words(ours)
         if theirs != ours:
             differences.append(f"{path} {str(body)[:200]}\n  etcd {theirs}\n  ours {ours}")
