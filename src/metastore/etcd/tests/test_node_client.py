@@ -37,7 +37,7 @@ async def test_an_error_shows_neither_the_address_of_a_node_nor_a_cluster_id(
     assert caught.value.message == text
 
 
-# UserIdentity of the own node
+# Identity of the own node
 
 
 async def test_a_started_node_client_has_the_node_id_cluster_id_and_members() -> None:

@@ -182,7 +182,7 @@ async def test_a_permission_that_the_own_node_denies_is_checked_again_by_the_lea
         node_client.access = FakeAccess(UserIdentity("ann", 4))
         check = node_client.check(CALLER, auth_ops.Need.READ, b"k", level=ReadLevel.LOCAL)
         (denial,) = await asyncio.gather(check, return_exceptions=True)
-        assert getattr(denial, "message", "") == reported
+        assert (denial.message if denial else "") == reported
         assert [len(cluster[node_id].requests) for node_id in (1, 2)] == [1, 1]
 
 

@@ -64,6 +64,8 @@ def test_a_jwt_with_another_signing_method_is_refused(tmp_path: Path) -> None:
     assert tokens.read_or_none(unsigned, b"") is None
     forged = jwt.encode(reported, "not the key, but as long as one.", algorithm="HS256")
     assert tokens.read_or_none(forged, b"") is None
+    tokens, right_key = read_spec(keys_of("RS256", tmp_path)), (tmp_path / "key").read_bytes()
+    assert [read_back(tokens, right_key, method) for method in ("RS256", "PS256")] == [True, False]
 
 
 @pytest.mark.parametrize(

@@ -161,6 +161,10 @@ async def test_closing_the_listener_closes_all_connections() -> None:
 
 
 async def test_a_wildcard_address_listens_on_ipv4_and_ipv6() -> None:
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("this machine has no IPv6")
     async with fronted() as fronted_:
         port = fronted_.port
         fronted_.front.stop_listening()
