@@ -253,7 +253,7 @@ def test_a_gateway_whose_node_is_paused_uses_other_nodes_for_all_requests_except
         assert [name for name, message in outcomes.items() if message != "an answer"] == ["status"]
         assert outcomes["status"] == TIMED_OUT
         eventually("the watch resumes", lambda: [key for _, key in watcher.seen] == [PREFIX])
-        eventually("its own node answers again", lambda: answers_of(channel, 1)["own read"])
+        eventually("its node answers", lambda: answers_of(channel, 1)["status"] == "an answer")
     finally:
         watcher.stop()
         channel.close()
