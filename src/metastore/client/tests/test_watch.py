@@ -293,3 +293,12 @@ def test_a_closed_watch_discards_the_rest_of_a_revision(cluster: Any) -> None:
             assert keys(watch, 1) == [b"b"]
         assert list(watch) == []
         assert list(watch.revisions()) == []
+
+
+def test_an_event_that_arrived_during_a_pause_is_returned_at_once(simulated: Any) -> None:
+    with simulated.client().watch("a") as watch:
+        simulated.client().put("a", "1")
+        simulated.run_for(0.2)
+        began = simulated.now
+        assert watch.get(1)
+        assert simulated.now - began < 0.01
