@@ -37,7 +37,8 @@ async def read_raft_status(
         if node_id and not addresses and (known := sorted(discovery.members)):
             raise InvalidRequest(f"node {node_id} is unknown; pass one of the node IDs {known}")
         for address in addresses:
-            share_s = left_s(min(STATUS_TIMEOUT_S, limit_s / len(addresses)))
+            # Equal shares could all be too short for the handshake with a distant node.
+            share_s = left_s() if address == addresses[-1] else left_s(2 * STATUS_TIMEOUT_S) / 2
             reply = await backend.ask_raft_status(address, share_s)
             if not (problem := _problem_of(reply, node_id)):
                 if node_id is None:

@@ -19,6 +19,7 @@ from metastore import (
     aio,
 )
 from metastore.client.aio.bridge import STATUS_REQUESTS_MAX
+from metastore.client.cluster.status_client import STATUS_TIMEOUT_S
 from metastore.client.tests.fake_node import WAIT_S, FakeNode
 from metastore.testing.waiting import eventually
 from metastore.transport.protocol.envelope import ErrorCode
@@ -88,6 +89,14 @@ def test_a_burst_of_calls_to_a_hanging_node_is_bounded_and_ends_with_the_client(
 def test_a_hanging_node_leaves_time_for_the_others(hanging: Any) -> None:
     with Client(hanging[1].address) as client:
         assert client.get_raft_status(timeout_s=2).node_id == 2
+
+
+def test_more_members_do_not_shorten_the_time_for_the_first_node(make_cluster: Any) -> None:
+    with Client(make_cluster(5)[1].address) as client:
+        client.admin.known_nodes()
+        client._environment.ask_raft_status = ask = Mock(wraps=client._environment.ask_raft_status)
+        client.get_raft_status(timeout_s=8)
+        assert STATUS_TIMEOUT_S in ask.call_args_list[0].args
 
 
 def test_a_pinned_client_does_not_fall_back_to_another_node(make_cluster: Any) -> None:
