@@ -426,6 +426,34 @@ def test_once_keeps_the_django_connection_of_its_caller_unless_broken(programs: 
     assert output.splitlines() == ["[(1,)]", "True"]
 
 
+PERSISTENT_CONNECTION = """
+import django, metastore, queue, threading
+from django.conf import settings
+from django.db import connections
+from metastore.client.jobs import threads
+
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "db", "CONN_MAX_AGE": 600}
+settings.configure(DATABASES={"default": database})
+django.setup()
+threads.LINGER_S, used = 0.01, queue.Queue()
+
+def query(_):
+    connections["default"].ensure_connection()
+    used.put((threading.current_thread(), connections["default"]))
+
+with metastore.open("data", timeout_s=30) as store, store.queue("q").consume(query):
+    store.queue("q").put("")
+    thread, connection = used.get()
+    thread.join()
+    print(connection.connection)
+"""
+
+
+def test_an_idle_thread_closes_its_persistent_django_connection(programs: Programs) -> None:
+    output, _ = programs.start(PERSISTENT_CONNECTION).communicate(timeout=WAIT_S)
+    assert output.splitlines() == ["None"]
+
+
 def test_forked_workers_share_a_rate_limit(shop: Shop) -> None:
     code = (EXAMPLES / "limits/limited.py").read_text("utf-8").replace("/minute", "/hour")
     options = f"app=app, storage_options={{'timeout_s': {WAIT_S}}}"

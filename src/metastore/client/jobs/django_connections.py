@@ -40,6 +40,10 @@ class FreshConnections:
             finally:
                 await sync_to_async(_close_all)()
 
+    def end_thread(self) -> None:
+        """With CONN_MAX_AGE, a thread's connections would stay open until a garbage collection."""
+        _close_all()
+
 
 def _close_old(in_use: list[Any]) -> None:
     for connection in _outside_transactions():

@@ -8,6 +8,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import ClassVar
 
+from metastore.client.jobs.frameworks import run_contexts
+
 LINGER_S = 2.0  # an idle thread exits after this long without work
 
 
@@ -41,7 +43,7 @@ class Threads:
             except queue.Empty:
                 with suppress(ValueError):  # raised if `run` has just assigned work to this thread
                     self._idle.remove(inbox)
-                    return
+                    break
                 continue
             self.busy.add(inbox)
             work()
@@ -51,3 +53,5 @@ class Threads:
             self._idle.append(inbox)
             then()
             del work, then
+        for context in run_contexts():
+            context.end_thread()
