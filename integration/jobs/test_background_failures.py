@@ -30,6 +30,19 @@ def test_a_leader_whose_work_calls_exit_leads_again(
     assert "SystemExit" in caplog.text
 
 
+def test_a_leader_whose_work_raises_a_base_exception_leads_again(first: Client) -> None:
+    class Timeout(BaseException):
+        """Like gevent's."""
+
+    def work(_: object) -> None:
+        calls.append(None)
+        raise Timeout
+
+    calls: list[None] = []
+    with first.lead_in_background("beat", work):
+        eventually("it leads again", lambda: calls[1:], WAIT_S)
+
+
 def test_a_repeated_failure_of_a_leader_function_is_logged_once_with_its_reason(
     first: Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
