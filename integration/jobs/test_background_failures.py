@@ -1,6 +1,7 @@
 """A failure in a background thread is logged, and never leaves a live but idle process."""
 
 import asyncio
+import math
 import sys
 import threading
 from datetime import UTC, datetime
@@ -41,6 +42,12 @@ def test_a_leader_whose_work_raises_a_base_exception_leads_again(first: Client) 
     calls: list[None] = []
     with first.lead_in_background("beat", work):
         eventually("it leads again", lambda: calls[1:], WAIT_S)
+
+
+def test_a_leader_can_be_stopped_without_a_time_limit(first: Client) -> None:
+    started = first.lead_in_background("beat", lambda own: own.lost.wait())
+    eventually("it leads", lambda: started.is_leader, WAIT_S)
+    assert started.stop(math.inf)
 
 
 def test_a_repeated_failure_of_a_leader_function_is_logged_once_with_its_reason(
