@@ -130,6 +130,8 @@ def test_apscheduler_keeps_the_time_of_the_first_run_at_a_restart(programs: Prog
 
     weekly = partial(first_run_after_start, trigger="interval", weeks=1)
     assert weekly("first") == weekly("second")
+    jittered = [weekly(f"jitter {turn}", days=1, jitter=3600) for turn in range(12)]
+    assert jittered == sorted(jittered, reverse=True), "no restart postpones the run"
     later = datetime.now(UTC) + timedelta(days=30)
     assert weekly("postponed", start_date=later) == later
     # Another time zone makes another schedule.

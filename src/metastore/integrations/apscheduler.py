@@ -125,6 +125,7 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         """Returns the time to store. Without it, the wait would begin again at each restart."""
         if (usual := job.trigger.get_next_fire_time(now, now)) is None:  # a one-off job
             return {}
+        usual += timedelta(seconds=getattr(job.trigger, "jitter", None) or 0)
         planned = runs.times.get(_first_run_of(job))
         # If the run is later than usual, the application has given it a start date.
         if planned is None or not planned <= job.next_run_time <= usual:
