@@ -1,6 +1,7 @@
 """The storages for the package `limits`, alone and in Flask-Limiter and slowapi."""
 
 import asyncio
+import runpy
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -154,6 +155,12 @@ def test_a_url_without_a_folder_is_refused_and_not_quoted(
     with pytest.raises(SettingsInvalid, match="specify a folder") as raised:
         storage_from_string("metastore://" + rest)
     assert "s3cret" not in str(raised.value)
+
+
+def test_limits_4_is_refused_at_the_import(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("limits.storage.Storage.incr", lambda self, key, expiry, elastic_expiry: 0)
+    with pytest.raises(ImportError, match="limits 5"):
+        runpy.run_path(adapter.__file__)
 
 
 def test_two_applications_of_slowapi_share_a_limit(options: dict[str, Any]) -> None:

@@ -6,6 +6,7 @@ no thread.
 """
 
 import hashlib
+import inspect
 import time
 from collections.abc import Sequence
 from datetime import timedelta
@@ -23,6 +24,8 @@ try:
     from limits.aio import storage as aio_storage
 except ModuleNotFoundError as error:
     raise ImportError("this module requires the package limits: pip install limits") from error
+if "elastic_expiry" in inspect.signature(storage.Storage.incr).parameters:
+    raise ImportError("this module requires limits 5 or later: pip install -U limits")
 
 PREFIX = "_limits/"
 INDEX = PREFIX + "~"  # key prefix of the counters' expiry index, which sorts after all counters
