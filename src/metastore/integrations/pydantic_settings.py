@@ -35,7 +35,9 @@ class _KeySource(EnvSettingsSource):
     ) -> None:
         start = len(prefix.encode())
         self._texts = {item.key[start:].decode(): item.text for item in items}
-        super().__init__(settings_cls, env_prefix="", env_nested_delimiter="/")
+        super().__init__(
+            settings_cls, env_prefix="", env_nested_delimiter="/", env_nested_max_split=0
+        )
 
     def _load_env_vars(self) -> Mapping[str, str | None]:
         return parse_env_vars(
