@@ -100,6 +100,29 @@ sys.stdin.read()
     assert runs.wait_for(1).time.timestamp() > begun.tick
 
 
+def test_a_program_that_ends_finishes_its_run_before_its_process_pool(
+    start: Start, tmp_path: Path
+) -> None:
+    program = start("""
+import concurrent.futures
+
+def work(tick):
+    began.set()
+    tick.stop.wait()
+    pool.submit(int).result()
+    note(tick)
+
+if __name__ == "__main__":
+    began = threading.Event()
+    store.every(0.02, work)
+    pool = concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context("spawn"))
+    pool.submit(int).result()
+    began.wait()
+""")
+    _, errors = program.communicate(timeout=WAIT_S)
+    assert len(notes_in(tmp_path)) == 1, errors
+
+
 def test_a_run_that_the_end_of_its_program_breaks_is_repeated(
     start: Start, first: Client, tmp_path: Path
 ) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from concurrent.futures import thread as executors
 from contextlib import suppress
 from datetime import timedelta
+from importlib import import_module
 from typing import Generic, Self, TypeVar
 
 from metastore.base import clock
@@ -185,6 +186,7 @@ def _finish_before_executors() -> None:
 
     def finish_first() -> None:
         ending = {threading.main_thread(), threading.current_thread(), *list(pool_threads)}
+        ending.update(getattr(process_executors, "_threads_wakeups", ()))
         if any(not one.daemon and one not in ending for one in threading.enumerate()):
             return  # the application is still running in another thread
         _finish_at_exit()
@@ -194,4 +196,6 @@ def _finish_before_executors() -> None:
                 del pool_threads[one]
 
     with suppress(AttributeError, RuntimeError):
+        # The newest hook runs first, and this module registers its own on import.
+        process_executors = import_module("concurrent.futures.process")
         threading._register_atexit(finish_first)  # type: ignore[attr-defined]
