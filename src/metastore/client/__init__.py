@@ -22,6 +22,7 @@
     arguments           checks keys, ranges and other arguments
     model_aliases       chooses the names under which the fields of a pydantic model are stored
     coroutine_runner    lets the threaded client run the coroutines that both clients share
+    timeouts            `asyncio.timeout` without the fault that it has in Python 3.11.2
     callbacks           `noop`, the default for optional callbacks
     process_bound       objects that belong to one process, and what a fork does to them
 

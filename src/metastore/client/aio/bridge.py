@@ -23,6 +23,7 @@ from metastore.client.connections.sessions import UNANSWERED_MAX
 from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError, Unavailable
 from metastore.client.process_bound import ForkAware, leak
+from metastore.client.timeouts import Timeout
 
 BLOCKED_S = 0.1  # a timer that is this late means that the application blocked the event loop
 STATUS_REQUESTS_MAX = 8  # maximum number of concurrent status requests to one node
@@ -191,7 +192,7 @@ class Bridge(ForkAware):
         wait = Wait(is_done, partial(_complete, waiting), probe_nodes=probe_nodes)
         thread.begin_wait(wait)
         try:
-            async with asyncio.timeout(timeout_s):
+            async with Timeout(timeout_s):
                 await waiting
         except TimeoutError:
             # If the application has blocked the loop, the condition may have been true for a long

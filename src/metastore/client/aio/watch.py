@@ -18,6 +18,7 @@ from metastore.client.connections.watch_state import CREDIT_FRAMES, EventBatch, 
 from metastore.client.errors import ClientMisused, MetastoreError, Unavailable
 from metastore.client.namespace import Namespace
 from metastore.client.process_bound import AsyncOnly, leak
+from metastore.client.timeouts import Timeout
 from metastore.client.watch import BaseWatch, Event, Revision
 
 
@@ -235,7 +236,7 @@ class Watch(BaseWatch, AsyncOnly):
         while not is_done():
             inbox.changed.clear()
             with suppress(TimeoutError):
-                async with asyncio.timeout(min(deadline - clock.now(), FOREVER_S)):
+                async with Timeout(min(deadline - clock.now(), FOREVER_S)):
                     await inbox.changed.wait()
             if clock.now() >= deadline:
                 return
