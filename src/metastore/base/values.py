@@ -2,10 +2,7 @@
 
 import json
 from collections.abc import Callable, Iterator
-from contextlib import suppress
-from dataclasses import is_dataclass
-from types import UnionType
-from typing import Any, TypeVar, Union, get_args, get_origin, overload
+from typing import Any, TypeVar, get_args, get_origin, overload
 
 import msgspec
 
@@ -35,49 +32,24 @@ class HasValue:
         """Parses the value as JSON.
 
         Args:
-            kind: The expected type, which type checkers use as the return type. A pydantic model
-                or a dataclass is built from the value and validated, also in `list[Model]`. For
-                `list[int]`, `dict[str, int]` or a TypedDict, only the outer type is checked. Unions
-                such as `int | None` work, as do datetimes, UUIDs, enums and sets.
+            kind: The expected type, which type checkers use as the return type. The whole value is
+                converted to it and validated, as in `list[UUID]`, `int | None` or a pydantic model.
+                A dataclass or a TypedDict keeps only the keys that it declares.
 
         Raises:
             ValueError: The value is not valid JSON, or is not of type `kind`.
-            TypeError: `kind` is not supported, such as a union of dataclasses.
-            NameError: The type of a dataclass field is not imported at run time.
+            TypeError: `kind` is not supported, such as a union of dataclasses or of TypedDicts.
+            NameError: The type of a field is not imported at run time.
         """
         try:
             found = json.loads(self.value)
         except RecursionError:
             raise ValueError("the value is nested too deeply") from None
-        if any(hasattr(cls, "model_validate") or is_dataclass(cls) for cls in _classes_in(kind)):
-            return _to_model(kind, found)
-        if _has_outer_type(found, kind):
-            return found
-        # Nothing converts to a list or a dict, and msgspec rejects some valid types of their items.
-        if _outer_type(kind) not in (list, dict):
-            with suppress(msgspec.ValidationError):
-                # Without `builtin_types`, msgspec would decode a string as Base64.
-                return msgspec.convert(found, kind, builtin_types=(bytes, bytearray))
-        name = kind.__name__ if isinstance(kind, type) else kind
-        raise ValueError(f"the value is not of type {name}: {found!r:.60}")
-
-
-def _outer_type(kind: object) -> object:
-    outer = get_origin(kind) or kind
-    # A TypedDict. `typing.is_typeddict` does not recognize the one from typing_extensions.
-    return dict if hasattr(outer, "__required_keys__") else outer
-
-
-def _has_outer_type(value: object, kind: object) -> bool:
-    """Returns whether the value is of this type, without looking at the items of a container."""
-    outer = _outer_type(kind)
-    if outer is Any:
-        return True
-    if outer in (Union, UnionType):
-        return any(_has_outer_type(value, member) for member in get_args(kind))
-    if outer is int:
-        return type(value) is int  # excludes bool
-    return isinstance(outer, type) and isinstance(value, outer)
+        try:
+            return found if kind is object else _convert(kind, found)
+        except msgspec.ValidationError as error:
+            name = kind.__name__ if isinstance(kind, type) else kind
+            raise ValueError(f"the value is not of type {name}: {error}") from error
 
 
 def _classes_in(kind: object) -> Iterator[object]:
@@ -86,7 +58,7 @@ def _classes_in(kind: object) -> Iterator[object]:
         yield from _classes_in(argument)
 
 
-def _to_model(kind: Any, plain: object) -> object:
+def _convert(kind: Any, plain: object) -> object:
     """Reverses the conversion that the argument `json=` applies."""
     # Bypass msgspec, so that pydantic's ValidationError reaches the caller.
     if hasattr(kind, "model_validate"):
@@ -96,7 +68,8 @@ def _to_model(kind: Any, plain: object) -> object:
 
         adapter = TypeAdapter(kind)
         return _in_either_mode(adapter.validate_python, adapter.validate_json, plain)
-    return msgspec.convert(plain, kind, str_keys=True, dec_hook=_validate)
+    binary = (bytes, bytearray)  # for which msgspec would decode a string as Base64
+    return msgspec.convert(plain, kind, builtin_types=binary, str_keys=True, dec_hook=_validate)
 
 
 def _validate(kind: Any, plain: object) -> object:
