@@ -52,10 +52,12 @@ class HasValue:
             raise ValueError(f"the value is not of type {name}: {error}") from error
 
 
-def _classes_in(kind: object) -> Iterator[object]:
-    yield get_origin(kind) or kind
+def _classes_in(kind: object, outer_aliases: tuple[object, ...] = ()) -> Iterator[object]:
+    yield (origin := get_origin(kind) or kind)
     for argument in get_args(kind):
-        yield from _classes_in(argument)
+        yield from _classes_in(argument, outer_aliases)
+    if hasattr(origin, "__value__") and origin not in outer_aliases:  # made by a `type` statement
+        yield from _classes_in(origin.__value__, (*outer_aliases, origin))
 
 
 def _convert(kind: Any, plain: object) -> object:
