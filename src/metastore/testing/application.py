@@ -3,7 +3,7 @@
 import asyncio
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import contextmanager
 from enum import Enum, auto
 from types import ModuleType
@@ -53,8 +53,11 @@ class Application:
             self._held.append(dispatcher)
         return is_own
 
+    def clients(self) -> list[AnyClient]:
+        return list(self._clients)
+
     def dispatchers(self) -> list[Dispatcher]:
-        renewers = {client._renewer for client in list(self._clients)}
+        renewers = {client._renewer for client in self.clients()}
         return [one for one in dispatchers() if one.renewer in renewers]
 
     @contextmanager
@@ -82,11 +85,11 @@ class Application:
         }
         self._started_before_test = set(dispatchers())
 
-    def end_test(self) -> None:
+    def end_test(self, kept: Container[AnyClient] = ()) -> None:
         """Stops everything that the test created, so that its jobs do not run in the next test."""
         _stop(self._started_by_test())
         for client, lifetime in list(self._clients.items()):
-            if not _outlives_test(lifetime):
+            if client not in kept and not _outlives_test(lifetime):
                 del self._clients[client]
                 _close(client)
 

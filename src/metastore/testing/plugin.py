@@ -71,15 +71,17 @@ def _metastore_redirection(pytestconfig: pytest.Config) -> Iterator[Redirection]
         yield redirection
 
 
+@pytest.fixture(autouse=True)
+def _metastore_cluster_first(request: pytest.FixtureRequest) -> None:
+    """The test's own fixtures may open a store or start a process, whatever their position."""
+    if "_metastore_chosen_cluster" in request.fixturenames:
+        request.getfixturevalue("_metastore_chosen_cluster")
+
+
 @pytest.fixture
-def metastore_cluster(
+def _metastore_chosen_cluster(
     request: pytest.FixtureRequest, _metastore_redirection: Redirection
 ) -> Iterator[LocalCluster]:
-    """A running, empty cluster of real nodes.
-
-    Tests share the cluster, which is reset or replaced before each test. During the test,
-    `metastore.open` and `Client()` are redirected to it, including in child processes.
-    """
     from metastore.testing.sharing import Shape
 
     options = _options(request)
@@ -90,6 +92,22 @@ def metastore_cluster(
         pytest.fail(f"marker metastore: {error}", pytrace=False)
     with _metastore_redirection.cluster(options, is_own=is_own) as cluster:
         yield cluster
+
+
+@pytest.fixture
+def metastore_cluster(
+    _metastore_chosen_cluster: LocalCluster, _metastore_redirection: Redirection
+) -> Iterator[LocalCluster]:
+    """A running, empty cluster of real nodes.
+
+    Tests share the cluster, which is reset or replaced before each test. During the test,
+    `metastore.open` and `Client()` are redirected to it, including in child processes.
+    """
+    _metastore_redirection.url()  # an earlier fixture may have changed the environment
+    earlier = _metastore_redirection.application.clients()
+    yield _metastore_chosen_cluster
+    # Stop the jobs before the earlier fixtures remove their mocks. These may still need a client.
+    _metastore_redirection.application.end_test(kept=earlier)
 
 
 @pytest.fixture

@@ -128,6 +128,37 @@ def test_a_program_uses_the_cluster_of_its_test_and_leaves_nothing_to_the_next(
     assert "test_user.early was opened before this test" in done.stdout
 
 
+OWN_FIXTURE_FIRST = """
+import os, subprocess, sys
+import pytest
+import metastore
+
+@pytest.fixture
+def app(monkeypatch):
+    child = "import metastore; metastore.open('data').put('child', '')"
+    subprocess.run([sys.executable, "-c", child], check=True)
+    with metastore.open("data") as store:
+        store.put("app", "")
+        monkeypatch.delenv("METASTORE_URL")
+        yield (later := [])
+        store.delete("app")
+        assert later[0].is_closed
+
+@pytest.mark.metastore(own=True)
+def test_it(app, metastore_store):
+    assert metastore_store.get("child") and metastore_store.get("app")
+    assert "METASTORE_URL" in os.environ
+    app.append(metastore_store)
+"""
+
+
+@pytest.mark.extended
+def test_a_fixture_that_is_named_before_ours_uses_the_cluster_of_its_test(tmp_path: Path) -> None:
+    done = run(tmp_path, OWN_FIXTURE_FIRST, "--metastore-nodes", "1")
+    assert done.returncode == 0, done.stdout
+    assert not (tmp_path / "data").exists()
+
+
 CONFTEST = """
 import os
 import metastore
