@@ -11,6 +11,7 @@ import metastore
 from integration.support.opened_folders import Programs, next_line, node_of
 from metastore.cli.stop import stop_node
 from metastore.embedded import attachment, control_socket, files
+from metastore.node.storage.identity import IDENTITY_FILE
 from metastore.testing.waiting import eventually
 
 
@@ -41,6 +42,23 @@ def test_a_copy_that_overwrites_an_unused_folder_is_served_at_once(
         store.put("key", "overwritten")
     shutil.copytree(copy, programs.folder, dirs_exist_ok=True)
     assert programs.open().get("key").text == "copied"
+
+
+def test_a_node_does_not_take_its_own_chmod_for_a_copy(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Imitates a volume that shows the same permissions after every chmod."""
+    code = "import os; real = os.fchmod; os.fchmod = lambda file, mode: real(file, 0o777)"
+    (programs.root / "sitecustomize.py").write_text(code)
+    monkeypatch.syspath_prepend(programs.root)
+    programs.folder.mkdir()
+    programs.folder.chmod(0o777)
+    identity = programs.folder / files.DATA / IDENTITY_FILE
+    with programs.open():
+        node, changed_ns = node_of(programs.folder), identity.stat().st_ctime_ns
+        eventually("the node repeats its chmod", lambda: identity.stat().st_ctime_ns > changed_ns)
+    programs.open()
+    assert node_of(programs.folder) == node
 
 
 def test_a_copy_with_hard_links_does_not_reach_the_running_original(programs: Programs) -> None:

@@ -147,7 +147,10 @@ class Control:
         )
         if self._machine.state is State.REPLAYING:
             files.correct_modes(Path())
-            self._identity_file = WatchedFile(Path(files.DATA, IDENTITY_FILE))
+            identity = Path(files.DATA, IDENTITY_FILE)
+            self._identity_file = WatchedFile(identity)
+            # On a volume that ignores permissions, the node itself keeps changing the file's ctime.
+            self._repeats_chmod = not self._access.fits(identity.stat())
             self._client = Client(
                 Target([folder_endpoint(Path())], read_security(started.secret_file))
             )
@@ -173,7 +176,8 @@ class Control:
         if self._is_needed() or self._machine.state is not State.SERVING:
             return
         if self._identity_file.has_changed():
-            if self._has_lease_to_revoke() and self._identity_file.has_same_content():
+            only_content_counts = self._repeats_chmod or self._has_lease_to_revoke()
+            if only_content_counts and self._identity_file.has_same_content():
                 return
             LOG.info("the unused node is exiting, because its files were changed")
             time.sleep(EXIT_DELAY_S)  # the node's loop and the control thread both wait here

@@ -161,6 +161,9 @@ class Access(NamedTuple):
         is_sticky = folder.stat().st_mode & stat.S_ISVTX
         return access._replace(mode=DIRECTORY_MODE) if is_sticky else access
 
+    def fits(self, status: os.stat_result) -> bool:
+        return self.has_ids(status) and stat.S_IMODE(status.st_mode) == self._mode_for(status)
+
     def fits_socket(self, name: str) -> bool:
         with suppress(OSError):
             status = os.lstat(name)
@@ -216,7 +219,7 @@ class Access(NamedTuple):
         has_found_links = False
         for parent, name, status in _walk(folder, names):
             is_plain = stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)
-            fits = self.has_ids(status) and stat.S_IMODE(status.st_mode) == self._mode_for(status)
+            fits = self.fits(status)
             # The status does not show an access control list. These entries guard all others.
             if is_plain and (name in names or not fits) and os.geteuid() in (0, status.st_uid):
                 has_found_links |= _has_hard_links(status) and not fits
