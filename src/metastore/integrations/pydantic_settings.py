@@ -34,7 +34,7 @@ class _KeySource(EnvSettingsSource):
         self, settings_cls: type[BaseSettings], items: Iterable[KeyValue], prefix: str
     ) -> None:
         start = len(prefix.encode())
-        self._texts = {item.key[start:].decode(): item.text for item in items}
+        self._texts = {item.key[start:].decode(errors="replace"): _text_of(item) for item in items}
         super().__init__(
             settings_cls, env_prefix="", env_nested_delimiter="/", env_nested_max_split=0
         )
@@ -149,6 +149,13 @@ class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
         return settings
 
 
+def _text_of(item: KeyValue) -> Any:
+    """Leaves a binary value to the validation, because its key may belong to no field."""
+    with suppress(UnicodeDecodeError):
+        return item.text
+    return item.value
+
+
 def _with_arguments_first(settings_cls: type[Settings]) -> type[Settings]:
     """Returns a class whose arguments override all sources. A class that chooses its own sources
     can rank its arguments lower, or ignore them, so it needs a subclass."""
@@ -180,5 +187,5 @@ def _describe(error: Exception) -> str:
     if isinstance(error, ValidationError):
         causes = [f"{'/'.join(map(str, one['loc']))}: {one['msg']}" for one in error.errors()]
         return "; ".join(causes)
-    is_plain = isinstance(error, SettingsError | UnicodeDecodeError)
+    is_plain = isinstance(error, SettingsError)
     return str(error) if is_plain else f"a validator raised {type(error).__name__}"
