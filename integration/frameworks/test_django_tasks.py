@@ -45,7 +45,7 @@ async def fan_out(context):
 """
 
 TESTS = """
-import enum, json, os
+import enum, json, os, pathlib
 from datetime import timedelta
 from unittest import mock
 from django.db import transaction
@@ -88,6 +88,11 @@ class BackendTests(TestCase):
         taken = queue.take_many(3)
         assert [message.json()["args"] for message in taken] == [[100], [0], [-100]]
         queue.done_many(taken)
+
+    def test_the_store_can_be_a_path(self):
+        for path, rest in {"/var/a%20b": "/var/a%2520b", "data": "./data"}.items():
+            made = backend.MetastoreBackend("other", {"OPTIONS": {"store": pathlib.Path(path)}})
+            assert made._options["store"] == "metastore://" + rest
 
     def test_a_queue_name_can_be_a_string_enum(self):
         names = enum.Enum("Names", {"USUAL": "default"}, type=str)
@@ -268,7 +273,7 @@ def project(programs: Programs) -> Iterator[Project]:
 
 
 def test_tasks_run_in_the_tests_of_a_project(project: Project) -> None:
-    assert "Ran 17 tests" in project.run("manage.py", "test")
+    assert "Ran 18 tests" in project.run("manage.py", "test")
     assert not (project.root / "shop-store").exists()
 
 
