@@ -29,6 +29,8 @@ async def add(context, first, *, second):
 
 @task
 def fail(kind):
+    if kind == "panic":
+        raise BaseException
     return {"set": {1}, "large": "x" * 2_000_000}[kind]
 
 @task(takes_context=True)
@@ -45,7 +47,7 @@ async def fan_out(context):
 """
 
 TESTS = """
-import enum, json, os, pathlib
+import asyncio, enum, json, os, pathlib
 from datetime import timedelta
 from unittest import mock
 from django.db import transaction
@@ -69,16 +71,17 @@ class BackendTests(TestCase):
     async def test_a_coroutine_gets_its_arguments_and_its_context(self):
         result = await add.aenqueue(1, second=2)
         assert (await add.aget_result(result.id)).status == "READY"
-        await backend.asyncio.to_thread(run, result)
+        await asyncio.to_thread(run, result)
         assert result.return_value == [3, 1, result.id]
         assert result.enqueued_at <= result.started_at <= result.finished_at
 
     def test_a_failure_is_a_result_and_is_logged(self):
-        results = [fail.enqueue(kind) for kind in ("missing", "set", "large")]
+        results = [fail.enqueue(kind) for kind in ("missing", "set", "large", "panic")]
         with self.assertLogs(backend._PACKAGE, "ERROR") as logs:
             assert run(*results) == []
         found = [(one.status, one.attempts, one.errors[0].exception_class) for one in results]
-        assert found == [("FAILED", 1, k) for k in (KeyError, TypeError, metastore.InvalidRequest)]
+        kinds = (KeyError, TypeError, metastore.InvalidRequest, BaseException)
+        assert found == [("FAILED", 1, kind) for kind in kinds]
         assert "KeyError: 'missing'" in "".join(logs.output)
 
     def test_the_task_with_the_highest_priority_is_taken_first(self):
