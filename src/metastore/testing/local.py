@@ -64,7 +64,7 @@ class LocalCluster(Nodes):
         secret: Whether the cluster has a secret. If so, its path is `secret_file`, and clients
             returned by `client` are administrators.
         settings: Settings for every node, named as in docs/operations/settings.md. Two defaults
-            differ: `heartbeat_ms` is 30 instead of 100, and `election_timeout_ms` is 300 instead of
+            differ: `heartbeat_ms` is 30 instead of 200, and `election_timeout_ms` is 300 instead of
             1000.
 
     Raises:
