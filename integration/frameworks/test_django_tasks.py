@@ -341,7 +341,7 @@ def test_tasks_wait_at_the_ceiling_and_finish_above_the_quota(project: Project) 
 @pytest.mark.long
 def test_the_command_continues_the_task_of_a_killed_web_worker(project: Project) -> None:
     server = project.start("-m gunicorn shop.wsgi --preload --bind 127.0.0.1:0")
-    result_id = project.shell("print(wait_for.enqueue('end').id)").split()[-1]
+    result_id = project.shell("print(wait_for.enqueue('end').id)").split()[0]
     worker = project.started_by(1)
     assert worker != server.pid
     server.kill()
@@ -352,4 +352,5 @@ def test_the_command_continues_the_task_of_a_killed_web_worker(project: Project)
     eventually("it waits", lambda: "Waiting" in (project.root / "output").read_text(), WAIT_S)
     (project.root / "end").touch()
     assert command.wait(WAIT_S) == 0
-    assert project.shell(f"print(wait_for.get_result({result_id!r}).return_value)").strip() == "2"
+    output = project.shell(f"print(wait_for.get_result({result_id!r}).return_value)")
+    assert output.split()[0] == "2"
