@@ -43,6 +43,7 @@ CHECKPOINT_TTL_MIN_S = 10
 CHECKPOINT_SHARE = 0.9
 LEASES_EXAMINED_MAX = 5_000  # maximum number of leases that one `checkpoints` call examines
 _QUEUE_SLACK = 1_024
+_Queue = list[tuple[float, int]]  # a heap of (deadline, lease); items can be outdated
 
 
 class _LeaseTimes(Struct):
@@ -71,7 +72,8 @@ class LeaseClock:
         self._stopped_at: float | None = None
         self._stopped_s = 0.0  # the total duration of this clock's completed pauses
         self._leases: dict[int, _LeaseTimes] = {}
-        self._queue: list[tuple[float, int]] = []  # (deadline, lease) heap; items can be outdated
+        # The keys with a TTL are in the second queue, so that no lock waits for their expiry.
+        self._queues: tuple[_Queue, _Queue] = ([], [])
         self._expired: dict[int, None] = {}  # expired leases, in the order of their expiry
         self._to_examine: list[int] = []
         self._examined_s = clock()
@@ -92,7 +94,7 @@ class LeaseClock:
         """Replaces all times. The store must be about to report every existing lease, as after an
         install."""
         self._leases.clear()
-        self._queue.clear()
+        self._queues = ([], [])
         self._expired.clear()
         self._to_examine.clear()
         self.take_changes()
@@ -120,8 +122,11 @@ class LeaseClock:
                 # Reuse the earlier heap item; `expired` requeues it with the new deadline.
                 self._leases[lease].queued_s = previous.queued_s
             else:
-                heappush(self._queue, (deadline, lease))
+                heappush(self._queue_of(lease), (deadline, lease))
         self._shrink_queue()
+
+    def _queue_of(self, lease: int) -> _Queue:
+        return self._queues[0 if self._store.granted_ttl_s(lease) else 1]
 
     def remaining_s(self, lease: int) -> int:
         """Returns the remaining whole seconds, or 0 if the lease has expired or does not exist."""
@@ -132,26 +137,28 @@ class LeaseClock:
         """Returns a number of seconds in which no further lease expires. It can be infinity."""
         if self._expired:
             return 0.0
-        if not self._leases or not self._queue:  # if no lease exists, all heap items are outdated
+        if not self._leases:  # all heap items are outdated
             return math.inf
-        return max(0.0, self._queue[0][0] - self._clock())
+        first_s = min([queue[0][0] for queue in self._queues if queue], default=math.inf)
+        return max(0.0, first_s - self._clock())
 
     def expired(self, count_max: int) -> Sequence[int]:
         """Returns at most `count_max` expired leases that still exist, in the order of their
-        expiry."""
+        expiry. Those of keys with a TTL come last."""
         now = self._clock()
-        # Stop at `count_max`, because half a million leases can expire at the same moment.
-        while len(self._expired) < count_max and self._queue and self._queue[0][0] <= now:
-            moment, lease = heappop(self._queue)
-            running = self._leases.get(lease)
-            if running is None or running.queued_s != moment:
-                continue
-            if running.deadline_s <= now:
-                self._expired[lease] = None
-                running.queued_s = math.inf  # not in the queue; a renewal adds the lease again
-            else:
-                running.queued_s = running.deadline_s
-                heappush(self._queue, (running.deadline_s, lease))
+        for queue in self._queues:
+            # Stop at `count_max`, because half a million leases can expire at the same moment.
+            while len(self._expired) < count_max and queue and queue[0][0] <= now:
+                moment, lease = heappop(queue)
+                running = self._leases.get(lease)
+                if running is None or running.queued_s != moment:
+                    continue
+                if running.deadline_s <= now:
+                    self._expired[lease] = None
+                    running.queued_s = math.inf  # not in the queue; a renewal adds it again
+                else:
+                    running.queued_s = running.deadline_s
+                    heappush(queue, (running.deadline_s, lease))
         return [lease for _, lease in zip(range(count_max), self._expired, strict=False)]
 
     def delay(self, lease: int, seconds: float) -> None:
@@ -159,7 +166,7 @@ class LeaseClock:
         self._expired.pop(lease, None)
         running = self._leases[lease]
         running.deadline_s = running.queued_s = self._clock() + seconds
-        heappush(self._queue, (running.queued_s, lease))
+        heappush(self._queue_of(lease), (running.queued_s, lease))
 
     def checkpoints(self, count_max: int) -> Sequence[tuple[int, int]]:
         """Returns at most `count_max` checkpoints, as pairs (lease, remaining seconds).
@@ -190,14 +197,15 @@ class LeaseClock:
 
         If clients grant and revoke long leases, the outdated times would otherwise stay in the
         queue for years."""
-        if len(self._queue) <= 2 * len(self._leases) + _QUEUE_SLACK:
+        if sum(map(len, self._queues)) <= 2 * len(self._leases) + _QUEUE_SLACK:
             return
-        self._queue = []
+        self._queues = ([], [])
         for lease, running in self._leases.items():
             if lease not in self._expired:
                 running.queued_s = running.deadline_s
-                self._queue.append((running.deadline_s, lease))
-        heapify(self._queue)
+                self._queue_of(lease).append((running.deadline_s, lease))
+        for queue in self._queues:
+            heapify(queue)
 
 
 class Downtime:

@@ -15,6 +15,10 @@ class Store:
     def __init__(self) -> None:
         self.changes: list[LeaseChange] = []
         self.renewed_at = 1
+        self.of_keys: Sequence[int] = ()  # the leases of keys with a TTL
+
+    def granted_ttl_s(self, lease: int) -> int:
+        return 0 if lease in self.of_keys else 1
 
     def lease_renewed_at(self, _lease: int) -> int:
         return self.renewed_at
@@ -71,7 +75,7 @@ def test_only_the_requested_number_of_expired_leases_is_examined(bench: Bench) -
     bench.apply(*((lease, 5) for lease in range(1, 11)))
     bench.now_s += 6
     assert bench.expired(3) == [1, 2, 3]
-    assert len(bench.clock._queue) == 7
+    assert len(bench.clock._queues[0]) == 7
     bench.apply((1, 0), (2, 0))
     assert bench.expired(3) == [3, 4, 5]
 
@@ -93,6 +97,14 @@ def test_expired_leases_are_returned_in_the_order_of_their_expiry_up_to_a_limit(
     assert bench.expired(2) == [1, 2]
     bench.apply((1, 0))
     assert bench.expired(2) == [2, 3]
+
+
+def test_the_lease_of_a_lock_expires_before_a_backlog_of_keys_with_a_ttl(bench: Bench) -> None:
+    bench.store.of_keys = (1, 2, 3)
+    bench.apply((1, 5), (2, 5), (3, 5), (7, 10))
+    assert bench.clock.next_expiry_s() == 5
+    bench.now_s += 11
+    assert bench.expired(2) == [7, 1]
 
 
 def test_a_renewed_lease_has_its_full_time_to_live_again(bench: Bench) -> None:
@@ -138,13 +150,13 @@ def test_the_remaining_time_is_in_whole_seconds_and_never_negative(bench: Bench)
 def test_revoked_leases_do_not_accumulate_in_the_queue(bench: Bench) -> None:
     for lease in range(1, 5000):
         bench.apply((lease, 1 << 30), (lease, 0))
-    assert len(bench.clock._queue) < 2000
+    assert len(bench.clock._queues[0]) < 2000
 
 
 def test_repeated_renewals_do_not_accumulate_in_the_queue(bench: Bench) -> None:
     for _ in range(5000):
         bench.apply((7, 1 << 30))
-    assert len(bench.clock._queue) == 1
+    assert len(bench.clock._queues[0]) == 1
 
 
 # --- checkpoints
