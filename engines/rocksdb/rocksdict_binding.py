@@ -8,6 +8,7 @@ from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from threading import Lock
+from time import sleep
 from typing import Any
 from weakref import WeakSet
 
@@ -51,6 +52,10 @@ LAST_SKIPPED_MAX = 100
 # The end passed to `on_tombstones` if an unbounded scan finds no further row.
 FAR_END = b"\xff" * 16
 GAVE_UP = "Result incomplete"
+# RocksDB holds back the flush that would create a family's 20th level-0 file. A checkpoint flushes
+# twice, and a full write buffer can add another file meanwhile.
+LEVEL_0_FILES_MAX = 16
+COMPACTION_POLL_S = 0.05
 
 
 class RocksdictBinding(FailStop):
@@ -202,7 +207,10 @@ class RocksdictBinding(FailStop):
         self._refuse_if_failed()
         try:
             # rocksdict does not release Python's lock while it creates a checkpoint, so the node
-            # would stand still during a flush. `flush` releases the lock.
+            # would stand still during a flush, and while that flush waits for a compaction. `sleep`
+            # and `flush` release the lock.
+            while self._is_compaction_behind():
+                sleep(COMPACTION_POLL_S)
             for table in list(self._tables.values()):
                 # If the flush fails, the column family was dropped meanwhile, or the checkpoint
                 # below fails too.
@@ -212,6 +220,13 @@ class RocksdictBinding(FailStop):
             self._complete_syncs()
         except Exception as error:
             raise translated(f"creating the checkpoint {path}", error) from error
+
+    def _is_compaction_behind(self) -> bool:
+        """Returns False if no compaction runs, for example because the disk is full."""
+        return bool(self._database.property_int_value("rocksdb.num-running-compactions")) and any(
+            int(table.property_value("rocksdb.num-files-at-level0") or 0) > LEVEL_0_FILES_MAX
+            for table in list(self._tables.values())
+        )
 
     def close(self) -> None:
         if self._is_closed:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -176,6 +177,27 @@ def test_the_database_is_flushed_before_a_checkpoint_is_created(
         binding.write([(LOG, key, value) for key, value in ROWS])
         binding.checkpoint(tmp_path / "checkpoint")
     assert unflushed == [0]
+
+
+def test_a_checkpoint_waits_for_a_lagging_compaction_before_it_stops_all_threads(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with opened(tmp_path / "data") as opened_binding:
+        binding: Any = opened_binding
+        table = binding._tables[LOG]
+        table.set_options({"disable_auto_compactions": "true"})
+        for _ in range(18):
+            binding.write([(LOG, key, value) for key, value in ROWS])
+            binding.flush([LOG])
+        binding.checkpoint(tmp_path / "first")  # no compaction runs, so waiting would not help
+        with monkeypatch.context() as patch:
+            # Report one running compaction, which ends during the first pause.
+            patch.setattr(binding, "_database", Mock(**{"property_int_value.return_value": 1}))
+            patch.setattr(rocksdict_binding, "sleep", lambda _: table.compact_range(None, None))
+            patch.setattr(rocksdict_binding, "Checkpoint", Mock())
+            binding.checkpoint(tmp_path / "second")
+        files = table.property_value("rocksdb.num-files-at-level0")
+    assert files == "0"
 
 
 def test_a_checkpoint_at_an_existing_path_fails_and_the_database_stays_usable(
