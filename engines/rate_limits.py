@@ -68,15 +68,16 @@ def hit(keys: KeySpace, operation: Hit) -> Sliced[Result]:
     now_ms, revision = keys.now_ms, keys.revision + 1
     index = Index(keys, prefix, revision)
     stored = _counter_or_none(keys.metered.get(prefix + name))
-    counter = (stored and stored.at(now_ms)) or Counter(now_ms, operation.window_ms, now_ms, 0, 0)
+    counter, window_ms = stored.at(now_ms) if stored else None, operation.window_ms
+    if amount and stored and counter and counter.start_ms > stored.start_ms:
+        # The next window has begun, and this hit decides its length.
+        expires_ms = counter.start_ms + window_ms
+        counter = counter._replace(window_ms=window_ms, expires_ms=expires_ms).at(now_ms)
+    counter = counter or Counter(now_ms, window_ms, now_ms, 0, 0)
     weighted = counter.previous * counter.left_ms(now_ms) // counter.window_ms + counter.current
     is_allowed = operation.limit is None or weighted + amount <= operation.limit
     is_counted = is_allowed and amount > 0
     if is_counted:
-        has_slid = stored is not None and counter.start_ms > stored.start_ms
-        if has_slid and counter.window_ms != operation.window_ms:
-            # A counter in constant use never expires, so it would never get the new length.
-            counter = Counter(now_ms, operation.window_ms, now_ms, weighted, 0)
         windows = 1 if operation.limit is None else 2
         counter = counter._replace(
             expires_ms=counter.start_ms + windows * counter.window_ms,

@@ -169,5 +169,12 @@ def test_a_new_length_applies_from_the_next_window_and_allows_no_burst() -> None
     machine.one(Hit(b"l/", b"n", 10, 500, 10, 9))
     assert machine.hit(b"n", limit=10) == (False, 10, 0, 500)
     machine.now_ms += 600
-    assert machine.hit(b"n", amount=3, limit=10) == (False, 0, 10, 400)
-    assert machine.hit(b"n", amount=2, limit=10) == (True, 2, 8, 1000)
+    assert machine.hit(b"n", amount=3, limit=10) == (False, 0, 10, 900)
+    assert machine.hit(b"n", limit=10) == (True, 1, 10, 900)
+
+
+def test_a_shorter_window_also_applies_to_a_counter_that_is_above_the_new_limit() -> None:
+    machine = Limited()
+    machine.one(Hit(b"l/", b"n", 900, 100_000, 1000, 9))
+    machine.now_ms += 101_000
+    assert machine.hit(b"n", limit=10) == (True, 1, 0, 1000)
