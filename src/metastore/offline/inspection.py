@@ -352,7 +352,9 @@ def _of_keys(operation: Operation, shown: Formatter) -> str:
         case Add(key=key, amount=amount):
             return f"add {amount} to {shown(key)}"
         case Enqueue(queue=queue, value=value):
-            return f"add the message {shown(value)} to {shown(queue)}"
+            options = {name: getattr(operation, name) for name in ("delay_ms", "at_ms", "priority")}
+            given = "".join(f", {name}={number}" for name, number in options.items() if number)
+            return f"add the message {shown(value)} to {shown(queue)}{given}"
         case Claim(queue=queue, count=count, lease=lease, limit=limit):
             bound = f", with the limit {limit}" if limit else ""
             return f"claim at most {count} messages of {shown(queue)} under lease {lease:x}{bound}"

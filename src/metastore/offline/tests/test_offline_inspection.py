@@ -42,6 +42,7 @@ from metastore.transport.protocol.operations import (
     AlarmChange,
     Compact,
     ComputeDigest,
+    Enqueue,
     LeaderAlarm,
     LeaseExpire,
     LeaseGrant,
@@ -204,6 +205,7 @@ class AppendText(Operation, frozen=True):
         (RoleRevoke("r", b"a", b""), "auth: role revoke 'r' 'a'"),
         (PermissionCheck(2, b"a", b"\0"), "auth: permission check write all keys from 'a'"),
         (SessionClose(17), "close session 11"),
+        (Enqueue(b"q", b"v", 5, 0, 7, 0), "add the message 'v' to 'q', delay_ms=5, priority=7"),
         (AppendText(b"k", 3), "append text key='k' count=3"),
     ],
 )
