@@ -400,3 +400,13 @@ def test_only_files_with_a_bbolt_header_are_recognized_as_etcd_snapshots(tmp_pat
     (finding,) = verify_file(etcd.write(tmp_path / "other", KEYS), quiet)
     assert finding.verdict is Integrity.OK
     assert "revision 7" in finding.message
+
+
+def test_several_grants_of_one_range_are_combined(tmp_path: Path) -> None:
+    role = auth.Role(name=b"r")
+    for kind in (auth.Permission.READ, auth.Permission.WRITE):
+        role.keyPermission.add(permType=kind, key=b"a", range_end=b"b")
+    snapshot = etcd.write(tmp_path / "etcd", [], authRoles=[(b"r", role.SerializeToString())])
+    make(snapshot, tmp_path / "data")
+    with opened(tmp_path / "data") as store:
+        assert store._state.auth.roles["r"] == ((auth.Permission.READWRITE, b"a", b"b"),)
