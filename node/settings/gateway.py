@@ -166,7 +166,8 @@ class EtcdSettings:
         parse_flag,
         "Requires clients to present a certificate signed by a CA in `etcd_trusted_ca_file`. The "
         "certificate's common name is used as the user name.",
-        "If it is false, clients need a token or a password, unless the cluster has no secret.",
+        "If it is false, a certificate names no user. Either way, a trusted certificate has full "
+        "access until you run `etcdctl auth enable`, even if the cluster has a secret.",
         False,
     )
     etcd_tls_min_version: str = setting(
