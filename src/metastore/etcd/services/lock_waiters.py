@@ -97,10 +97,6 @@ class QueuePosition:
         previous, _ = await self.predecessor(entry)
         return previous is not None
 
-    async def delete_if_unchanged(self, entry: Entry) -> None:
-        is_unchanged = mod_revision(self.key) == entry.mod_revision
-        await self.queue.backend.txn(is_unchanged, [ops.delete(self.key)])
-
 
 @dataclass(slots=True)
 class _Calls:
@@ -209,8 +205,11 @@ class Waiters:
             if entry.was_created or await position.is_waiting(entry):
                 calls.has_waited = True
         if calls.should_delete:
-            with suppress(ApiError, errors.MetastoreError):
-                await position.delete_if_unchanged(calls.abandoned)
+            is_unchanged = mod_revision(position.key) == calls.abandoned.mod_revision
+            delete = ops.txn(is_unchanged, [ops.delete(position.key)])
+            # This only undoes the caller's own write, and its login may have expired since.
+            with suppress(ApiError):
+                await self._node_client.execute_unchecked(delete)
         self._end(position, calls)
 
     def _end(self, position: QueuePosition, calls: _Calls) -> None:

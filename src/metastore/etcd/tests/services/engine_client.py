@@ -68,6 +68,9 @@ class EngineNodeClient:
             await self.slow_txns.wait()
         return result
 
+    async def execute_unchecked(self, operation: Operation) -> Any:
+        return await self.execute(Caller(), operation)
+
     def submit(
         self,
         caller: Caller,

@@ -98,6 +98,27 @@ async def test_a_lock_request_cancelled_before_its_entry_was_confirmed_leaves_no
     await eventually(lambda: node_client.keys() == [])
 
 
+async def test_a_waiter_whose_login_has_expired_leaves_the_queue(
+    node_client: EngineNodeClient, service: LockService, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node_client.lease(7), node_client.lease(8)
+    await asking(service, 7)
+    call = asking(service, 8)
+    await eventually(lambda: len(node_client.watches) == 2)
+    execute = node_client.execute
+
+    async def refuse_the_caller(caller: Any, operation: Any) -> Any:
+        if caller is CALLER:
+            raise ApiError(Status.UNAUTHENTICATED, "etcdserver: invalid auth token")
+        return await execute(caller, operation)
+
+    monkeypatch.setattr(node_client, "execute", refuse_the_caller)
+    node_client.revoke(7)
+    with pytest.raises(ApiError, match="invalid auth token"):
+        await call
+    await eventually(lambda: node_client.keys() == [])
+
+
 async def test_a_cancelled_repeated_lock_request_does_not_release_the_lock(
     node_client: EngineNodeClient, service: LockService
 ) -> None:
