@@ -70,6 +70,10 @@ def read_batches(lines: Iterable[bytes], skipped: list[int] | None = None) -> It
         if lease and skipped is not None:
             skipped.append(number)
             continue
+        # Commands are ordered by the old store's revisions, so new ones could sort before them.
+        if b"/#log/commands/" in key:
+            text = "a state machine cannot be loaded; use `metastore backup` and `restore`"
+            raise LoadFailed(f"line {number}: {text}")
         size_bytes = len(key) + len(value)
         is_full = len(batch.pairs) >= BATCH_KEYS_MAX
         if batch.pairs and (is_full or batch.size_bytes + size_bytes > BATCH_BYTES_MAX):
@@ -92,6 +96,7 @@ class Loader:
         self.keys_count = 0
         self.batches_count = 0
         self.repeated_count = 0
+        self.has_queues = False
         self._on_stored = on_stored
         self._timeout_s = timeout_s
         self._stored_at = time.monotonic()
@@ -154,6 +159,7 @@ class Loader:
         self._stored_at = time.monotonic()
         self.batches_count += 1
         self.keys_count += len(batch.pairs)
+        self.has_queues |= any(b"/#ready/" in key for key, _ in batch.pairs)
         self._keys_under_way.difference_update(key for key, _ in batch.pairs)
         self._on_stored(batch)
 
@@ -197,7 +203,7 @@ def load(
 
     \b
     metastore load keys.jsonl
-    metastore --cluster ./old dump | metastore --cluster ./new load -
+    metastore --cluster old dump --prefix app/ | metastore --cluster new load -
 
     Each line is a JSON object:
 
@@ -209,7 +215,8 @@ def load(
     batches before it have been stored.
 
     Keys that had a lease or a TTL are skipped, because a lock or a claim on a message would never
-    end without its lease. To copy the leases too, use `metastore backup`.
+    end without its lease. State machines are refused, and new messages can overtake those of a
+    loaded queue. To copy a whole store, use `metastore backup`.
     """
     skipped: list[int] = []
     started_at, size_bytes = time.monotonic(), 0
@@ -232,6 +239,8 @@ def load(
             seconds = time.monotonic() - started_at
             stack.close()
             click.echo(_report(loader, seconds), err=True)
+    if loader.has_queues:
+        warn("new messages can overtake the loaded ones; to keep the order, drain each queue first")
     if skipped:
         warn(
             f"skipped {len(skipped)} keys that had a lease or a TTL, the first in line "

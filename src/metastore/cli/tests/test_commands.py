@@ -314,3 +314,11 @@ def test_load_skips_keys_that_had_a_lease_unless_told_to_keep_them(run: Run, clu
     assert list(cluster.data) == [b"b"]
     assert "skipped" not in run("load", "-", "--keep-leased", input=data).stderr
     assert sorted(cluster.data) == [b"a", b"b"]
+
+
+def test_load_reports_keys_that_are_ordered_by_old_revisions(run: Run, cluster: Any) -> None:
+    use_real_state(cluster)
+    done = run("load", "-", input='{"key":"stock/#log/commands/7","value":""}')
+    assert (done.exit_code, "state machine" in done.stderr, cluster.data) == (1, True, {})
+    done = run("load", "-", input='{"key":"_queues/mails/#ready/7","value":"0"}')
+    assert (done.exit_code, "can overtake" in done.stderr) == (0, True)
