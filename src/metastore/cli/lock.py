@@ -151,7 +151,11 @@ def _run(command: Sequence[str], held: Acquisition, key: bytes, ttl_s: int) -> i
     with _passing_on_signals() as relay, watchdog(stop_s) as report, Orphans() as orphans:
         try:
             process = subprocess.Popen(
-                command, env=environment, umask=inherited_umask(), preexec_fn=report
+                command,
+                env=environment,
+                umask=inherited_umask(),
+                preexec_fn=report,
+                close_fds=False,  # the shell may have opened some for the command, as for <(...)
             )
         except OSError as error:
             warn(f"cannot run {command[0]}: {error.strerror}")

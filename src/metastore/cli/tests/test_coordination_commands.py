@@ -381,3 +381,11 @@ def test_elect_leads_until_ctrl_c_and_listeners_see_the_leader(cluster: Any) -> 
         process.send_signal(signal.SIGINT)
         assert errors_of(process) == b""
     assert (process.returncode, spectator.returncode, cluster.data) == (0, 0, {})
+
+
+def test_the_command_inherits_the_descriptors_of_the_caller(cluster: Any) -> None:
+    use_real_state(cluster)
+    with open(__file__, "rb") as file:
+        command = ("lock", "jobs", "--", "head", "-c", "3", f"/dev/fd/{file.fileno()}")
+        with running(cluster, *command, pass_fds=[file.fileno()]) as process:
+            assert line_of(process) == b'"""'
