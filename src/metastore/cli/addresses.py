@@ -67,6 +67,8 @@ def _resolve(ctx: click.Context) -> _Sources:
         endpoints=with_variables.endpoints if "--endpoints" in given else [],
         secret_file=with_variables.secret_file if "--secret-file" in given else "",
     )
+    if "--endpoints" in given and not flags.endpoints:  # often an unset shell variable
+        ctx.fail("--endpoints is empty")
     if options.folder is not None:
         return replace(flags, folder=options.folder)
     if options.cluster is not None:

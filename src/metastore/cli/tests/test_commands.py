@@ -322,3 +322,8 @@ def test_load_reports_keys_that_are_ordered_by_old_revisions(run: Run, cluster: 
     assert (done.exit_code, "state machine" in done.stderr, cluster.data) == (1, True, {})
     done = run("load", "-", input='{"key":"_queues/mails/#ready/7","value":"0"}')
     assert (done.exit_code, "can overtake" in done.stderr) == (0, True)
+
+
+def test_empty_endpoints_do_not_select_another_cluster(run: Run) -> None:
+    done = run("--endpoints", "", "get", "a")
+    assert (done.exit_code, "--endpoints is empty" in done.stderr) == (2, True)
