@@ -82,3 +82,9 @@ def test_no_wrong_or_missing_value_crashes_a_reader(reply: Any) -> None:
         if isinstance(wrong, dict) and isinstance(status := parse_status(wrong), DetailedStatus):
             assert list(of_status(status))  # which applies the health rules too
             judge_release("node 1", status.as_dict())
+
+
+def test_a_node_without_an_id_and_a_leader_is_not_the_leader() -> None:
+    metrics = of_status(status_with(node_id=0, leader_id=0, state="follower"))
+    (found,) = (one for one in metrics if one.name == "etcd_server_is_leader")
+    assert found.samples[0].value == 0

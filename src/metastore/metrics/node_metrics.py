@@ -97,7 +97,7 @@ def _of_raft(status: DetailedStatus) -> Iterator[Metric]:
     node_id, leader_id = status.node_id, status.leader_id
     is_learner = node_id in status.configuration.learners
     yield metric("etcd_server_has_leader", ((), bool(leader_id)))
-    yield metric("etcd_server_is_leader", ((), leader_id == node_id))
+    yield metric("etcd_server_is_leader", ((), status.state == "leader"))
     yield metric("etcd_server_is_learner", ((), is_learner))
     yield metric("etcd_server_id", ((f"{node_id:x}",), 1))
     yield metric("etcd_server_proposals_committed_total", ((), status.commit))
