@@ -111,6 +111,9 @@ def decode_verdict(parts: list[bytes]) -> PeerRefusal | None:
     if len(parts) != 2 or parts[0][: len(MAGIC)] != MAGIC:
         raise ValueError("no verdict")
     if parts[1] == ACCEPTED:
+        # TCP can connect a socket to itself, which then receives its own pings.
+        if isinstance(header := decode_header(parts[0]), Header) and header.to:
+            raise ValueError("a ping")
         return None
     if parts[1] not in _REFUSALS:
         raise ValueError("unknown verdict")

@@ -196,6 +196,11 @@ def test_a_verdict_with_an_unknown_text_is_refused() -> None:
             decode_verdict(parts)
 
 
+def test_a_ping_that_returns_to_its_sender_is_no_verdict() -> None:
+    with pytest.raises(ValueError, match="a ping"):
+        decode_verdict([encode_header(Header(1, 1, 1, 1, to=2)), b""])
+
+
 def link_seen_by(own: Header, other: Header) -> bytes:
     """Returns the link identity that a node computes after it has accepted the other's header."""
     verifier = PeerVerifier(CLUSTER, own.node_id, {other.node_id: 0})
