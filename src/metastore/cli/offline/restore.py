@@ -131,8 +131,8 @@ def restore(
     \b
     metastore restore monday.backup --data-dir b --node-id 2 --members a,b,c
 
-    Like `serve`, the command reads the directory, engine, IDs and members from METASTORE_*
-    variables and the settings file, unless flags override them. With the flags of
+    Like `serve`, the command reads the directory, engine and IDs, but not the members, from
+    METASTORE_* variables and the settings file, unless flags override them. With the flags of
     `etcdutl snapshot restore`, or for an etcd snapshot without any IDs and members, it creates a
     member for `metastore etcd`, by default in the directory NAME.etcd.
 

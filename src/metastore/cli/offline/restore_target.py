@@ -89,11 +89,13 @@ def _member_for_serve(ctx: click.Context, flags: Mapping[str, Any], settings: _S
     data_dir = flags.get("data_dir", settings.values.get("data_dir"))
     if data_dir is None:
         ctx.fail("--data-dir is required, as a flag or as a setting")
-    members = flags.get("members", settings.unparsed.get("members", ()))
+    # Not the setting: if only this node is restored, it would wait for a majority forever.
+    members = flags.get("members", ())
     node_id = flags.get("node_id", settings.values.get("node_id"))
     if node_id is None:
         # As `serve` does, derive the ID from this machine's address among the members.
-        parsed_members, _ = parse_sources([("flag", {"members": members})])
+        listed = members or settings.unparsed.get("members", ())
+        parsed_members, _ = parse_sources([("flag", {"members": listed})])
         values = settings.values | parsed_members | {"data_dir": data_dir}
         node_id = resolve_own_address(Settings(**values), settings.origins).node_id
     if not node_id:

@@ -107,7 +107,7 @@ def test_restore_reads_the_settings_of_serve(
     monkeypatch.setenv("METASTORE_ENGINE", "rocksdb")
     made = run("restore", backup, "--config", file, "--cluster-id", "new")
     assert made.stdout.startswith(f"{data}: node 2 of cluster 'new'"), made.output
-    assert "the members are 1, 2" in made.stdout
+    assert "node 2 is the only member" in made.stdout
     assert "engine rocksdb" in run("inspect", data).stdout
     monkeypatch.setenv("METASTORE_ENGINE", "sqlite")
     refused = restore(backup, tmp_path / "other")
