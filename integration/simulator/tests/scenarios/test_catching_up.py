@@ -1,6 +1,9 @@
 """A node that was away for long must not delay the others while it catches up."""
 
 from integration.simulator.simulated import SimulatedCluster
+from metastore.node.raft.messages import AppendEntries
+from metastore.node.raft.model import total_bytes
+from metastore.node.raft.replication import maybe_send_append
 from metastore.node.runtime.parts.replication import APPEND_BYTES_MAX, INFLIGHT_BYTES_MAX
 
 MIB = 1 << 20
@@ -40,3 +43,20 @@ def test_a_leader_sends_a_large_backlog_in_small_portions() -> None:
         cluster.wait_for("the backlog", has_caught_up)
         assert cluster.leader() == leader
         assert MIB < max(sizes) <= INFLIGHT_BYTES_MAX + APPEND_BYTES_MAX < 12 * MIB
+
+
+def test_a_probe_crosses_a_slow_link_within_two_heartbeats() -> None:
+    """Each heartbeat behind a probe repeats it. At 1 MiB/s, the copies filled the link."""
+    with SimulatedCluster(3) as cluster:
+        leader = cluster.leader()
+        behind = next(node_id for node_id in cluster.node_ids if node_id != leader)
+        cluster.kill(behind)
+        client = cluster.client()
+        for number in range(20):
+            client.put(b"key/%d" % number, b"v" * 50_000)
+        raft = cluster._node(leader).real.core.raft
+        raft.tracker.progress[behind].become_probe()
+        assert maybe_send_append(raft, behind)
+        probe = raft.messages.pop()
+        assert isinstance(probe, AppendEntries)
+        assert 0 < total_bytes(probe.entries) <= 0.2 * MIB
