@@ -20,7 +20,7 @@ x-node: &node
     METASTORE_METRICS: http://0.0.0.0:7005
   depends_on:
     secret: {condition: service_completed_successfully}
-  restart: on-failure
+  restart: unless-stopped
   stop_grace_period: 30s
   healthcheck:
     test: [CMD, metastore, ready]
