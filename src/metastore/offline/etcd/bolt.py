@@ -462,7 +462,7 @@ def check_hash(path: Path, progress: Progress) -> None:
         raise StorageDamaged(
             f"{path}: unexpected size of {size_bytes} bytes: an etcd snapshot is a database "
             f"followed by a {HASH_BYTES}-byte hash; this file was truncated or copied from a data "
-            "directory (use --skip-hash-check to accept it)"
+            "directory (`metastore restore --skip-hash-check` accepts it)"
         )
     digest, hashed_bytes, total_bytes = hashlib.sha256(), 0, size_bytes - HASH_BYTES
     with open_to_read(path, buffering=0) as file:

@@ -309,7 +309,7 @@ def test_a_truncated_etcd_snapshot_is_refused(tmp_path: Path) -> None:
 
 def test_a_database_without_a_hash_is_accepted_only_with_skip_hash_check(tmp_path: Path) -> None:
     snapshot = etcd.write(tmp_path / "etcd", KEYS, has_hash=False)
-    assert "--skip-hash-check" in refused(snapshot, tmp_path)
+    assert "restore --skip-hash-check" in refused(snapshot, tmp_path)
     assert make(snapshot, tmp_path / "new", skip_hash_check=True).key_count == 4
 
 
