@@ -125,7 +125,7 @@ def test_a_detached_cluster_keeps_running_if_nobody_reads_its_addresses(director
         text=True,
     )
     with launcher:
-        read_until(launcher, "Starting 1 nodes")
+        read_until(launcher, "Starting 1 node in")
         assert launcher.stdout is not None
         launcher.stdout.close()  # as `| head -1` does
         assert launcher.wait() != 0

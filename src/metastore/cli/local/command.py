@@ -303,7 +303,8 @@ def _launch(session: Launcher, *, keep: bool, detach: bool) -> None:
     interrupt_on_signals()
     is_detached = must_delete = False
     try:
-        click.echo(f"Starting {len(session.layout.nodes)} nodes in {directory} ...")
+        count = len(session.layout.nodes)
+        click.echo(f"Starting {count} {'node' if count == 1 else 'nodes'} in {directory} ...")
         session.start(session.layout.nodes)
         table = session.wait_until_served()
         is_detached = detach
