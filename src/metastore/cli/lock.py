@@ -66,7 +66,17 @@ etcd_option = click.option(
 )
 
 
-@click.command()
+class _LockCommand(click.Command):
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Refuses to take options out of COMMAND, such as the -h of `pg_dump -h db`."""
+        command = self.make_parser(ctx).parse_args(args.copy())[0].get("command")
+        is_cut = isinstance(command, tuple) and list(command) != args[len(args) - len(command) :]
+        if is_cut and not ctx.resilient_parsing:
+            ctx.fail("put the options of `lock` first, and then -- before COMMAND")
+        return super().parse_args(ctx, args)
+
+
+@click.command(cls=_LockCommand)
 @click.argument("name")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @ttl_option

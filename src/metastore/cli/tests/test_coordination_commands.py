@@ -389,3 +389,19 @@ def test_the_command_inherits_the_descriptors_of_the_caller(cluster: Any) -> Non
         command = ("lock", "jobs", "--", "head", "-c", "3", f"/dev/fd/{file.fileno()}")
         with running(cluster, *command, pass_fds=[file.fileno()]) as process:
             assert line_of(process) == b'"""'
+
+
+@pytest.mark.parametrize(
+    ("words", "code"),
+    [
+        ("jobs true -h db", 2),
+        ("jobs true --namespace prod", 2),
+        ("jobs --ttl 5 true word", 0),
+        ("jobs --ttl 5 -- true -h -- db", 0),
+    ],
+)
+def test_lock_takes_no_options_out_of_its_command(cluster: Any, words: str, code: int) -> None:
+    use_real_state(cluster)
+    with running(cluster, "lock", *words.split()) as process:
+        assert (b"-- before COMMAND" in errors_of(process)) == bool(code)
+    assert process.returncode == code
