@@ -211,7 +211,7 @@ class UnaryCall(Call):
         if messages := reader.feed(data):
             return messages[0]
         if reader.missing_bytes:
-            self._running.reserve(self, reader.expected_bytes)
+            self._running.reserve(self, reader.buffered_bytes)
             self._connection.widen_window(self._id, reader.missing_bytes)
         return None
 
@@ -281,7 +281,7 @@ class StreamCall(Call):
             elif is_complete and self._task is None:
                 raise ApiError(Status.UNKNOWN, NO_MESSAGE)
             if not self._method.takes_stream and (missing := self._reader.missing_bytes):
-                self._running.reserve(self, self._reader.expected_bytes)
+                self._running.reserve(self, self._reader.buffered_bytes)
                 self._connection.widen_window(self._id, missing)
             elif not self._messages:
                 self._widen_window_for_next()

@@ -58,9 +58,9 @@ class MessageReader:
         self._needed = 0
 
     @property
-    def expected_bytes(self) -> int:
-        """The size of the incomplete message with its prefix, or 0 if there is none."""
-        return self._needed if self._parts else 0
+    def buffered_bytes(self) -> int:
+        """The bytes that have arrived of the incomplete message, or 0 if there is none."""
+        return self._size if self._parts else 0
 
     @property
     def missing_bytes(self) -> int:

@@ -24,7 +24,7 @@ def test_messages_are_reassembled_from_pieces_of_any_size(size: int) -> None:
     for place in range(0, len(data), size):
         found += reader.feed(data[place : place + size])
     assert found == messages
-    assert (reader.expected_bytes, reader.missing_bytes) == (0, 0)
+    assert (reader.buffered_bytes, reader.missing_bytes) == (0, 0)
 
 
 @pytest.mark.parametrize(
@@ -68,3 +68,9 @@ def test_a_decompression_bomb_uses_only_a_limited_amount_of_memory() -> None:
 def test_a_too_large_message_is_refused_before_its_data_arrive() -> None:
     with pytest.raises(ApiError, match=r"larger than max \(4294967295 vs"):
         MessageReader(b"identity", message_bytes_max()).feed(b"\0\xff\xff\xff\xff")
+
+
+def test_an_announced_size_does_not_count_as_buffered() -> None:
+    reader = MessageReader(b"identity", message_bytes_max())
+    reader.feed(framed(bytes(100_000))[:15])
+    assert (reader.buffered_bytes, reader.missing_bytes) == (15, 99_990)
