@@ -255,7 +255,9 @@ class StreamCall(Call):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._method = self._head.method
-        self._reader = MessageReader(self._head.encoding, self._bytes_max)
+        self._reader = MessageReader(
+            self._head.encoding, self._bytes_max, is_stream=self._method.takes_stream
+        )
         self._messages: deque[bytes] = deque()  # received, but not yet read by the service
         self._is_complete = False  # whether the client has finished sending
         self._arrived: asyncio.Future[None] | None = None  # done when the client sends more

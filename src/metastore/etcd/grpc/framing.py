@@ -17,6 +17,9 @@ IDENTITY = b"identity"
 # The window bits for zlib. "deflate" of gRPC is the zlib format, with a header.
 _FORMATS = {b"gzip": 16 + zlib.MAX_WBITS, b"deflate": zlib.MAX_WBITS}
 ENCODINGS = (IDENTITY, *_FORMATS)
+# The messages of a client's stream are decompressed on arrival, and no shared limit counts them. By
+# this factor, a full window of 64 KiB grows to the size of one large message.
+STREAM_EXPANSION_MAX = 32
 
 _PREFIX = struct.Struct(">BI")
 _PREFIX_BYTES = _PREFIX.size
@@ -48,10 +51,11 @@ def whole_message_or_none(data: bytes) -> bytes | None:
 class MessageReader:
     """Reads the messages of one request. `encoding` is the format of compressed messages."""
 
-    __slots__ = ("_bytes_max", "_encoding", "_needed", "_parts", "_size")
+    __slots__ = ("_bytes_max", "_encoding", "_is_stream", "_needed", "_parts", "_size")
 
-    def __init__(self, encoding: bytes, bytes_max: int) -> None:
+    def __init__(self, encoding: bytes, bytes_max: int, *, is_stream: bool = False) -> None:
         self._bytes_max = bytes_max
+        self._is_stream = is_stream
         self._encoding = encoding
         self._parts: list[bytes] = []  # the chunks of a partly received message
         self._size = 0
@@ -97,14 +101,17 @@ class MessageReader:
         if bits is None:
             text = "grpc: compressed flag set with identity or empty encoding"
             raise ApiError(Status.INTERNAL, text)
+        bytes_max = self._bytes_max
+        if self._is_stream:
+            bytes_max = min(bytes_max, STREAM_EXPANSION_MAX * len(message))
         unpacking = zlib.decompressobj(bits)
         try:
-            found = unpacking.decompress(message, self._bytes_max + 1)
+            found = unpacking.decompress(message, bytes_max + 1)
         except zlib.error as error:
             text = f"grpc: failed to decompress the received message: {error}"
             raise ApiError(Status.INTERNAL, text) from None
-        if len(found) > self._bytes_max:
-            raise too_large(len(found), self._bytes_max, "after decompression ")
+        if len(found) > bytes_max:
+            raise too_large(len(found), bytes_max, "after decompression ")
         return found
 
 

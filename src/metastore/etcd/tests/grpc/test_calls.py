@@ -271,3 +271,14 @@ async def test_a_call_that_requires_a_leader_fails_while_there_is_none() -> None
         assert await status_of(put(QUICK, timeout=LIMIT_S)) == ("OK", "")
         server.set_leader(True)
         assert await status_of(put(QUICK, timeout=LIMIT_S, metadata=asked)) == ("OK", "")
+
+
+async def test_only_the_messages_of_a_stream_have_a_limited_expansion() -> None:
+    options = {"compression": grpc.Compression.Gzip, "timeout": LIMIT_S}
+    async with served() as (_, _, channel):
+        call = channel.unary_unary(PUT)(put(b"k", bytes(100_000)), **options)
+        assert await status_of(call) == ("OK", "")
+        for size, code in ((500, "OK"), (100_000, "RESOURCE_EXHAUSTED")):
+            request = rpc.WatchRequest(create_request=rpc.WatchCreateRequest(key=bytes(size)))
+            stream = channel.stream_stream(WATCHING)(iter([request.SerializeToString()]), **options)
+            assert (await status_of(stream.read()))[0] == code
