@@ -32,6 +32,9 @@ from metastore.transport.protocol.operations import (
 
 # Smaller writes continue while the history is too large, so that locks and leases are not affected.
 LARGE_WRITE_BYTES = 1 << 10
+# A connection with more pending requests is a pipeline. It must not overtake a waiting write,
+# because it could keep the history too large forever.
+PENDING_REQUESTS_MAX = 32
 # A put that keeps its value is small, but can add much to the history. After so many bytes, the
 # next writes wait for a turn, so that the size of the history is checked again.
 COPIED_BYTES_PER_TURN_MAX = 16 << 20
@@ -45,7 +48,7 @@ class Decision(Enum):
     # entries of earlier leaders, or its next batch or its unapplied entries are too large.
     CHECK_LATER = auto()
     # The write must wait for a compaction, because it is large, stores several values, or follows a
-    # waiting write on the same connection.
+    # waiting write that it must not overtake.
     HOLD = auto()
     REDIRECT = auto()  # the client is redirected to the leader
 
@@ -201,9 +204,13 @@ class WriteAdmission:
         """Returns whether the request must wait. While the history is too large, only small writes
         of one value continue, because compaction deletes their versions faster than they arrive."""
         is_large = self._count_with_copies(request) > LARGE_WRITE_BYTES
-        if _connection_of(request) in self._held_connections:
+        if self._held_connections and not self._may_overtake(_connection_of(request)):
             return True
         return (is_large or _count_puts(request.operations) > 1) and self._is_overflowing()
+
+    def _may_overtake(self, connection: bytes) -> bool:
+        is_pipeline = self._replies.expected.get(connection, 0) > PENDING_REQUESTS_MAX
+        return not is_pipeline and connection not in self._held_connections
 
     def _count_with_copies(self, request: DecodedRequest) -> int:
         """Returns the size that the request would have if its puts contained the values that they
