@@ -8,6 +8,7 @@ early.
 from collections.abc import Callable, Collection
 
 from metastore.node.logs import Logger
+from metastore.node.membership.own_membership import OwnMembership
 from metastore.node.raft.messages import (
     Heartbeat,
     Message,
@@ -64,8 +65,11 @@ class MessageFilter:
 
     `malformed` counts the messages of each peer that no node of this version sends."""
 
-    def __init__(self, core: RaftCore, lost_tail: LostTail, logger: Logger) -> None:
+    def __init__(
+        self, core: RaftCore, own: OwnMembership, lost_tail: LostTail, logger: Logger
+    ) -> None:
         self._core = core
+        self._own = own
         self._lost_tail = lost_tail
         self._log = logger
         self.malformed: dict[int, int] = {}
@@ -83,10 +87,10 @@ class MessageFilter:
             # received this information yet.
             return "it is for an earlier node with this id"
         if isinstance(message, ELECTIONS):
-            if not core.last_index:
+            if not core.last_index or self._own.is_before_own_entry:
                 # A candidate with an old member list counts this vote for the node that had this
                 # id before, and that may have acknowledged entries which the candidate lacks.
-                return "a node without a log does not vote"
+                return "a node does not vote until its log names its data directory"
             if self._lost_tail.refuses(message):
                 return "committed entries are missing from the log"
         return ""
