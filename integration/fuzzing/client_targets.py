@@ -173,8 +173,8 @@ _ANSWERED = (
 )
 _CHANGES = (
     Announcement(4, Role.VOTER.value, *_PLACES, 0, "https://h:2380"),
-    JoinRequest(4, Role.LEARNER.value, *_PLACES, 1 << 60, "four", "http://h:1", "", 1, None),
-    JoinRequest(5, Role.VOTER.value, *_PLACES, 1 << 60, "", "", "", 2, (1 << 63, 0)),
+    JoinRequest(4, Role.LEARNER.value, *_PLACES, 1 << 60, "four", "http://h:1", "", 1, None, 0),
+    JoinRequest(5, Role.VOTER.value, *_PLACES, 1 << 60, "", "", "", 2, (1 << 63, 0), 9),
     MemberUpdate(4, *_PLACES, None, ""),
 )
 MEMBER_REQUESTS = tuple(

@@ -64,6 +64,8 @@ def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFra
     change = _registration_or_none(changes[0], membership)
     if change is None:
         return NOT_ADDED
+    if isinstance(change, JoinRequest):
+        change = replace(change, voter_index=0)  # anyone could claim to be a newer voter
     request = schema.encode_request((member_ops.member_change((change,)),))
     return Request(frame.request_id, frame.read_level, request)
 

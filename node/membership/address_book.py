@@ -4,11 +4,12 @@ This module runs on the loop. The replicated member list decides which nodes are
 setting `members` only adds addresses to try, because a whole cluster can move while it is stopped.
 
 A node that has not joined yet has no member list, and a node that was stopped can have an old one.
-Both use the members that the leader sent when they registered.
+Both use the members that the leader sent when they registered. Without a leader, they learn of
+newer voters from the registrations of these voters.
 """
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from metastore.node.member_record import MemberRecord
 from metastore.node.membership.own_membership import OwnMembership
@@ -16,7 +17,9 @@ from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import ListedMember
 from metastore.transport.protocol import versions
 from metastore.transport.protocol.envelope import MemberAddresses
-from metastore.transport.protocol.member_ops import MemberInfo, MemberState
+from metastore.transport.protocol.member_ops import JoinRequest, MemberInfo, MemberState
+
+_Member: TypeAlias = MemberRecord | MemberInfo | JoinRequest
 
 
 def to_record(member: ListedMember) -> MemberRecord:
@@ -50,7 +53,7 @@ class AddressBook:
     """The addresses of the current members. Peer addresses have this order of precedence:
 
     1. the setting `dial`, which excludes all other addresses;
-    2. a new address that the member itself has reported (`note_move`);
+    2. a new address that the member itself has reported (`note_move`, `note_voter`);
     3. the member list: the leader's while it is newer (`note_leader_members`), or else our own;
     4. the setting `members` (`hints`)."""
 
@@ -64,24 +67,42 @@ class AddressBook:
         self._moves: dict[int, _Move] = {}
         self.leader_members: Sequence[MemberInfo] = ()
         self._leader_members_index = 0
+        # Replaced instead of changed, because the registrar's thread reads it.
+        self._voters: Mapping[int, JoinRequest] = {}
 
     def note_leader_members(self, members: Sequence[MemberInfo], index: int) -> None:
         """Records the list that the leader sent when this node registered, and its log index."""
         self.leader_members = tuple(members)
         self._leader_members_index = index
+        self._voters = {}  # a wrong claim must not last, and a true one is repeated
+
+    def note_voter(self, join: JoinRequest) -> bool:
+        """Records a node that is a voter in a newer member list. Returns whether this is news.
+
+        The election of a leader may need this node's vote for a voter that it has never heard of.
+        A directory that was removed or replaced is a voter only in the lists before that change."""
+        own, known = self.own.newest, self._voters.get(join.node_id)
+        if join.bootstrap != self.own.log_bootstrap or join.voter_index <= own.index:
+            return False
+        if known is not None and (join == known or join.voter_index < known.voter_index):
+            return False
+        self._voters = {**self._voters, join.node_id: join}
+        return True
 
     @property
-    def _members(self) -> Sequence[MemberRecord | MemberInfo]:
+    def _members(self) -> Sequence[_Member]:
         """Returns the members with which this node communicates.
 
         The members that the leader sent are used while the member list of this node is older. The
         old list may lack the leader, or contain it with a former data directory. The node would
         then refuse its leader and never get a newer list."""
         active = self.own.applied.active_ids
-        by_id: dict[int, MemberRecord | MemberInfo]
+        by_id: dict[int, _Member]
         by_id = {m.node_id: m for m in self.own.applied.members if m.node_id in active}
         if self.own.applied.index < self._leader_members_index:
             by_id |= {i.node_id: i for i in self.leader_members if i.state != MemberState.AWAITED}
+        list_index = max(self.own.applied.index, self._leader_members_index)
+        by_id |= {n: join for n, join in self._voters.items() if join.voter_index > list_index}
         return list(by_id.values())
 
     def peer_addresses(self) -> dict[int, list[str]]:
@@ -97,7 +118,7 @@ class AddressBook:
         that got only their ids."""
         return sorted(node_id for node_id, known in self.peer_addresses().items() if not known)
 
-    def _addresses_of(self, member: MemberRecord | MemberInfo) -> list[str]:
+    def _addresses_of(self, member: _Member) -> list[str]:
         if pinned := self._dial.get(member.node_id):
             return [pinned]
         hint, move = self._hints.get(member.node_id), self._moves.get(member.node_id)

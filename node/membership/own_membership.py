@@ -42,6 +42,12 @@ class OwnMembership:
         return own is None or own.directory_id != self._identity.directory_id
 
     @property
+    def voter_index(self) -> int:
+        """Returns the index of `newest` if this data directory is a voter in it, or else 0."""
+        is_voter = self.node_id in self.newest.voter_ids and not self.is_before_own_entry
+        return self.newest.index if is_voter else 0
+
+    @property
     def is_sole_member(self) -> bool:
         return self.newest.active_ids == {self.node_id} and not self.is_before_own_entry
 

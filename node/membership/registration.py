@@ -173,11 +173,11 @@ class Registrar:
         self._inbox: WakeQueue[_Task] = WakeQueue()
         self._thread = threading.Thread(target=self._run, name="registration", daemon=True)
 
-    def ask(self, bootstrap: BootstrapId | None = None) -> None:
+    def ask(self, bootstrap: BootstrapId | None = None, voter_index: int = 0) -> None:
         """Starts a registration. A registration that is already running continues with the new
-        `bootstrap`, which identifies the store of this node, or is None if the node is not enrolled
+        arguments, which are fields of JoinRequest. `bootstrap` is None if the node is not enrolled
         yet."""
-        self._request = self._registration.encode(bootstrap)
+        self._request = self._registration.encode(bootstrap, voter_index)
         # The seal comes with the first registration.
         self._was_member = bootstrap is not None and bool(bootstrap.seal)
         self._leader_id = 0  # forget the previous leader, so that it is not tried first

@@ -76,11 +76,11 @@ class MemberRequest(Struct, frozen=True):
     def logged_id(self) -> int:
         return self.own.node_id
 
-    def encode(self, bootstrap: BootstrapId | None) -> bytes:
-        """`bootstrap` identifies the store of the node."""
+    def encode(self, bootstrap: BootstrapId | None, voter_index: int = 0) -> bytes:
+        """The arguments are the fields of JoinRequest that change while the node runs."""
         own = self.own
         details = (own.name, own.client_urls, own.peer_urls, own.version_max)
-        return encode_change(JoinRequest(*_sender(own), *details, bootstrap))
+        return encode_change(JoinRequest(*_sender(own), *details, bootstrap, voter_index))
 
     def interpret(self, data: bytes) -> Registered | NotAccepted | PermanentRefusal:
         result = decode_result_or_none(data)
@@ -100,8 +100,8 @@ class EnrollmentRequest(Struct, frozen=True):
     def logged_id(self) -> int:
         return self.own.node_id or self.position
 
-    def encode(self, bootstrap: BootstrapId | None) -> bytes:
-        """Ignores `bootstrap`, because an empty node belongs to no store."""
+    def encode(self, bootstrap: BootstrapId | None, voter_index: int = 0) -> bytes:
+        """Ignores the arguments, because an empty node belongs to no store."""
         digest = list_digest(self.listed)
         return encode_change(Enrollment(*_sender(self.own), self.position, digest))
 

@@ -137,7 +137,7 @@ class LeaderSearch:
 
     def _register(self) -> None:
         self._registered_as = self._own.store_bootstrap
-        self._registrar.ask(self._registered_as)
+        self._registrar.ask(self._registered_as, self._own.voter_index)
 
     def on_tick(self) -> None:
         """Raises OtherBootstrap if this node must not serve clients."""

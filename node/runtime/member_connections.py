@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from metastore.node.member_record import Membership
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.runtime.environment import AllSockets
-from metastore.transport.protocol.member_ops import MemberInfo
+from metastore.transport.protocol.member_ops import JoinRequest, MemberInfo
 
 # The interval between connection checks while all peers are reachable. Checking less often saves
 # CPU time on an idle node.
@@ -50,10 +50,12 @@ class MemberConnections:
         self._address_book.note_leader_members(members, index)
         self._set_members()
 
-    def on_join(self, node_id: int, directory_id: int, peer: str) -> None:
-        """Connects to the new address of a member that registers with this node. Called only while
-        this node does not lead."""
-        if self._address_book.note_move(node_id, directory_id, peer):
+    def on_join(self, join: JoinRequest) -> None:
+        """Connects to a member that registers with this node, if it is a new voter or has moved.
+        Called only while this node does not lead."""
+        book = self._address_book
+        has_moved = book.note_move(join.node_id, join.directory_id, join.peer)
+        if book.note_voter(join) or has_moved:
             self._set_members()
 
     def _set_members(self) -> None:

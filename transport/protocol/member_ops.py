@@ -96,6 +96,8 @@ class JoinRequest(_Change, frozen=True, tag=2):
     # Identifies the cluster bootstrap that the node's log comes from (see BootstrapId in
     # peers/peer_header.py).
     bootstrap: tuple[Unsigned, Unsigned] | None
+    # The log index of the node's committed member list if its directory votes there, or else 0.
+    voter_index: Unsigned
 
 
 class Enrollment(_Change, frozen=True, tag=6):

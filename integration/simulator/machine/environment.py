@@ -103,8 +103,8 @@ class SimulatedRegistrar:
         self._attempt = 0
         self._reason = NO_NODE_REPLIES  # of the last refusal
 
-    def ask(self, bootstrap: BootstrapId | None = None) -> None:
-        self._request = self._registration.encode(bootstrap)
+    def ask(self, bootstrap: BootstrapId | None = None, voter_index: int = 0) -> None:
+        self._request = self._registration.encode(bootstrap, voter_index)
         if not self._is_asking:
             self._is_asking = True
             self._process.after(0.0, self._next, "registers")

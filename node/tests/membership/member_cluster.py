@@ -25,6 +25,7 @@ from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.member_ops import (
+    JoinRequest,
     MemberChange,
     MemberInfo,
     MoveLeader,
@@ -93,7 +94,7 @@ class MemberServer(Server):
     def follow(self, membership: Membership) -> None:
         self.changes.append(membership)
 
-    def on_join(self, node_id: int, directory_id: int, peer: str) -> None:
+    def on_join(self, join: JoinRequest) -> None:
         pass
 
     def _note(self, waiter: Waiter, outcome: Outcome) -> None:

@@ -74,7 +74,7 @@ def join(
 ) -> JoinRequest:
     number = directory(node_id) if directory_id is None else directory_id
     reported = (number, name, client_urls, peer_urls, 1, bootstrap)
-    return JoinRequest(node_id, role, *places(node_id, host), *reported)
+    return JoinRequest(node_id, role, *places(node_id, host), *reported, 0)
 
 
 def promote(node_id: int) -> Promote:

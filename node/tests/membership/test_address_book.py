@@ -2,6 +2,7 @@
 shows to clients.
 """
 
+import pytest
 from msgspec.structs import replace
 
 from metastore.node.member_record import MemberRecord, Membership, first_membership
@@ -9,7 +10,9 @@ from metastore.node.membership.address_book import AddressBook, own_record
 from metastore.node.membership.own_membership import OwnMembership
 from metastore.node.raft.model import ConfigurationState
 from metastore.node.settings.sources import load
-from metastore.transport.protocol.member_ops import MemberInfo
+from metastore.node.storage.identity import Identity
+from metastore.node.tests.membership.member_records import join
+from metastore.transport.protocol.member_ops import JoinRequest, MemberInfo
 from metastore.transport.protocol.versions import CLUSTER_VERSION_MAX
 
 
@@ -158,3 +161,55 @@ def test_a_reported_move_without_the_recorded_data_directory_is_ignored() -> Non
     )
     for node_id, directory_id in ((2, 0), (2, 77), (3, 77)):
         assert not address_book.note_move(node_id, directory_id, "tcp://new:1")
+
+
+def voter(node_id: int, directory_id: int, index: int) -> JoinRequest:
+    request = join(node_id, directory_id=directory_id, bootstrap=THREE.bootstrap)
+    return replace(request, voter_index=index)
+
+
+def test_a_voter_of_a_newer_list_is_a_peer_until_the_node_has_a_list_that_is_as_new() -> None:
+    address_book = AddressBook(OwnMembership(1, THREE), [], dial={})
+    assert address_book.note_voter(voter(3, 33, index=12))
+    assert address_book.note_voter(fourth := voter(4, 44, index=9))
+    assert not address_book.note_voter(fourth), "a repeated request is not news"
+    assert not address_book.note_voter(voter(3, 30, index=5)), "this directory was replaced"
+    assert address_book.directories() == {2: 0, 3: 33, 4: 44}
+    assert address_book.peer_addresses()[4] == [fourth.peer]
+    address_book.own.follow(replace(THREE, index=9))
+    assert address_book.directories() == {2: 0, 3: 33}
+    address_book.note_leader_members(THREE.infos(), 12)
+    assert address_book.directories() == {2: 0, 3: 0}
+
+
+def test_the_list_of_a_leader_ends_every_claim_to_be_a_newer_voter() -> None:
+    address_book = AddressBook(OwnMembership(1, THREE), [], dial={})
+    assert address_book.note_voter(voter(3, 33, index=1 << 62))
+    address_book.note_leader_members(THREE.infos(), THREE.index)
+    assert address_book.directories() == {2: 0, 3: 0}
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        voter(4, 44, index=0),
+        voter(4, 44, index=7),
+        replace(voter(4, 44, index=9), bootstrap=None),
+        replace(voter(4, 44, index=9), bootstrap=THREE.bootstrap._replace(seal=5)),
+    ],
+)
+def test_a_voter_of_an_older_list_or_of_another_bootstrap_is_not_a_peer(sent: JoinRequest) -> None:
+    address_book = AddressBook(OwnMembership(1, THREE, replace(THREE, index=7)), [], dial={})
+    assert not address_book.note_voter(sent)
+    assert set(address_book.directories()) == {2, 3}
+
+
+@pytest.mark.parametrize(
+    ("role", "directory_id", "index"), [("voter", 22, 7), ("voter", 23, 0), ("learner", 22, 0)]
+)
+def test_only_the_listed_directory_of_a_voter_reports_its_list(
+    role: str, directory_id: int, index: int
+) -> None:
+    listed = first_membership([record(1), replace(record(2, role), directory_id=22)], index=7)
+    identity = Identity(1, 2, "memory", directory_id=directory_id, joined=listed.bootstrap)
+    assert OwnMembership(2, listed, identity=identity).voter_index == index

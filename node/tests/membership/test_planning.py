@@ -122,7 +122,7 @@ def test_a_registered_member_may_move_to_the_addresses_of_another_member() -> No
     # Two members may have swapped their addresses. If this were refused, each of them would wait
     # until the record of the other one changes.
     member = record(3)
-    change = JoinRequest(3, "voter", *places(2), member.directory_id, "", "", "", 1, None)
+    change = JoinRequest(3, "voter", *places(2), member.directory_id, "", "", "", 1, None, 0)
     _, put = made(three(), change)
     assert [one.addresses for one in put] == [places(2)]
 
@@ -274,12 +274,12 @@ BAD = "tcp://*:1"
     "change",
     [
         Announcement(4, "voter", *places(4)[:3], BAD, 0, ""),
-        JoinRequest(4, "voter", BAD, *places(4)[1:], 5, "", "", "", 1, None),
-        JoinRequest(3, "voter", BAD, *places(3)[1:], directory(3), "", "", "", 1, None),
+        JoinRequest(4, "voter", BAD, *places(4)[1:], 5, "", "", "", 1, None, 0),
+        JoinRequest(3, "voter", BAD, *places(3)[1:], directory(3), "", "", "", 1, None, 0),
         update(3, ("", "", BAD, "")),
         Announcement(4, "voter", *places(4)[:3], "tcp://0.0.0.0:7044", 0, ""),
         Announcement(4, "voter", *places(4)[:3], "", 0, ""),
-        JoinRequest(4, "voter", *places(4)[:3], "nowhere", 5, "", "", "", 1, None),
+        JoinRequest(4, "voter", *places(4)[:3], "nowhere", 5, "", "", "", 1, None, 0),
     ],
     ids=str,
 )
@@ -293,7 +293,7 @@ def test_an_address_must_be_one_that_others_can_reach(change: MemberChange) -> N
     "change",
     [
         Announcement(4, "voter", *places(4)[:3], places(2)[0], 0, ""),
-        JoinRequest(4, "voter", places(2)[0], *places(4)[1:], 5, "", "", "", 1, None),
+        JoinRequest(4, "voter", places(2)[0], *places(4)[1:], 5, "", "", "", 1, None, 0),
         update(3, ("", places(2)[0], "", "")),
     ],
     ids=str,
@@ -307,7 +307,7 @@ def test_an_unregistered_initial_member_cannot_register_with_the_address_of_anot
 ):
     membership = bootstrapped(record(1), record(2), record(3, directory_id=0))
     assert "is an address of node 2" in refusal(
-        membership, JoinRequest(3, "voter", *places(2), 5, "", "", "", 1, None)
+        membership, JoinRequest(3, "voter", *places(2), 5, "", "", "", 1, None, 0)
     )
 
 

@@ -44,7 +44,7 @@ def test_the_leader_receives_id_and_addresses_of_the_node_and_returns_the_member
     leader = node(1)
     assert asking([leader.address]).answer() == Registered((INFO,), 1, 3)
     ((join,),) = [request.changes for request in leader.joins]
-    assert join == JoinRequest(4, "learner", *OWN.addresses, 99, "", "", "", 1, None)
+    assert join == JoinRequest(4, "learner", *OWN.addresses, 99, "", "", "", 1, None, 0)
 
 
 def test_the_leader_is_found_through_the_member_list_of_a_follower(node: Any, asking: Any) -> None:

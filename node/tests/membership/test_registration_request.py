@@ -25,7 +25,7 @@ INFO = (4, "learner", "member", *PLACES, 99, 0, *REPORTED)
 
 def test_an_encoded_join_request_decodes_to_the_same_fields() -> None:
     (change,) = decode_client_request(MemberRequest(OWN).encode(None))[0].changes
-    assert change == JoinRequest(4, "learner", *PLACES, 99, *REPORTED, 1, None)
+    assert change == JoinRequest(4, "learner", *PLACES, 99, *REPORTED, 1, None, 0)
 
 
 @pytest.mark.parametrize(

@@ -110,3 +110,8 @@ def test_a_sole_restored_member_moves_and_no_stranger_takes_its_place() -> None:
 
 def test_a_removed_node_reaches_the_leader_which_stops_it() -> None:
     assert outcome(replace(three(), removed=(5,)), join(5)) == join(5)
+
+
+def test_nobody_can_claim_to_be_a_voter_of_a_newer_member_list() -> None:
+    assert outcome(ADDED, replace(join(4), voter_index=99)) == join(4)
+    assert outcome(ADDED, replace(join(5), voter_index=99)) == NOT_ADDED

@@ -39,7 +39,7 @@ from metastore.transport.protocol.schema import (
 PLACES = ("tcp://h4:1", "tcp://h4:2", "tcp://h4:3", "tcp://h4:4")
 ONE_OF_EACH: list[MemberChange] = [
     Announcement(4, Role.LEARNER, *PLACES, 10, "https://h4:2380"),
-    JoinRequest(4, Role.VOTER, *PLACES, (1 << 64) - 1, "four", "http://h:1", "", 1, (5, 0)),
+    JoinRequest(4, Role.VOTER, *PLACES, (1 << 64) - 1, "four", "http://h:1", "", 1, (5, 0), 9),
     Promote(4),
     Remove(4),
     MemberUpdate(4, "", "tcp://h9:2", "", "", None, ""),
