@@ -12,6 +12,7 @@ from typing import Any
 from integration.simulator.machine.node import SimulatedNode
 from integration.simulator.simulation import Violation as Violation
 from metastore.engines.contract import StorageDamaged, StorageFailed
+from metastore.node.member_record import Membership
 from metastore.node.raft.invariants import check_invariants
 from metastore.node.raft.messages import StorageAppend
 from metastore.node.raft.model import Entry, LogLost, RaftFailed, RaftRole
@@ -48,6 +49,7 @@ class StandingCheckers:
         self.leaders: dict[int, int] = {}  # by term
         self.committed: dict[int, tuple[int, bytes]] = {}  # by index: (term, data)
         self.last_committed = 0
+        self.membership = Membership()  # the newest member list that a node has applied
         self._committed_s: dict[int, float] = {}  # by index: when it was first committed
         self._committed_in: dict[int, int] = {}  # by term: the last index that was committed in it
         self.elections = 0
@@ -101,6 +103,8 @@ class StandingCheckers:
             self._check_state(node)
             if self.trusts_clocks and not real.store.is_applying:
                 self._check_deadlines(node)
+        if real.cluster.members.membership.index >= self.membership.index:
+            self.membership = real.cluster.members.membership
         progress.term, progress.commit_index = core.term, core.commit_index
         progress.last_applied, progress.role = real.store.last_applied, core.role
 

@@ -6,7 +6,7 @@ must not depend on all nodes. Then all nodes must reach the same state. The time
 simulated seconds.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import product
 
 from integration.simulator.checkers import Violation
@@ -16,6 +16,7 @@ from integration.simulator.simulation import Simulation
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.meter import DELETED_AT_ONCE
 from metastore.node.raft.model import LogLost, RaftRole
+from metastore.node.raft.node import RaftCore
 from metastore.node.storage.identity import LostData, RemovedFromCluster
 
 PROGRESS_S_MAX = 60.0
@@ -34,28 +35,74 @@ class Recovery:
         self._minority: list[int] = []  # the voters that `cut_off_a_minority` has chosen
 
     def demand_progress_of_a_majority(self) -> None:
-        """Requires that a majority of the initial members commits new entries. The initial members
-        must still be the voters. The other nodes stay as they are and are cut off."""
+        """Requires that a majority of the committed voters commits a new entry, while all other
+        nodes are cut off. If a pending change of the voters takes effect, the majority grows."""
         cluster = self._cluster
-        voters = list(cluster.initial_members)
-        self._rng.shuffle(voters)
-        chosen = voters[: len(voters) // 2 + 1]
-        cluster.links.heal()
-        cluster.links.partition(chosen, [other for other in cluster.nodes if other not in chosen])
-        self._start(chosen)
-        committed_before = cluster.checkers.last_committed
+        order = list(cluster.nodes)
+        self._rng.shuffle(order)
+        if self._rng.random() < 0.5:
+            # Nodes that were down and the newest members know least about each other.
+            order.sort(key=lambda node_id: (cluster.nodes[node_id].loop is not None, -node_id))
+        chosen: list[int] = []
+        last_index = max((node.real.core.last_index for node in cluster.running()), default=0)
+        last_index = max(last_index, cluster.checkers.last_committed)
 
         def has_progressed() -> bool:
-            return cluster.checkers.last_committed > committed_before and any(
-                node.node_id in chosen and node.real.core.role is RaftRole.LEADER
+            return any(
+                node.node_id in chosen
+                and node.real.core.role is RaftRole.LEADER
+                and node.real.core.commit_index > last_index
                 for node in cluster.running()
             )
 
-        if not self.helping(has_progressed, PROGRESS_S_MAX, chosen):
+        end_s = self._simulation.now + PROGRESS_S_MAX
+        while self._simulation.now < end_s:
+            if not self._complete_majority(chosen, order):
+                return
+            cluster.links.heal()
+            cluster.links.partition(chosen, cluster.nodes.keys() - chosen)
+            self._start([node_id for node_id in chosen if node_id in cluster.nodes])
+            if self.helping(has_progressed, POLL_INTERVAL_S, chosen):
+                return
+        voters = cluster.checkers.membership.voter_ids
+        if not self._missed_commit_of_change(voters.intersection(chosen)):
             raise Violation(
                 f"{chosen}, a majority of {sorted(voters)}, committed nothing in "
                 f"{PROGRESS_S_MAX:.0f} s although nothing was wrong among them: {self._describe()}"
             )
+
+    def _complete_majority(self, chosen: list[int], order: Sequence[int]) -> bool:
+        """Adds nodes to `chosen` until it has a majority of the committed voters with their disks.
+        Returns False if too few disks are left."""
+        nodes, membership = self._cluster.nodes, self._cluster.checkers.membership
+        intact = {
+            member.node_id
+            for member in membership.members
+            if member.node_id in nodes and nodes[member.node_id].directory_id == member.directory_id
+        }
+        configuration = membership.configuration
+        for half in filter(None, (configuration.voters, configuration.voters_outgoing)):
+            voters = [node_id for node_id in order if node_id in half and node_id in intact]
+            voters.sort(key=lambda voter: voter not in chosen)
+            if len(voters) <= len(half) // 2:
+                return False
+            chosen += [voter for voter in voters[: len(half) // 2 + 1] if voter not in chosen]
+        return True
+
+    def _missed_commit_of_change(self, node_ids: Collection[int]) -> bool:
+        """Returns whether the nodes with the newest log cannot win, because they do not know that
+        the last change of the voters is committed. Until then, they count the old voters."""
+        cores = [node.real.core for node in self._cluster.running() if node.node_id in node_ids]
+        newest = max(((core.last_term, core.last_index) for core in cores), default=None)
+        change_index = self._cluster.checkers.membership.index
+
+        def is_excused(core: RaftCore) -> bool:
+            voters = core.configuration.all_voters
+            can_win = core.id in voters and len(voters.intersection(node_ids)) > len(voters) // 2
+            return core.commit_index < change_index and not can_win
+
+        best = [core for core in cores if (core.last_term, core.last_index) == newest]
+        return len(cores) == len(node_ids) and all(map(is_excused, best))
 
     def demand_that_all_come_back(self) -> None:
         cluster = self._cluster

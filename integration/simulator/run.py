@@ -16,7 +16,7 @@ from integration.simulator.disasters import Disasters
 from integration.simulator.folder import Folder
 from integration.simulator.machine.node import SimulatedNode
 from integration.simulator.nemesis import Nemesis
-from integration.simulator.options import BOOTSTRAPS, CHANGES, Options, draw
+from integration.simulator.options import Options, draw
 from integration.simulator.recipes.user import Programs
 from integration.simulator.recovery import Recovery
 from integration.simulator.simulation import Simulation
@@ -157,9 +157,7 @@ class Run:
         self.phase = "recovery"
         self.nemesis.stop()
         self._calm()
-        kinds_that_change_voters = {*CHANGES, *BOOTSTRAPS, "bit rot"}
-        if not kinds_that_change_voters.intersection(self.options.kinds):
-            self.recovery.demand_progress_of_a_majority()
+        self.recovery.demand_progress_of_a_majority()
         self.recovery.demand_that_all_come_back()
         self.load.stop()
         if self.options.recipes:
