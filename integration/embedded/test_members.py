@@ -243,6 +243,34 @@ def test_a_refused_node_stays_out_until_its_folder_is_emptied(
     assert second.get("owner").text == "m0"
 
 
+def test_the_program_of_a_removed_member_stops_using_the_other_members(
+    programs: Programs, members: list[str], secret_file: Path
+) -> None:
+    stores = {
+        name: programs.open(name, members=members, address=address, secret_file=secret_file)
+        for name, address in zip("abc", members, strict=True)
+    }
+    for store in stores.values():
+        store.put("owner", "cluster", timeout_s=30)
+    name = next(name for name in stores if stores[name].get_raft_status().state == "follower")
+    removed = stores[name]
+    lock = removed.lock("job", ttl_s=3600).acquire()
+    assert lock is not None
+    removed.admin.member_remove(removed.get_raft_status().node_id)
+    eventually("the lock is lost", lambda: not lock.is_held)
+
+    def is_out() -> bool:
+        try:
+            removed.get("owner", timeout_s=0.6)
+        except metastore.Unavailable as error:
+            return files.REFUSAL in str(error)
+        return False
+
+    eventually("calls raise the cause", is_out)
+    shutil.rmtree(programs.root / name / files.DATA)
+    assert removed.get("owner", timeout_s=30).text == "cluster"
+
+
 def test_a_store_that_cannot_join_keeps_its_settings(
     programs: Programs, members: list[str]
 ) -> None:

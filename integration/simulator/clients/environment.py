@@ -228,6 +228,9 @@ class ClientEnvironment:
     def local_failure(self) -> str:
         return ""
 
+    def local_refusal(self) -> str:
+        return ""
+
     def is_loading(self) -> bool:
         return False
 

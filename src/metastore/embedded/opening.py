@@ -256,6 +256,10 @@ class FolderEnvironment(SocketEnvironment):
     def local_failure(self) -> str:
         return self._attachment.failure()
 
+    def local_refusal(self) -> str:
+        machine = self._attachment.machine
+        return machine.problem() if machine.is_refused else ""
+
     def is_loading(self) -> bool:
         return self._attachment.is_loading()
 

@@ -113,6 +113,11 @@ class ClientEnvironment(Protocol):
         blocks."""
         ...
 
+    def local_refusal(self) -> str:
+        """Returns why the cluster has permanently refused the node of the client's folder, or "".
+        The client must then use no other node either. Never blocks."""
+        ...
+
     def is_loading(self) -> bool:
         """Returns whether the node of the client's folder is about to answer again: it is starting,
         stopping, or loading its data. False for a node that has failed, is frozen or is remote. Any
