@@ -12,7 +12,9 @@ from typing import Any
 
 import pytest
 from celery import Celery, states
+from kombu import Connection
 from kombu.exceptions import OperationalError
+from kombu.pools import producers
 from kombu.utils import json
 
 from integration.support.celery_workers import running_workers
@@ -138,3 +140,15 @@ print(*(name for name, one in celery.commands.items() if "metastore" in one.call
 """
     loaded = ["metastore", "metastore.integrations", "metastore.integrations.celery_plugin"]
     assert python("-c", code).split() == loaded
+
+
+def test_open_connections_to_two_clusters_have_separate_pools() -> None:
+    with LocalCluster(1) as first, LocalCluster(1) as second:
+        for cluster in (first, second):
+            options = {"secret_url": cluster.endpoints[0]}
+            with Connection("metastore://", transport_options=options) as connection:
+                connection.connect()
+                assert cluster.endpoints[0] not in repr(connection.transport_options)
+                with producers[connection].acquire() as producer:
+                    producer.publish({}, routing_key="orders")
+            assert cluster.client().queue("orders").count() == 1

@@ -34,6 +34,10 @@ class HiddenUrl(str):
         hidden.url = revealed(url)
         return hidden
 
+    def __repr__(self) -> str:
+        """kombu gives one pool to all connections whose options have the same `repr`."""
+        return f"<hidden URL {hash(self.url):x}>"
+
 
 def revealed(url: str) -> str:
     return url.url if isinstance(url, HiddenUrl) else url
