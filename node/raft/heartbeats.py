@@ -5,6 +5,7 @@ replication.py.
 """
 
 from metastore.node.raft.messages import Heartbeat, HeartbeatReply, SendHeartbeats
+from metastore.node.raft.model import LogLost
 from metastore.node.raft.state import ServerState
 
 
@@ -30,8 +31,7 @@ def _broadcast(raft: ServerState, sequence: int) -> None:
         if node == raft.id:
             continue
         progress = raft.tracker.progress[node]
-        # At most match_index: the follower's later entries can conflict with the leader's log, and
-        # the follower must not commit them.
+        # At most match_index, because a follower stops if its log ends before this index.
         commit = min(progress.match_index, commit_index)
         raft.send(
             Heartbeat(
@@ -51,11 +51,11 @@ def on_heartbeat(raft: ServerState, heartbeat: Heartbeat) -> None:
 
     The caller has already recorded the sender as the leader."""
     raft.successors = heartbeat.successors
-    commit_index = heartbeat.commit_index
-    if not raft.config.is_synced:
-        term, verified = raft.verified_prefix
-        commit_index = min(commit_index, verified if term == raft.term else 0)
-    raft.log.commit_to(commit_index)
+    if raft.config.is_synced and heartbeat.commit_index > raft.log.last_index:
+        raise LogLost
+    # The leader's match index can describe another disk with this node ID, or this log before a
+    # power loss. Only an entry of the leader's term proves that the logs match up to there (§5.3).
+    raft.log.maybe_commit(heartbeat.commit_index, raft.term)
     raft.send(
         HeartbeatReply(
             sender=raft.id,

@@ -80,7 +80,6 @@ def on_install_snapshot(raft: ServerState, message: InstallSnapshot) -> None:
             term=snapshot.term,
         )
         index = raft.log.last_index
-        raft.verified_prefix = (raft.term, index)
     raft.send(AppendEntriesReply(sender=raft.id, to=message.sender, term=raft.term, index=index))
 
 

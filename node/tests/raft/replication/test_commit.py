@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, Heartbeat
+from metastore.node.raft.messages import AppendEntries, AppendEntriesReply
 from metastore.node.raft.model import (
     ConfigurationChange,
     Entry,
@@ -129,7 +129,9 @@ def the_same_entry_written_over_and_back() -> Server:
         server.read()
     assert len(server.appends) == 3
     server.write(1)
-    server.step(Heartbeat(sender=1, to=2, term=3, commit_index=1))
+    server.step(
+        AppendEntries(sender=1, to=2, term=3, prev_log_index=1, prev_log_term=1, commit_index=1)
+    )
     server.read()
     return server
 

@@ -232,8 +232,7 @@ def test_a_leader_replaces_every_diverged_log_with_its_own(log: Sequence[int]) -
 
 
 def test_a_heartbeat_commits_no_entries_that_the_leader_has_not_matched() -> None:
-    # Otherwise the follower would commit its own entries at these indexes, which may come from
-    # another leader.
+    # Otherwise the follower would conclude that it has lost entries.
     network = Network.of(3)
     network.drop(1, 3)
     network.campaign(1)

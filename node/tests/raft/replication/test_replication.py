@@ -4,6 +4,7 @@ Comments contain the name of the corresponding test of etcd's Raft library.
 """
 
 from collections.abc import Sequence
+from contextlib import nullcontext
 
 import pytest
 
@@ -14,7 +15,7 @@ from metastore.node.raft.messages import (
     HeartbeatReply,
     Propose,
 )
-from metastore.node.raft.model import Entry, HardState, LeaderLacksEntries, RaftRole
+from metastore.node.raft.model import Entry, HardState, LeaderLacksEntries, LogLost, RaftRole
 from metastore.node.raft.progress import ProgressState
 from metastore.node.tests.raft.raft_network import Network
 from metastore.node.tests.raft.raft_server import Server, accept, entries_of
@@ -75,6 +76,16 @@ def test_a_heartbeat_raises_the_commit_index_and_is_answered_once(
     server.step(Heartbeat(sender=2, to=1, term=3, commit_index=reported))
     assert server.core.commit_index == commit
     assert server.read() == [HeartbeatReply(sender=1, to=2, term=3)]
+
+
+@pytest.mark.parametrize("is_synced", [True, False])
+def test_a_heartbeat_that_is_meant_for_another_disk_commits_nothing(is_synced: bool) -> None:
+    state = HardState(term=2, commit_index=1)
+    server = Server(1, log=(1, 2, 2), hard_state=state, is_synced=is_synced)
+    server.step(Heartbeat(sender=2, to=1, term=3, commit_index=3))
+    with pytest.raises(LogLost) if is_synced else nullcontext():
+        server.step(Heartbeat(sender=2, to=1, term=3, commit_index=4))
+    assert server.core.commit_index == 1
 
 
 def test_a_leader_resends_entries_after_a_heartbeat_reply_of_a_peer_that_is_behind() -> None:
