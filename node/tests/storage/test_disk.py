@@ -97,9 +97,10 @@ def test_a_commit_index_alone_needs_no_sync_but_a_term_or_vote_does() -> None:
     assert disk.close(10)
 
 
-def test_a_commit_index_that_must_be_durable_is_synced() -> None:
+@pytest.mark.parametrize("mode", ["always", "interval", "never"])
+def test_a_commit_index_that_must_be_durable_is_synced(mode: str) -> None:
     log = RecordingLog()
-    disk, reports = started(log)
+    disk, reports = started(log, sync=mode, sync_interval_s=60.0)
     for commit_index, force_sync in ((1, False), (2, True), (3, False)):
         message = StorageAppend(hard_state=HardState(1, 0, commit_index))
         disk.submit(Append(message, force_sync=force_sync))
