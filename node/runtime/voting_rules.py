@@ -1,8 +1,8 @@
 """The rules about elections and messages that a node adds to those of the Raft core.
 
 LostTail is a reason not to vote or campaign yet, although Raft allows it. MessageFilter checks it
-for each message from a peer, and `Node.may_campaign` before each tick. Failover starts an election
-early.
+for each message from a peer, and the node passes it on to `RaftCore.set_may_lead`. Failover starts
+an election early.
 """
 
 from collections.abc import Callable, Collection

@@ -51,7 +51,9 @@ class Checked:
             report=self.digests.put,
             logger=self.log,
         )
-        self.quarantine = Quarantine(node.core, node.store, OWN_DIRECTORY, node.replies, self.log)
+        self.quarantine = node.services.quarantine = Quarantine(
+            node.core.id, node.store, OWN_DIRECTORY, node.replies, self.log
+        )
         self.register()
 
     def register(self, **directories: int) -> None:
@@ -81,7 +83,6 @@ class Checked:
         self.node.settle()
         if self.node.core.role is RaftRole.LEADER and len(self.node.membership.members) > 1:
             self.node.acknowledge()
-        self.quarantine.update()
 
     def own(self) -> Digest:
         """Processes and returns the digest of the last CHECK."""

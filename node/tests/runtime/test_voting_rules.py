@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.raft.messages import (
+    Heartbeat,
     Message,
     RequestPreVote,
     RequestVote,
@@ -22,7 +23,6 @@ from metastore.node.raft.model import (
     EntryType,
     RaftRole,
 )
-from metastore.node.runtime.voting_rules import LostTail
 from metastore.node.settings.schema import Settings
 from metastore.node.tests.driven_node import ELECTION_TICKS, Runtime, ask, errors, get
 from metastore.node.tests.leader_messages import append, normal, put
@@ -59,7 +59,8 @@ def test_a_node_with_lost_entries_refuses_vote_requests_and_requests_to_lead(
     node.receive(message)  # A4
     node.settle()
     assert node.sent() == []
-    node.replication.filter._lost_tail = LostTail(node.core, 0)
+    node.replication.lost_tail.durable_commit_index = 0
+    node.on_applied()
     node.receive(message)
     node.settle()
     assert node.sent(), "a node with a complete log must react to the same message"
@@ -68,6 +69,14 @@ def test_a_node_with_lost_entries_refuses_vote_requests_and_requests_to_lead(
 def test_a_node_with_lost_entries_starts_no_election_without_a_leader(node: Runtime) -> None:
     node.pass_ticks(5 * ELECTION_TICKS)
     assert node.core.role is RaftRole.FOLLOWER
+
+
+def test_a_node_with_lost_entries_starts_no_election_when_its_leader_disconnects(
+    node: Runtime,
+) -> None:
+    node.receive(Heartbeat(sender=2, to=1, term=2, successors=(1, 3)))
+    node.replication.failover.on_closed({2})
+    assert (node.core.leader_id, node.core.role) == (0, RaftRole.FOLLOWER)
 
 
 def test_a_node_takes_part_in_elections_again_after_it_has_committed_the_lost_entries(
