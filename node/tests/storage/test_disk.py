@@ -9,7 +9,7 @@ import pytest
 
 from metastore.engines.contract import LogEntry, SnapshotMeta, StorageFailed
 from metastore.node.raft.messages import StorageAppend
-from metastore.node.raft.model import Entry, HardState
+from metastore.node.raft.model import Entry, EntryType, HardState
 from metastore.node.storage.disk import Append, Compact, DiskFailed, DiskThread, Durable
 
 
@@ -180,3 +180,13 @@ def test_the_disk_thread_never_writes_a_commit_index_below_that_of_lost_entries(
     written = [call for call in log.calls if call.startswith("append")]
     assert written == ["append [] (3, 0, 9)", "append [] (4, 0, 12)"]
     assert reports.get(timeout=10)
+
+
+@pytest.mark.parametrize("mode", ["interval", "never"])
+def test_a_membership_change_is_synced_before_it_is_acknowledged(mode: str) -> None:
+    log = RecordingLog()
+    disk, reports = started(log, sync=mode, sync_interval_s=60.0)
+    disk.submit(Append(StorageAppend(entries=(Entry(1, 1, EntryType.CONFIGURATION), Entry(1, 2)))))
+    reports.get(timeout=10)
+    assert log.calls == ["append [1, 2] None", "sync"]
+    assert disk.close(10)
