@@ -57,6 +57,12 @@ class OwnMembership:
         return self.newest.index if is_voter else 0
 
     @property
+    def is_sole_voter(self) -> bool:
+        """Unlike `RaftCore.is_sole_voter`, this is False while the first node of a grown store
+        replays the time in which it was alone."""
+        return self.newest.voter_ids == {self.node_id}
+
+    @property
     def is_sole_member(self) -> bool:
         return self.newest.active_ids == {self.node_id} and not self.is_before_own_entry
 

@@ -39,8 +39,9 @@ class LostTail:
 
     `durable_commit_index` is the highest commit index that was ever durable on this node."""
 
-    def __init__(self, core: RaftCore, durable_commit_index: int) -> None:
+    def __init__(self, core: RaftCore, own: OwnMembership, durable_commit_index: int) -> None:
         self._core = core
+        self._own = own
         self.durable_commit_index = durable_commit_index
 
     @property
@@ -52,7 +53,7 @@ class LostTail:
         core = self._core
         if core.commit_index >= self.durable_commit_index:
             return False
-        return not core.is_sole_voter
+        return not self._own.is_sole_voter
 
     def refuses(self, message: Message) -> bool:
         """Returns whether the message must be ignored, because it would make this node vote or

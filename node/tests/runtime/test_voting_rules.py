@@ -159,12 +159,14 @@ def test_a_single_node_starts_an_election_immediately(make_runtime: MakeRuntime)
     assert node.core.role is not RaftRole.FOLLOWER
 
 
-def before_the_replay_of_a_change(make_runtime: MakeRuntime) -> Runtime:
+def before_the_replay_of_a_change(
+    make_runtime: MakeRuntime, kind: ChangeType = ChangeType.ADD_LEARNER, commit_index: int = 2
+) -> Runtime:
     """Returns a sole voter that has just started, and was not allowed to campaign."""
     node = make_runtime((1,))
-    change = ConfigurationChange((Change(ChangeType.ADD_LEARNER, 2),))
+    change = ConfigurationChange((Change(kind, 2),))
     entry = Entry(2, 2, EntryType.CONFIGURATION, change.encode())
-    node.replication.raft_log.append([entry], (2, 0, 2), None)
+    node.replication.raft_log.append([entry], (2, 0, commit_index), None)
     node.replication.raft_log.sync()
     node.replication.raft_log.close()
     node.store.close()
@@ -199,3 +201,20 @@ def test_a_single_node_that_may_be_a_copy_does_not_campaign_after_its_replay(
     node.cluster.split_brain_guard._former_address = "127.0.0.1:1"
     node.pass_ticks(2)
     assert (node.store.last_applied, node.core.role) == (2, RaftRole.FOLLOWER)
+
+
+def test_a_node_with_lost_entries_does_not_vote_because_it_was_once_alone(
+    make_runtime: MakeRuntime,
+) -> None:
+    node = before_the_replay_of_a_change(make_runtime, ChangeType.ADD_VOTER, COMMITTED)
+    assert all(map(node.replication.filter.why_not, ELECTIONS))
+
+
+@pytest.mark.parametrize("kind", [ChangeType.ADD_LEARNER, ChangeType.ADD_VOTER])
+def test_a_moved_node_continues_without_replies_only_if_it_is_still_the_sole_voter(
+    make_runtime: MakeRuntime, kind: ChangeType
+) -> None:
+    guard = before_the_replay_of_a_change(make_runtime, kind).cluster.split_brain_guard
+    guard._former_address = "127.0.0.1:1"
+    guard._check_move()
+    assert guard.may_be_copy is (kind is ChangeType.ADD_VOTER)
