@@ -6,7 +6,8 @@ import pytest
 
 from integration.simulator.cluster import SimulatedNodes
 from integration.simulator.simulation import Simulation
-from integration.simulator.tests.connections import Connection
+from integration.simulator.tests.connections import KEY, Connection
+from metastore.client import ops
 
 
 @pytest.mark.long
@@ -64,3 +65,23 @@ def test_a_restarted_leader_gets_its_missing_entries_without_a_snapshot(seed: in
 
     assert simulation.run_until(has_caught_up, 10.0)
     assert former.real.core.raft.log.first_index == 2, "the former leader must keep its log"
+
+
+def test_a_late_acknowledgement_does_not_hide_that_a_follower_has_lost_entries() -> None:
+    """The paused leader reads messages of the follower's old and new process in one turn."""
+    simulation = Simulation(1)
+    cluster = SimulatedNodes(simulation, size=2, options={"sync": "never"})
+    cluster.start()
+    simulation.run_for(5.0)
+    leader, follower = cluster.nodes.values()
+    before = leader.real.core.last_index
+    Connection(cluster, leader).send(ops.put(KEY, "before"))
+    assert simulation.run_until(lambda: follower.real.core.last_index > before, 1.0)
+    leader.sleep()
+    simulation.run_for(0.1)
+    follower.kill()
+    follower.disk.lose_power(keeps_nothing=True)
+    follower.start()
+    simulation.run_for(3.0)
+    leader.wake()
+    Connection(cluster, leader).write("after")
