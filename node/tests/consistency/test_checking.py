@@ -14,11 +14,11 @@ from metastore.node.codec import CaughtUp, DigestReport
 from metastore.node.consistency.checker import REQUESTED_INTERVAL_MS, TIMEOUT_MS, WAITING_MAX
 from metastore.node.consistency.comparison import with_members
 from metastore.node.member_record import Membership
-from metastore.node.raft.messages import AppendEntries, Heartbeat
+from metastore.node.raft.messages import AppendEntries, Heartbeat, HeartbeatReply
 from metastore.node.raft.model import Entry, EntryType, RaftRole
 from metastore.node.settings.schema import Settings
 from metastore.node.tests.checked import OWN_DIRECTORY, Checked, digest
-from metastore.node.tests.driven_node import CLIENT, Runtime, ask, put
+from metastore.node.tests.driven_node import CLIENT, Runtime, ask, errors, get, put
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.member_ops import CheckReplicas, ListMembers
@@ -326,6 +326,15 @@ def test_a_quarantined_replica_refuses_reads_and_writes(one: Checked, request_: 
     assert isinstance(answer, envelope.Error)
     assert answer.code == ErrorCode.CORRUPT
     assert "a new data_dir" in answer.message
+
+
+def test_a_read_that_has_waited_until_the_quarantine_is_refused(one: Checked) -> None:
+    node = one.node
+    ask(node, 7, get())
+    quarantine(one)
+    sequence = node.core.raft.reads.sequence
+    node.step(HeartbeatReply(sender=2, to=1, term=node.core.term, read_sequence=sequence))
+    assert [error.code for error in errors(node)] == [ErrorCode.CORRUPT]
 
 
 def test_a_quarantined_replica_makes_no_backup(one: Checked) -> None:
