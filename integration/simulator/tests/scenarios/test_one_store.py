@@ -104,6 +104,22 @@ def test_an_empty_node_that_has_accepted_a_place_joins_no_other_store() -> None:
     assert serving_after(20.0, deployment) == [1]
 
 
+def test_a_member_joins_no_copy_of_its_store_that_has_the_same_seal() -> None:
+    deployment = with_own_stores(IMAGE)
+    image, abandoned = deployment.start(IMAGE, ()), deployment.start(SPARE, [IMAGE, SPARE])
+    assert deployment.simulation.run_until(lambda: abandoned.identity.joined is not None, 30.0)
+    abandoned.kill()
+    image.kill()
+    deployment.copy(IMAGE, 1)
+    deployment.copy(IMAGE, 2)
+    first, _ = deployment.start(1), deployment.start(3)
+    assert serving_after(10.0, deployment) == [1]
+    first.kill()
+    second = deployment.start(2)
+    assert not serving_after(10.0, deployment)
+    assert second.real.cluster.own_membership.is_sole_member
+
+
 def test_a_store_that_has_shrunk_keeps_its_majority_but_a_copy_of_it_does_not() -> None:
     deployment = shrunk_to_the_first(3)
     deployment.copy(1, 2)
