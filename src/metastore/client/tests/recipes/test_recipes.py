@@ -83,6 +83,13 @@ def test_only_the_leader_works_and_the_next_one_follows(simulated: SimulatedClus
     assert client.election("scheduler").leader() is None
 
 
+def test_a_leadership_that_outlives_its_function_is_lost(simulated: SimulatedCluster) -> None:
+    leadership = simulated.client().lead("scheduler", lambda leadership: leadership)
+    assert leadership.lost.is_set()
+    with pytest.raises(LeaseLost, match="was released"):
+        leadership.check()
+
+
 def test_a_worker_with_a_large_value_returns(simulated: SimulatedCluster) -> None:
     client = simulated.client()
     registry = client.registry("workers")
