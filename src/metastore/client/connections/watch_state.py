@@ -160,10 +160,12 @@ class WatchState:
             return 1  # the node needs flow-control credit to send the rest of this revision
         all_events = [*self._fragments, *events] if self._fragments else events
         self._fragments.clear()
+        batches = [EventBatch(frame.revision, all_events)] if all_events else []
+        # No call separates these two changes, so a signal handler's exception cannot cause a gap.
         self.next_revision = max(self.next_revision, frame.revision + 1)
-        if not all_events:
+        self._batches += batches
+        if not batches:
             return 1
-        self._batches.append(EventBatch(frame.revision, all_events))
         self.notify()
         return 0
 

@@ -8,12 +8,15 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from types import FrameType
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
+from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, LeaseLost, OutcomeUnknown
 from metastore.base import decoding
 from metastore.client import ops
+from metastore.client.connections import watch_state
 from metastore.client.connections.request import PendingRequest
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
@@ -69,6 +72,18 @@ def test_a_write_without_a_session_is_not_repeated_if_its_sending_is_interrupted
             sys.setprofile(None)
         driver.wait_for_end(write)
         assert isinstance(write.error, OutcomeUnknown)
+
+
+def test_a_watch_misses_no_event_that_an_interrupted_call_has_received(
+    simulated: SimulatedCluster,
+) -> None:
+    client = simulated.client()
+    with client.watch("key") as watch:
+        interruption = patch.object(watch_state, "EventBatch", side_effect=TimeLimit)
+        with interruption, pytest.raises(TimeLimit):
+            client.put("key", "first")
+        client.put("key", "second")
+        assert next(watch).item.text == "first"
 
 
 def test_the_exception_does_not_pass_for_invalid_data(monkeypatch: pytest.MonkeyPatch) -> None:
