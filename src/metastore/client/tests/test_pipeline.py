@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from integration.simulator.simulated import SimulatedCluster
 from metastore import (
     BatchError,
     Client,
@@ -30,6 +31,17 @@ def test_a_pipeline_keeps_order_and_gives_every_future_its_own_result(cluster: A
         assert all(future.is_done() for future in futures)
         assert [future.result().revision for future in futures] == list(range(2, 202))
     assert [operation.key for operation in cluster.applied] == [b"%03d" % n for n in range(200)]
+
+
+def test_a_pipeline_keeps_order_if_its_connection_breaks(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    client.put("key", "")
+    with client.pipeline() as pipeline:
+        sent = pipeline.put("key", "")
+        pipeline.send()
+        unsent = pipeline.put("key", "")
+        client._driver._router.drop_all(client._driver.now())
+    assert sent.result().revision < unsent.result().revision
 
 
 def test_a_pipeline_sends_requests_in_the_background(cluster: Any) -> None:
