@@ -3,18 +3,19 @@
 A queue key is named after its lease, so a client that retries a call uses the same key again, here
 or at another gateway. The cleanup after the earlier call must not delete the key of the later call.
 Within a gateway, `_Calls` prevents that. Between gateways, every call writes the key, and a gateway
-deletes the key only at the mod_revision of its own last write.
+deletes the key only at the mod_revision of its own last write. The earlier call can write last, so
+a call that finds another gateway's write at the front of the queue writes the key again.
 """
 
 import asyncio
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from metastore.base import clock
 from metastore.client import errors, ops
 from metastore.client.comparisons import create_revision, mod_revision
 from metastore.client.errors import RequestRefused, WrongVersion
-from metastore.client.recipes.lock_queue import LockQueue
+from metastore.client.recipes.lock_queue import LockQueue, QueueView
 from metastore.client.results import KeyValue, RangeResult
 from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.node_client import NodeClient
@@ -32,10 +33,14 @@ class Entry:
     create_revision: int
     mod_revision: int
     entered_revision: int  # the store's revision when the call added or found the key
-    was_created: bool  # false if the call took over the key from an earlier call
+    replaced_revision: int = 0  # the previous mod_revision, if the call took over the key
+
+    @property
+    def was_created(self) -> bool:
+        return not self.replaced_revision
 
 
-_NO_ENTRY = Entry(0, 0, 0, was_created=False)
+_NO_ENTRY = Entry(0, 0, 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +65,7 @@ class QueuePosition:
         """Adds the key at the end of the queue, or takes over the key that this lease already has.
         Raises RequestRefused if the key exists but is not attached to this lease."""
         while (entry := await self._add_or_take_over(value)) is None:
-            continue  # the key was deleted concurrently, so try again
+            continue  # the key was changed concurrently, so try again
         return entry
 
     async def _add_or_take_over(self, value: bytes) -> Entry | None:
@@ -68,7 +73,7 @@ class QueuePosition:
         done = await self.queue.backend.txn(create_revision(self.key) == 0, [put], [get])
         revision = done.revision
         if done.succeeded:
-            return Entry(revision, revision, entered_revision=revision, was_created=True)
+            return Entry(revision, revision, entered_revision=revision)
         result = done.results[0]
         if not isinstance(result, RangeResult) or not result.items:
             raise WrongVersion("the node returned results for the wrong branch of a transaction")
@@ -78,24 +83,27 @@ class QueuePosition:
                 f"the key {self.key!r} exists, but is not attached to lease {self.lease_id:x}; "
                 "delete the key, or use another lease for this lock or election"
             )
-        is_same_entry = create_revision(self.key) == found.create_revision
+        is_same_entry = mod_revision(self.key) == found.mod_revision
         # Write the entry even if its value stays the same. Another gateway may still be about to
         # delete the entry for an earlier call of the client, but only at its old mod_revision.
         done = await self.queue.backend.txn(is_same_entry, [put])
         if not done.succeeded:
             return None
-        return Entry(found.create_revision, done.revision, revision, was_created=False)
+        return Entry(found.create_revision, done.revision, revision, found.mod_revision)
 
-    async def predecessor(self, entry: Entry) -> tuple[KeyValue | None, int]:
-        """Returns the key directly ahead of the entry (None if the entry is first), and the
-        revision of this read. Raises LeaseLost if the entry is gone."""
+    async def predecessor(self, entry: Entry) -> tuple[KeyValue | None, QueueView]:
+        """Returns the key directly ahead of the entry (None if the entry is first), and the whole
+        queue. Raises LeaseLost if the entry is gone."""
         view = await self.queue.read()
         before = view.before(self.key, entry.create_revision, self.lease_id)
-        return (before[-1] if before else None), view.revision
+        return (before[-1] if before else None), view
 
-    async def is_waiting(self, entry: Entry) -> bool:
-        previous, _ = await self.predecessor(entry)
-        return previous is not None
+    async def rewrite(self, entry: Entry) -> None:
+        """Changes only the mod_revision of the entry. Raises LeaseLost if the entry is gone."""
+        put = ops.put(self.key, ignore_value=True, ignore_lease=True)
+        exists = create_revision(self.key) == entry.create_revision
+        if not (await self.queue.backend.txn(exists, [put])).succeeded:
+            raise errors.LeaseLost(self.lease_id, "its key was deleted while waiting in the queue")
 
 
 @dataclass(slots=True)
@@ -103,8 +111,10 @@ class _Calls:
     """The state of the concurrent calls that share a queue key."""
 
     count: int = 0
-    # Whether the key is new or had to wait, so its lease did not already hold the lock.
-    has_waited: bool = False
+    # The latest revision at which the key was new or had to wait, so it did not hold the lock.
+    waited_revision: int = 0
+    # The revision of each write of these calls -> the mod_revision that it has replaced.
+    writes: dict[int, int] = field(default_factory=dict)
     # Create revision of the entry, after a call has added it or has found it before its deadline.
     queued_revision: int = 0
     # Create revision of the entry that acquired the lock; 0 until a call acquires it.
@@ -112,12 +122,24 @@ class _Calls:
     # The entry that was written last by a call that gave up.
     abandoned: Entry = _NO_ENTRY
 
+    def note_waiting(self, revision: int) -> None:
+        self.waited_revision = max(self.waited_revision, revision)
+
+    @property
+    def has_waited(self) -> bool:
+        """Whether only this gateway has written the key from a time at which it was new or waiting,
+        up to the abandoned entry. No other gateway can then have granted the lock."""
+        revision = self.abandoned.mod_revision
+        while revision in self.writes and revision > self.waited_revision:
+            revision = self.writes[revision]
+        return revision in self.writes
+
     @property
     def should_delete(self) -> bool:
         """Whether a call that gives up deletes the abandoned entry. The entry stays if:
 
         * another call still uses it; the last call decides.
-        * its lease already held the lock before these calls, as in etcd.
+        * its lease may have got the lock before these calls, as in etcd, or at another gateway.
         * another call has acquired the lock with it, so that the client relies on it.
         """
         has_acquired = self.acquired_revision == self.abandoned.create_revision
@@ -151,12 +173,15 @@ class Waiters:
         try:
             entry = await asyncio.shield(entering)
             calls.queued_revision = entry.create_revision
+            calls.writes[entry.mod_revision] = entry.replaced_revision
             while True:
-                previous, seen_revision = await position.predecessor(entry)
+                previous, view = await position.predecessor(entry)
                 if previous is None:
                     break
-                calls.has_waited = True
-                await self._wait_for_deletion(position, previous, seen_revision)
+                calls.note_waiting(view.revision)
+                await self._wait_for_deletion(position, previous, view.revision)
+            if view.participants[0].mod_revision not in calls.writes:
+                await position.rewrite(entry)
         except BaseException:
             leaving = asyncio.ensure_future(self._leave(entering, position, calls))
             self._leaving.add(leaving)
@@ -164,7 +189,7 @@ class Waiters:
             raise
         calls.acquired_revision = entry.create_revision
         self._end(position, calls)
-        return Front(position.key, lease, entry, seen_revision)
+        return Front(position.key, lease, entry, view.revision)
 
     async def drain(self, timeout_s: float) -> None:
         """Waits until the cancelled calls have left their queues. A key that stayed behind would
@@ -193,6 +218,7 @@ class Waiters:
         # After an error there is no entry, or it is deleted with the lease.
         with suppress(ApiError, errors.MetastoreError):
             entry = await entering
+            calls.writes[entry.mod_revision] = entry.replaced_revision
             if entry.was_created:
                 calls.queued_revision = entry.create_revision
             if not has_entered and entry.create_revision != calls.queued_revision:
@@ -202,8 +228,8 @@ class Waiters:
                 return
             if entry.mod_revision >= calls.abandoned.mod_revision:
                 calls.abandoned = entry
-            if entry.was_created or await position.is_waiting(entry):
-                calls.has_waited = True
+            if entry.was_created or (await position.predecessor(entry))[0] is not None:
+                calls.note_waiting(entry.mod_revision)
         if calls.should_delete:
             is_unchanged = mod_revision(position.key) == calls.abandoned.mod_revision
             delete = ops.txn(is_unchanged, [ops.delete(position.key)])

@@ -306,3 +306,32 @@ async def test_a_late_request_leaves_the_entry_to_a_later_one_at_another_gateway
     assert node_client.keys() == [b"n/8", b"n/7"]
     await other.unlock(lock.UnlockRequest(key=b"n/8"), CALLER)
     assert (await again).key == b"n/7"
+
+
+@pytest.mark.parametrize("writes_before_the_grant", [True, False])
+async def test_an_abandoned_request_that_writes_last_does_not_release_the_lock(
+    node_client: EngineNodeClient, service: LockService, writes_before_the_grant: bool
+) -> None:
+    node_client.lease(7), node_client.lease(8)
+    other = LockService(node_client, Waiters(node_client))
+    await asking(other, 8)
+    first = asking(service, 7)
+    await eventually(lambda: len(node_client.watches) == 2)
+    again = asking(other, 7)
+    await eventually(lambda: len(node_client.watches) == 4)
+    if writes_before_the_grant:
+        late = asking(service, 7)
+        await eventually(lambda: len(node_client.watches) == 6)
+    for watch in node_client.watches[:2] + node_client.watches[4:]:
+        watch.start = 1000  # the first gateway is lagging
+    node_client.revoke(8)
+    await again
+    node_client.slow_txns, count = asyncio.Event(), len(node_client.asked)
+    if not writes_before_the_grant:
+        late = asking(service, 7)
+        await eventually(lambda: len(node_client.asked) > count)
+    await cancelled(first)
+    await cancelled(late)
+    node_client.slow_txns.set()
+    await eventually(lambda: not service._waiters._leaving)
+    assert node_client.keys() == [b"n/7"]
