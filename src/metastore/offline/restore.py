@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from metastore.base import clock
 from metastore.base.trusted_paths import open_to_read
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.durable_log import DurableLog
@@ -182,6 +183,11 @@ def _new_start(
     """Raises RestoreRefused if the members or numbers are not valid."""
     if bump_revision and old.revision + bump_revision > TIME_US_MAX:
         raise RestoreRefused(f"revision {old.revision} + {bump_revision} does not fit in 53 bits")
+    if old.revision < clock.real_time() * 1_000_000 < old.revision + bump_revision:
+        raise RestoreRefused(
+            f"revision {old.revision} + {bump_revision} is ahead of the clock, so a later restore "
+            "could repeat revisions; use --bump-revision 1, which jumps to the current time"
+        )
     # All members must be restored from the same file. Otherwise their states would differ
     # unnoticed, so the digest of the file becomes part of the identity of the new cluster.
     with open_to_read(backup) as file:

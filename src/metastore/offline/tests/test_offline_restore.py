@@ -253,6 +253,11 @@ def test_a_revision_beyond_53_bits_is_refused(backup: Path, tmp_path: Path) -> N
         make(backup, tmp_path / "new", bump_revision=(1 << 53) - REVISION)
 
 
+def test_a_bump_that_overtakes_the_clock_is_refused(backup: Path, tmp_path: Path) -> None:
+    with pytest.raises(RestoreRefused, match="ahead of the clock"):
+        make(backup, tmp_path / "new", bump_revision=1 << 52)
+
+
 @engines
 def test_a_failed_restore_leaves_an_empty_directory(
     backup: Path, tmp_path: Path, engine: str, monkeypatch: pytest.MonkeyPatch
