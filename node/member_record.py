@@ -113,6 +113,12 @@ class Membership(Struct, frozen=True, array_like=True):
         return self.voter_ids | frozenset(state.learners + state.learners_next)
 
     @property
+    def directories(self) -> dict[int, int]:
+        """Returns the directory ID of each member in the configuration."""
+        active = self.active_ids
+        return {m.node_id: m.directory_id for m in self.members if m.node_id in active}
+
+    @property
     def cluster_version(self) -> int:
         """Returns the highest version that all members in the configuration support, also those
         that are not running (transport/protocol/versions.py)."""

@@ -12,6 +12,7 @@ from integration.support.node_processes import NodeProcesses
 from integration.support.replicas import details
 from metastore.node.codec import decode_messages
 from metastore.node.settings.values import parse_cluster_id
+from metastore.node.storage.identity import IDENTITY_FILE, read_identity
 from metastore.testing.waiting import eventually
 from metastore.transport.limits import PEER_SEND_QUEUE_MAX
 from metastore.transport.peers.peer_transport import PeerTransport
@@ -35,9 +36,14 @@ def returned(cluster: NodeProcesses, node_id: int) -> Iterator[PeerTransport]:
     """Replaces an absent node, to receive what the other nodes send to it."""
     cluster_id = parse_cluster_id(cluster.folder.name)
     bind = cluster.address(node_id, "peer")
-    transport = PeerTransport(cluster_id, node_id, node_id, 1, bind, zmq.Context.instance())
+    directories = {
+        member: read_identity(cluster.data_dir(member) / IDENTITY_FILE).directory_id
+        for member in cluster.node_ids
+    }
+    context = zmq.Context.instance()
+    transport = PeerTransport(cluster_id, node_id, directories[node_id], 1, bind, context)
     with closing(transport):
-        transport.set_members({}, dict.fromkeys(cluster.others(node_id), 0), ())
+        transport.set_members({}, directories, ())
         transport.set_bootstrap(None)  # accepts members of any bootstrap
         yield transport
 

@@ -141,7 +141,7 @@ def _peer_protocol(_: Path) -> Examples:
     header = example_of(peer_header.Header)
     yield _of_class(peer_header.Header, peer_header.encode_header)
     yield Example("verdicts", pack(list(peer_header.PeerRefusal)))
-    link = peer_header._both_headers(header, header.bootstrap, 9, b"received header")
+    link = peer_header._both_headers(peer_header.encode_header(header), b"received header")
     yield Example("read fingerprint", read_quorum._fingerprint(3, link))
     entries = tuple(model.Entry(2, 5 + kind, kind, b"data") for kind in model.EntryType)
     for kind in codec._SHAPES:

@@ -92,7 +92,7 @@ NOTICES: tuple[codec.Notice, ...] = (
     codec.RequestsLost(bytes(16), 4, 9),
 )
 HEADERS = tuple(
-    encode_header(Header(CLUSTER, SENDER, directory, incarnation, to, bootstrap))
+    encode_header(Header(CLUSTER, SENDER, directory, incarnation, to, 1, bootstrap))
     for directory, incarnation, to in ((2, 1, 0), (2, 3, SELF), (9, 1, 0))
     for bootstrap in (NO_BOOTSTRAP, BootstrapId(7, 8))
 )
@@ -129,7 +129,7 @@ _ANSWERS = (
 
 def _judged(parts: Parts) -> Any:
     """Passes headers from an unknown sender through all checks of a listening socket."""
-    admission = PeerVerifier(CLUSTER, SELF, {2: 2, 3: 0})
+    admission = PeerVerifier(CLUSTER, SELF, 1, {2: 2, 3: 0})
     admission.set_members({2: 2, 3: 0}, {4})
     for part in (*parts, *parts):
         judged = admission.verify(part)

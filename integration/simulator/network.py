@@ -26,7 +26,6 @@ from metastore.transport.peers.peer_header import (
     Header,
     PeerRefusal,
     PeerVerifier,
-    encode_header,
     sender_of,
 )
 from metastore.transport.peers.peer_transport import UNKNOWN_PEER
@@ -71,7 +70,7 @@ class SimulatedPeers:
         self.address = address
         self._network = network
         self._header = Header(*ids)
-        self._verifier = PeerVerifier(ids[0], ids[1], {})
+        self._verifier = PeerVerifier(*ids[:3], {})
         self._addresses: dict[int, deque[str]] = {}  # the first address is the one in use
         self._inbox: deque[tuple[SimulatedPeers, bytes, bytes]] = deque()
         self._foreign_message: tuple[int, bytes] | None = None
@@ -105,8 +104,7 @@ class SimulatedPeers:
             return False
         self._sent[node_id] = self._sent.get(node_id, 0) + 1
         receiver = self._network.receiver_or_none(address)
-        bootstrap = self._verifier.advertised_bootstrap
-        header = encode_header(self._header._replace(to=node_id, bootstrap=bootstrap))
+        header = self._verifier.header_to(self._header, node_id)
         for _ in range(self._network.copies(self.address, address)):
             if receiver is not None:
                 self._network.carry(self, receiver, header, payload)

@@ -66,7 +66,7 @@ class SimulatedReceiver:
         self.address = address
         self.is_open = True
         self._process = process
-        self._admission = PeerVerifier(ids[0], ids[1], {})
+        self._admission = PeerVerifier(*ids[:3], {})
         self._folder = folder
         self._disk = disk
         self._prepare = prepare
@@ -154,6 +154,7 @@ class SimulatedSender:
     ) -> None:
         self._process = process
         self._header = Header(*ids)
+        self._directories: Mapping[int, int] = {}
         self._machine = machine
         self._disk = disk
         self._network = network
@@ -161,6 +162,9 @@ class SimulatedSender:
 
     def set_bootstrap(self, bootstrap: BootstrapId) -> None:
         self._header = self._header._replace(bootstrap=bootstrap)
+
+    def set_directories(self, directories: Mapping[int, int]) -> None:
+        self._directories = directories
 
     def keep_connected(self, addresses: Mapping[int, str]) -> Collection[int]:
         network = self._network
@@ -183,6 +187,9 @@ class SimulatedSender:
         on_done: Callable[[bool, str], None],
     ) -> None:
         is_finished = False
+        header = self._header._replace(
+            to=peer_id, to_directory_id=self._directories.get(peer_id, 0)
+        )
 
         def finish(ok: bool, reason: str) -> None:
             nonlocal is_finished
@@ -197,13 +204,13 @@ class SimulatedSender:
             except Exception as error:
                 finish(False, f"{type(error).__name__}: {error}")
                 return
-            self._travel(peer_id, address, meta, data, finish)
+            self._travel(header, address, meta, data, finish)
 
         self._process.after(self._network.rng.uniform(0.0001, 0.005), read, "snapshot is read")
 
     def _travel(
         self,
-        peer_id: int,
+        header: Header,
         address: str,
         meta: dict[str, Any],
         data: bytes,
@@ -222,9 +229,8 @@ class SimulatedSender:
                 return
             key = (self._machine, machine)
             network.sent[key] = network.sent.get(key, 0) + 1
-            header = encode_header(self._header._replace(to=peer_id))
-            receiver.offer(header, meta, data, finish)
+            receiver.offer(encode_header(header), meta, data, finish)
 
         transfer_s = len(data) / network.conditions.snapshot_bytes_per_s
         delay_s = transfer_s + network.rng.uniform(0.001, 0.02)
-        network.simulation.after(delay_s, arrive, f"snapshot arrives at {peer_id}")
+        network.simulation.after(delay_s, arrive, f"snapshot arrives at {header.to}")

@@ -72,6 +72,7 @@ class MemberConnections:
         removed = frozenset(book.own.applied.removed)
         self._sockets.peers.set_members(book.peer_addresses(), directories, removed)
         self._sockets.receiver.set_members(directories, removed)
+        self._sockets.sender.set_directories(book.own.applied.directories)
 
 
 class Links:

@@ -1,8 +1,8 @@
 """The header of every message between nodes, and the check that accepts or refuses the sender.
 
 The header is frame 0 of every message to a peer and of every snapshot message. Each message
-therefore identifies its cluster, node, data directory and incarnation. The receiver needs no state
-per connection that could be lost.
+therefore identifies its cluster, and the node and data directory of both ends. The receiver needs
+no state per connection that could be lost.
 """
 
 import struct
@@ -15,8 +15,8 @@ from metastore.base.decoding import Unsigned
 from metastore.transport.limits import REFUSED_SENDERS_MAX
 
 MAGIC = b"MSTP"
-PEER_PROTOCOL_VERSION = 3
-_HEADER = struct.Struct(">4sBQQQQQQQ")
+PEER_PROTOCOL_VERSION = 4
+_HEADER = struct.Struct(">4sBQQQQQQQQ")
 
 
 class PeerRefusal(StrEnum):
@@ -35,6 +35,8 @@ class PeerRefusal(StrEnum):
     WRONG_NODE = "wrong node"  # the message is addressed to a node id other than the receiver's
     # The sender's log comes from a separately bootstrapped cluster.
     OTHER_BOOTSTRAP = "other bootstrap"
+    # The message is addressed to an earlier or later data directory of the receiver's node id.
+    WRONG_DIRECTORY = "wrong directory"
 
 
 # These refusals show that the node at the address is not the one that was dialled.
@@ -44,6 +46,7 @@ WRONG_PEER_REFUSALS = frozenset(
         PeerRefusal.DUPLICATE_NODE,
         PeerRefusal.WRONG_NODE,
         PeerRefusal.OTHER_BOOTSTRAP,
+        PeerRefusal.WRONG_DIRECTORY,
     )
 )
 
@@ -71,17 +74,24 @@ class BootstrapId(NamedTuple):
 NO_BOOTSTRAP = BootstrapId()  # used by a node without a log; matches no real cluster
 
 
-class Header(NamedTuple):
-    """The identity of the sender, and the node id `to` of the member that was dialled.
+def names_directory(listed_id: int, directory_id: int) -> bool:
+    """Returns whether the directory ID in a member list refers to this data directory."""
+    return listed_id in (0, directory_id)
 
-    Another member may use the dialled address by now. `to` lets that member detect the mistake. If
-    `to` is 0, as in replies, the message is for any node that gets it."""
+
+class Header(NamedTuple):
+    """The identity of the sender, and the node id and data directory that were dialled.
+
+    Another member, or another disk of the same member, may use the dialled address by now. `to` and
+    `to_directory_id` let it detect the mistake. If `to` is 0, as in verdicts, the message is for
+    any node that gets it."""
 
     cluster_id: int
     node_id: int
     directory_id: int  # a random id; a node whose disk was emptied gets a new one
     incarnation: int  # increases at every start of the node's process
     to: int = 0
+    to_directory_id: int = 0
     bootstrap: BootstrapId = NO_BOOTSTRAP
 
 
@@ -100,8 +110,8 @@ def decode_header(data: bytes) -> Header | PeerRefusal:
         return PeerRefusal.OTHER_VERSION
     if len(data) != _HEADER.size:
         return PeerRefusal.MALFORMED
-    _, _, cluster_id, node_id, directory_id, incarnation, to, origin, seal = _HEADER.unpack(data)
-    return Header(cluster_id, node_id, directory_id, incarnation, to, BootstrapId(origin, seal))
+    _, _, *fields, origin, seal = _HEADER.unpack(data)
+    return Header._make((*fields, BootstrapId(origin, seal)))
 
 
 def decode_verdict(parts: list[bytes]) -> PeerRefusal | None:
@@ -127,8 +137,11 @@ def sender_of(data: bytes) -> int:
 
 
 @lru_cache(maxsize=32)
-def _both_headers(own: Header, bootstrap: BootstrapId, peer: int, received: bytes) -> bytes:
-    sent = encode_header(own._replace(to=peer, bootstrap=bootstrap))
+def _addressed(own: Header, bootstrap: BootstrapId, peer: int, directory_id: int) -> bytes:
+    return encode_header(own._replace(to=peer, to_directory_id=directory_id, bootstrap=bootstrap))
+
+
+def _both_headers(sent: bytes, received: bytes) -> bytes:
     return b"".join(sorted((sent, received)))
 
 
@@ -138,10 +151,13 @@ class PeerVerifier:
     Refuses all senders until `set_members` is called. `accepted` maps the exact bytes of each
     peer's newest header to its node id. In the usual case, a check is one dictionary look-up."""
 
-    def __init__(self, cluster_id: int, node_id: int, directories: Mapping[int, int]) -> None:
+    def __init__(
+        self, cluster_id: int, node_id: int, directory_id: int, directories: Mapping[int, int]
+    ) -> None:
         """`directories` is described in set_members."""
         self._cluster_id = cluster_id
         self._node_id = node_id
+        self._directory_id = directory_id
         self._directories: Mapping[int, int] = {}
         self._removed: Collection[int] = ()
         self._newest: dict[int, tuple[Header, bytes]] = {}
@@ -230,13 +246,21 @@ class PeerVerifier:
             return PeerRefusal.UNKNOWN_NODE
         # A new data directory does not contain the node's earlier votes. With the same node id, the
         # node could vote a second time in one term.
-        if directory_id not in (0, header.directory_id):
+        if not names_directory(directory_id, header.directory_id):
             return PeerRefusal.LOST_DATA
+        # The message can rely on entries that only the other directory has acknowledged.
+        if header.to and not names_directory(header.to_directory_id, self._directory_id):
+            return PeerRefusal.WRONG_DIRECTORY
         # Refuse an older process of the same node.
         newest = self._newest.get(header.node_id)
         if newest is not None and header.incarnation < newest[0].incarnation:
             return PeerRefusal.OLD_INCARNATION
         return None
+
+    def header_to(self, own: Header, peer: int) -> bytes:
+        """Returns the header of this node's messages to the peer. It is addressed to the same data
+        directory whose messages this node accepts."""
+        return _addressed(own, self.advertised_bootstrap, peer, self._directories.get(peer, 0))
 
     def link_identity(self, own: Header, peer: int) -> bytes:
         """Returns the header that this node sends to the peer together with the header that it
@@ -245,7 +269,7 @@ class PeerVerifier:
         _, received = self._newest.get(peer, (None, b""))
         if received not in self.accepted:
             return b""
-        return _both_headers(own, self.advertised_bootstrap, peer, received)
+        return _both_headers(self.header_to(own, peer), received)
 
     def counted_as(self, data: bytes) -> int:
         """Returns the node id under which to count a refused header, or 0 for an unknown sender."""

@@ -48,7 +48,7 @@ DUPLICATE_GAP_S_MAX = 5.0
 # A node refuses a new or replaced member until it has applied that member's entry, which it may
 # have to do again after a restart. Such refusals are reported only if they last longer.
 MEMBER_LIST_GRACE_S = 5.0
-_BY_MEMBER_LIST = (PeerRefusal.UNKNOWN_NODE, PeerRefusal.LOST_DATA)
+_BY_MEMBER_LIST = (PeerRefusal.UNKNOWN_NODE, PeerRefusal.LOST_DATA, PeerRefusal.WRONG_DIRECTORY)
 _ADVICE = {
     PeerRefusal.OTHER_BOOTSTRAP: (
         "; the two nodes belong to different bootstraps of this cluster. Decide whose data to "
@@ -65,6 +65,7 @@ _ADVICE = {
 _EXPLAINED = {
     PeerRefusal.FOREIGN_CLUSTER: "it belongs to another cluster",
     PeerRefusal.UNKNOWN_NODE: "its id is not in the member list of this node",
+    PeerRefusal.WRONG_DIRECTORY: "its member list has another data directory for this node",
 }
 
 _log = logging.getLogger("metastore.transport.peers.peer_transport")
@@ -96,7 +97,7 @@ class PeerTransport:
         self._header = Header(cluster_id, node_id, directory_id, incarnation)
         # Unknown nodes get verdicts, too. With the directory id, they could pose as this node.
         self._answer_header = encode_header(self._header._replace(directory_id=0))
-        self._verifier = PeerVerifier(cluster_id, node_id, {})
+        self._verifier = PeerVerifier(cluster_id, node_id, directory_id, {})
         self._secrets = secrets
         self._clock = clock
         self._addresses: dict[int, tuple[str, ...]] = {}
@@ -199,7 +200,7 @@ class PeerTransport:
             self._refuse(identity, header, verdict)
             return None
         self._logged.difference_update([(verdict, refusal) for refusal in PeerRefusal])
-        self._set_own_bootstrap(self._verifier.advertised_bootstrap)
+        self._update_headers()  # a node without a log may have adopted the sender's bootstrap
         if self._verifier.was_refused(header):
             self._send_verdict(identity, ACCEPTED)
         return verdict
@@ -265,6 +266,7 @@ class PeerTransport:
             for address in peer_addresses:
                 parse_connect_address(address)
         self._verifier.set_members(directories, removed)
+        self._update_headers()
         self._unknown_since = math.inf
         self._addresses = {
             peer: tuple(dict.fromkeys(peer_addresses))
@@ -277,13 +279,11 @@ class PeerTransport:
         """Sets the bootstrap of the cluster that this node's log comes from. None means that the
         node has no log yet (see PeerVerifier.set_bootstrap). Later messages name the bootstrap."""
         self._verifier.set_bootstrap(bootstrap)
-        self._set_own_bootstrap(self._verifier.advertised_bootstrap)
+        self._update_headers()
 
-    def _set_own_bootstrap(self, bootstrap: BootstrapId) -> None:
-        if bootstrap != self._header.bootstrap:
-            self._header = self._header._replace(bootstrap=bootstrap)
-            for peer, link in self._links.items():
-                link.set_header(encode_header(self._header._replace(to=peer)))
+    def _update_headers(self) -> None:
+        for peer, link in self._links.items():
+            link.set_header(self._verifier.header_to(self._header, peer))
 
     def set_secrets(self, secrets: Sequence[Secret]) -> None:
         """Listens with the first secret, and dials with each. If the first one has changed, all
@@ -350,10 +350,9 @@ class PeerTransport:
         if peer in self._links:
             self._links[peer].set_endpoints(endpoints, now)
             return
-        header = encode_header(self._header._replace(to=peer))
         self._links[peer] = PeerConnection(
             self._context,
-            header,
+            self._verifier.header_to(self._header, peer),
             endpoints,
             now,
             partial(self.closed.add, peer),

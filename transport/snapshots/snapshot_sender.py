@@ -54,6 +54,7 @@ class SnapshotSender:
         curve: CurveClient | None = None,
     ) -> None:
         self._header = Header(cluster_id, node_id, directory_id, incarnation)
+        self._directories: Mapping[int, int] = {}
         self._context = context
         self._curve = curve
         self._stopping = threading.Event()
@@ -64,6 +65,10 @@ class SnapshotSender:
     def set_bootstrap(self, bootstrap: BootstrapId) -> None:
         """Sets the bootstrap of the cluster that later transfers name in their headers."""
         self._header = self._header._replace(bootstrap=bootstrap)
+
+    def set_directories(self, directories: Mapping[int, int]) -> None:
+        """Sets the data directory of each peer, to which later transfers are addressed."""
+        self._directories = directories
 
     def change_key(self, curve: CurveClient) -> None:
         """Uses other keys from now on. Running transfers end with the reason STOPPED."""
@@ -108,10 +113,13 @@ class SnapshotSender:
         if self._stopping.is_set():
             on_done(False, STOPPED)
             return
+        header = self._header._replace(
+            to=peer_id, to_directory_id=self._directories.get(peer_id, 0)
+        )
 
         def run() -> None:
             try:
-                reason = self._transfer(peer_id, address, meta, find_path())
+                reason = self._transfer(encode_header(header), address, meta, find_path())
             except InterruptedError:
                 reason = STOPPED
             except Exception as error:  # the node's loop must learn that the transfer has failed
@@ -125,7 +133,7 @@ class SnapshotSender:
         self._busy_peers.add(peer_id)
         thread.start()
 
-    def _transfer(self, peer_id: int, address: str, meta: dict[str, Any], path: Path) -> str:
+    def _transfer(self, header: bytes, address: str, meta: dict[str, Any], path: Path) -> str:
         if self._stopping.is_set():
             return STOPPED
         # The socket is created only now. An open socket would block the end of the ZeroMQ context
@@ -146,7 +154,6 @@ class SnapshotSender:
                 size, digest = digest_of(file, self._stopping.is_set)
                 transfer_id = secrets.randbits(63)
                 offer = encode_offer(transfer_id, size, digest, meta)
-                header = encode_header(self._header._replace(to=peer_id))
                 transfer = _Transfer(socket, header, file, transfer_id, offer, size)
                 return transfer.run(lambda: self._stopping.is_set() or curve != self._curve)
         finally:

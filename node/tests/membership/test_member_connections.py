@@ -21,6 +21,7 @@ class Recorded:
         self.let_in: list[tuple[Mapping[int, int], Collection[int]]] = []
         self.shown: list[Sequence[MemberInfo]] = []
         self.bootstraps: list[BootstrapId | None] = []
+        self.snapshot_directories: Mapping[int, int] = {}
 
     @property
     def peers(self) -> "Recorded":
@@ -42,6 +43,9 @@ class Recorded:
         if addresses:
             (self.dialled,) = addresses
         self.let_in.append((directories, removed))
+
+    def set_directories(self, directories: Mapping[int, int]) -> None:
+        self.snapshot_directories = directories
 
     def show(self, members: Sequence[MemberInfo]) -> None:
         self.shown.append(members)
@@ -92,3 +96,11 @@ def test_a_joining_node_uses_the_members_from_the_leader_until_its_own_list_is_n
     later = first_membership([record(1), record(4)], 12)
     joiner.follow(later)
     assert set(reported.dialled) == {1}
+
+
+def test_snapshots_are_addressed_to_the_directories_of_the_own_list() -> None:
+    reported = Recorded()
+    connections = following(1, reported)
+    connections.follow(MEMBERS)
+    connections.on_leader_members(first_membership([record(2, directory_id=78)], 9).infos(), 9)
+    assert reported.snapshot_directories[2] == 77

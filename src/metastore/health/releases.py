@@ -22,7 +22,7 @@ FORMATS = {
     "log": 1,
     "snapshot": 3,
     "member list": 2,
-    "peer protocol": 3,
+    "peer protocol": 4,
     "folder": 1,
 }
 RULE = "newer_node"

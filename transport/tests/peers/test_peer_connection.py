@@ -156,6 +156,24 @@ def test_the_next_address_is_tried_at_once_when_another_node_answers_at_the_firs
     assert eventually("the message arrives", lambda: drain_after_send(one, 2, two))
 
 
+def test_an_open_connection_to_a_replaced_directory_is_given_up(node: Opener, clock: Clock) -> None:
+    one = node(1, {}, clock=clock)
+    old, new = (node(2, {1: one.address}, directory=number) for number in (20, 21))
+    addresses = {2: [old.address, new.address]}
+    one.set_members(addresses, {2: 20}, ())
+    eventually("the message arrives", lambda: drain_after_send(one, 2, old))
+    one.set_members(addresses, {2: 21}, ())
+
+    def has_reached_new() -> bool:
+        one.send(2, b"for the new directory")
+        one.tick()
+        assert (1, b"for the new directory") not in old.drain(100)
+        return bool(new.drain(100))
+
+    eventually("the message arrives", has_reached_new)
+    assert set(old.counters()["refused"][1]) == {"wrong directory"}
+
+
 def test_a_new_address_of_an_unreachable_peer_is_tried_at_once(node: Opener, clock: Clock) -> None:
     one = node(1, {2: NOWHERE}, clock=clock)
     two = node(2, {1: one.address})

@@ -16,7 +16,7 @@ from metastore.transport.peers.peer_header import (
 from metastore.transport.tests.helpers import of_version
 
 CLUSTER, ME, PEER, GONE = 9, 1, 2, 4
-DIRECTORY, OTHER_DIRECTORY = 77, 78
+MY_DIRECTORY, DIRECTORY, OTHER_DIRECTORY = 70, 77, 78
 BOOTSTRAP = BootstrapId(1 << 63, 5)
 
 
@@ -27,14 +27,15 @@ def header(
     *,
     directory: int = DIRECTORY,
     to: int = 0,
+    to_directory: int = MY_DIRECTORY,
     bootstrap: BootstrapId = NO_BOOTSTRAP,
 ) -> bytes:
-    return encode_header(Header(cluster, node, directory, incarnation, to, bootstrap))
+    return encode_header(Header(cluster, node, directory, incarnation, to, to_directory, bootstrap))
 
 
 @pytest.fixture
 def admission() -> PeerVerifier:
-    admission = PeerVerifier(CLUSTER, ME, {ME: 0, PEER: DIRECTORY})
+    admission = PeerVerifier(CLUSTER, ME, MY_DIRECTORY, {ME: 0, PEER: DIRECTORY})
     admission.set_members({ME: 0, PEER: DIRECTORY, GONE: 0}, [GONE])
     return admission
 
@@ -49,7 +50,7 @@ def admission() -> PeerVerifier:
         (header()[:-1], PeerRefusal.MALFORMED),
         (header(bootstrap=BOOTSTRAP)[:-1], PeerRefusal.MALFORMED),
         (of_version(header(), 1), PeerRefusal.OTHER_VERSION),
-        (of_version(header(), 4) + b"and longer", PeerRefusal.OTHER_VERSION),
+        (of_version(header(), 5) + b"and longer", PeerRefusal.OTHER_VERSION),
         (header(bootstrap=BOOTSTRAP), PeerRefusal.OTHER_BOOTSTRAP),
         (header(cluster=8), PeerRefusal.FOREIGN_CLUSTER),
         (header(node=3), PeerRefusal.UNKNOWN_NODE),
@@ -60,6 +61,7 @@ def admission() -> PeerVerifier:
         (header(directory=0), PeerRefusal.LOST_DATA),
         (header(to=3), PeerRefusal.WRONG_NODE),
         (header(node=3, to=3), PeerRefusal.WRONG_NODE),
+        (header(to=ME, to_directory=OTHER_DIRECTORY), PeerRefusal.WRONG_DIRECTORY),
     ],
 )
 def test_an_invalid_or_unknown_sender_is_refused_with_the_reason(
@@ -154,7 +156,7 @@ def test_a_record_without_a_directory_accepts_any_and_resets_the_incarnation(
 
 
 def test_the_incarnation_is_kept_when_the_record_gets_the_directory_of_the_peer() -> None:
-    admission = PeerVerifier(CLUSTER, ME, {PEER: 0})
+    admission = PeerVerifier(CLUSTER, ME, MY_DIRECTORY, {PEER: 0})
     admission.verify(header(incarnation=6))
     admission.set_members({PEER: DIRECTORY}, ())
     assert header(incarnation=6) in admission.accepted
@@ -164,7 +166,7 @@ def test_the_incarnation_is_kept_when_the_record_gets_the_directory_of_the_peer(
 
 
 def test_the_incarnation_is_kept_when_the_record_stays_without_a_directory() -> None:
-    admission = PeerVerifier(CLUSTER, ME, {PEER: 0})
+    admission = PeerVerifier(CLUSTER, ME, MY_DIRECTORY, {PEER: 0})
     admission.verify(header(incarnation=6))
     admission.set_members({PEER: 0}, [GONE])
     assert admission.verify(header(incarnation=5)) is PeerRefusal.OLD_INCARNATION
@@ -203,13 +205,13 @@ def test_a_ping_that_returns_to_its_sender_is_no_verdict() -> None:
 
 def link_seen_by(own: Header, other: Header) -> bytes:
     """Returns the link identity that a node computes after it has accepted the other's header."""
-    verifier = PeerVerifier(CLUSTER, own.node_id, {other.node_id: 0})
+    verifier = PeerVerifier(CLUSTER, own.node_id, own.directory_id, {other.node_id: 0})
     verifier.set_bootstrap(own.bootstrap)
     assert verifier.verify(encode_header(other._replace(to=own.node_id))) == other.node_id
     return verifier.link_identity(own, other.node_id)
 
 
-LEADER = Header(CLUSTER, ME, 70, 3, bootstrap=BOOTSTRAP)
+LEADER = Header(CLUSTER, ME, MY_DIRECTORY, 3, bootstrap=BOOTSTRAP)
 FOLLOWER = Header(CLUSTER, PEER, DIRECTORY, 5, bootstrap=BOOTSTRAP)
 
 

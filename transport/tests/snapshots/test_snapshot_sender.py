@@ -62,6 +62,14 @@ def test_a_file_arrives_whole_with_its_meta_and_its_sender(
     assert receiving.server.counters() == {"received": 1}
 
 
+def test_a_snapshot_for_another_directory_of_the_receiver_is_declined(
+    receiving: Any, sender: SnapshotSender, source: Path
+) -> None:
+    sender.set_directories({1: 78})
+    outcome = send(sender, receiving.server.address, source)
+    assert outcome.get(timeout=WAIT_S) == (False, "declined: wrong directory")
+
+
 def test_a_transfer_waits_for_a_receiver_that_is_not_there_yet(
     open_receiver: Any, sender: SnapshotSender, source: Path, monkeypatch: Any
 ) -> None:
