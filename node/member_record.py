@@ -43,8 +43,8 @@ class MemberRecord(Struct, frozen=True, array_like=True):
     """One member.
 
     `role` is the intended role. A future voter is a learner in the Raft configuration until it has
-    caught up. `directory_id` identifies the data directory. If it is 0, the next data directory
-    that registers is accepted. Members with a higher `priority` are preferred as leader. `name`,
+    caught up. `directory_id` identifies the data directory. It is 0 until an announced or restored
+    member has reported it. Members with a higher `priority` are preferred as leader. `name`,
     `client_urls` and `peer_urls` (separated by commas) are information for clients, which the
     cluster does not use. `version_max` is the highest cluster version that the member supported
     when it last registered."""

@@ -24,6 +24,7 @@ from metastore.engines.store import Store
 from metastore.node.member_record import membership_of
 from metastore.node.membership.address_book import to_record
 from metastore.offline import recover, restore
+from metastore.transport.peers.peer_header import RESTORED_DIRECTORY_ID_MAX
 
 Backup = tuple[SnapshotMeta, bytes]
 NOTICE_S_MAX = 7.0  # for an idle program, after the new timeline has served another one
@@ -64,7 +65,10 @@ class Disasters:
         for number in numbers:
             machine = self._deployment.machines[number]
             machine.wipe()
-            machine.identity = replace(machine.identity, node_id=number, has_log=True)
+            directory_id = 1 + machine.directory_id % RESTORED_DIRECTORY_ID_MAX
+            machine.identity = replace(
+                machine.identity, node_id=number, has_log=True, directory_id=directory_id
+            )
             self._install(machine, data, restore.restored_meta(old_meta, members, b""))
             self._simulation.run_for(self._rng.random())
 

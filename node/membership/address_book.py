@@ -82,12 +82,20 @@ class AddressBook:
         The election of a leader may need this node's vote for a voter that it has never heard of.
         A directory that was removed or replaced is a voter only in the lists before that change."""
         own, known = self.own.newest, self._voters.get(join.node_id)
-        if join.bootstrap != self.own.log_bootstrap or join.voter_index <= own.index:
+        if not self._is_own_bootstrap(join) or join.voter_index <= own.index:
             return False
         if known is not None and (join == known or join.voter_index < known.voter_index):
             return False
         self._voters = {**self._voters, join.node_id: join}
         return True
+
+    def _is_own_bootstrap(self, join: JoinRequest) -> bool:
+        own = self.own.log_bootstrap
+        if own is None or join.bootstrap is None:
+            return False
+        origin, seal = join.bootstrap
+        # A restored member that starts late has no seal yet.
+        return own.origin == origin and own.seal in (0, seal)
 
     @property
     def _members(self) -> Sequence[_Member]:
@@ -144,7 +152,7 @@ class AddressBook:
         return True
 
     def directories(self) -> Mapping[int, int]:
-        """Returns the data directory that each other member must have. 0 accepts any directory."""
+        """Returns the data directory that each other member must have, or 0 for a restored one."""
         others = (member for member in self._members if member.node_id != self._own_id)
         return {member.node_id: member.directory_id for member in others}
 

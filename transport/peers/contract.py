@@ -74,7 +74,7 @@ class PeerTransportInterface(Protocol):
         """Replaces the member list.
 
         `addresses` contains the possible addresses of each peer, the most likely one first.
-        `directories` contains the id of each member's data directory, where 0 allows any directory.
+        `directories` contains the id of each member's data directory, or 0 for a restored one.
         Messages from the ids in `removed` are refused permanently. Raises BadAddress if an address
         is malformed; the old member list then stays in use."""
         ...

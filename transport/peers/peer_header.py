@@ -17,6 +17,8 @@ from metastore.transport.limits import REFUSED_SENDERS_MAX
 MAGIC = b"MSTP"
 PEER_PROTOCOL_VERSION = 4
 _HEADER = struct.Struct(">4sBQQQQQQQQ")
+# A restore draws a directory ID up to this number. A directory that begins empty has a higher one.
+RESTORED_DIRECTORY_ID_MAX = (1 << 48) - 1
 
 
 class PeerRefusal(StrEnum):
@@ -75,8 +77,11 @@ NO_BOOTSTRAP = BootstrapId()  # used by a node without a log; matches no real cl
 
 
 def names_directory(listed_id: int, directory_id: int) -> bool:
-    """Returns whether the directory ID in a member list refers to this data directory."""
-    return listed_id in (0, directory_id)
+    """Returns whether the directory ID in a member list refers to this data directory.
+
+    Restored members do not know each other's directories, so they list 0 until the member has
+    registered. 0 refers to the restored directory, and never to a disk that has replaced it."""
+    return directory_id == listed_id if listed_id else directory_id <= RESTORED_DIRECTORY_ID_MAX
 
 
 class Header(NamedTuple):
@@ -173,9 +178,9 @@ class PeerVerifier:
     def set_members(self, directories: Mapping[int, int], removed: Collection[int]) -> None:
         """Replaces the member list.
 
-        `directories` maps each member's node id to the id of its data directory, where 0 allows any
-        directory. `removed` contains the ids that must always be refused, even if `directories`
-        contains them."""
+        `directories` maps each member's node id to the id of its data directory, as in
+        `names_directory`. `removed` contains the ids that must always be refused, even if
+        `directories` contains them."""
         before = self._directories
         self._removed = frozenset(removed)
         self._directories = {

@@ -36,6 +36,7 @@ from metastore.node.settings.schema import Settings
 from metastore.node.storage.disk import Append
 from metastore.node.storage.identity import Identity
 from metastore.transport.lease_marks import RecordLocksInterface
+from metastore.transport.peers.peer_header import RESTORED_DIRECTORY_ID_MAX
 
 
 class QuietLogger(Logger):
@@ -128,7 +129,7 @@ class SimulatedNode:
             settings.cluster_id,
             settings.configured_node_id,
             settings.engine,
-            directory_id=1 + self.rng.getrandbits(62),
+            directory_id=RESTORED_DIRECTORY_ID_MAX + 1 + self.rng.getrandbits(62),
         )
 
     def forget_identity(self) -> None:

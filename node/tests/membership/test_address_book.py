@@ -195,13 +195,24 @@ def test_the_list_of_a_leader_ends_every_claim_to_be_a_newer_voter() -> None:
         voter(4, 44, index=0),
         voter(4, 44, index=7),
         replace(voter(4, 44, index=9), bootstrap=None),
-        replace(voter(4, 44, index=9), bootstrap=THREE.bootstrap._replace(seal=5)),
+        replace(voter(4, 44, index=9), bootstrap=THREE.bootstrap._replace(origin=5)),
     ],
 )
 def test_a_voter_of_an_older_list_or_of_another_bootstrap_is_not_a_peer(sent: JoinRequest) -> None:
     address_book = AddressBook(OwnMembership(1, THREE, replace(THREE, index=7)), [], dial={})
     assert not address_book.note_voter(sent)
     assert set(address_book.directories()) == {2, 3}
+
+
+@pytest.mark.parametrize(
+    ("own_seal", "seal", "is_peer"), [(5, 5, True), (0, 5, True), (5, 6, False), (5, 0, False)]
+)
+def test_a_voter_must_have_the_seal_of_this_node_once_there_is_one(
+    own_seal: int, seal: int, is_peer: bool
+) -> None:
+    own = replace(THREE, bootstrap=THREE.bootstrap._replace(seal=own_seal))
+    sent = replace(voter(4, 44, index=9), bootstrap=THREE.bootstrap._replace(seal=seal))
+    assert AddressBook(OwnMembership(1, own), [], dial={}).note_voter(sent) is is_peer
 
 
 @pytest.mark.parametrize(

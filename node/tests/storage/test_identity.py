@@ -22,7 +22,7 @@ from metastore.node.storage.identity import (
     open_data_directory,
     read_identity,
 )
-from metastore.transport.peers.peer_header import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId, names_directory
 
 CLUSTER = 99
 
@@ -289,6 +289,14 @@ def test_every_new_data_directory_gets_a_unique_id(tmp_path: Path) -> None:
         found.add(read_identity(tmp_path / name / "identity").directory_id)
     assert len(found) == 2
     assert 0 not in found
+
+
+def test_a_restored_member_list_names_only_restored_directories(tmp_path: Path) -> None:
+    start(tmp_path / "empty")
+    with new_data_directory(tmp_path / "restored", Identity(CLUSTER, 1, "memory", has_log=True)):
+        pass
+    assert names_directory(0, read_identity(tmp_path / "restored/identity").directory_id)
+    assert not names_directory(0, read_identity(tmp_path / "empty/identity").directory_id)
 
 
 def test_a_data_directory_path_that_is_a_file_is_refused(tmp_path: Path) -> None:

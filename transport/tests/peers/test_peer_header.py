@@ -6,6 +6,7 @@ from metastore.transport.limits import REFUSED_SENDERS_MAX
 from metastore.transport.peers.peer_header import (
     MAGIC,
     NO_BOOTSTRAP,
+    RESTORED_DIRECTORY_ID_MAX,
     BootstrapId,
     Header,
     PeerRefusal,
@@ -147,7 +148,14 @@ def test_a_new_directory_in_the_record_replaces_the_old_one_and_resets_the_incar
     assert admission.verify(replaced) == PEER
 
 
-def test_a_record_without_a_directory_accepts_any_and_resets_the_incarnation(
+def test_a_record_without_a_directory_never_refers_to_a_disk_that_began_empty() -> None:
+    emptied = RESTORED_DIRECTORY_ID_MAX + 1
+    admission = PeerVerifier(CLUSTER, ME, emptied, {PEER: 0})
+    assert admission.verify(header(directory=emptied + 1)) is PeerRefusal.LOST_DATA
+    assert admission.verify(header(to=ME, to_directory=0)) is PeerRefusal.WRONG_DIRECTORY
+
+
+def test_a_record_without_a_directory_accepts_a_restored_one_and_resets_the_incarnation(
     admission: PeerVerifier,
 ) -> None:
     admission.verify(header(incarnation=6))
