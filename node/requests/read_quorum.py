@@ -6,7 +6,7 @@ safety argument, and client/connections/quorum_reads.py is the client's part.
 """
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from functools import lru_cache
 
 from metastore.engines.store import Store
@@ -27,11 +27,19 @@ class ReadQuorum:
     """Computes fingerprints. A leader and a follower compute the same one only if they are in the
     same term, and each accepts the messages of the other's current process."""
 
-    def __init__(self, core: RaftCore, store: Store, link_identity: Callable[[int], bytes]) -> None:
-        """`link_identity` is the method of the peer transport."""
+    def __init__(
+        self,
+        core: RaftCore,
+        store: Store,
+        link_identity: Callable[[int], bytes],
+        replaced: Callable[[], Set[int]],
+    ) -> None:
+        """`link_identity` is the method of the peer transport. `replaced` returns the voters whose
+        link leads to another data directory than the one in the configuration."""
         self._core = core
         self._store = store
         self._link_identity = link_identity
+        self._replaced = replaced
 
     def confirm_leader(self) -> bytes:
         """Returns this follower's fingerprint for its leader, or b"" if it follows no leader."""
@@ -49,7 +57,8 @@ class ReadQuorum:
 
     def _quorum_of(self, voters: frozenset[int]) -> Quorum:
         own_id = self._core.id
-        expected = [self._fingerprint_with(voter) for voter in voters if voter != own_id]
+        counted = voters - self._replaced()
+        expected = [self._fingerprint_with(voter) for voter in counted if voter != own_id]
         return Quorum(len(voters) // 2 + 1 - (own_id in voters), tuple(filter(None, expected)))
 
     def _fingerprint_with(self, peer: int) -> bytes:

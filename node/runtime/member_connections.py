@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from metastore.node.member_record import Membership
 from metastore.node.membership.address_book import AddressBook
+from metastore.node.runtime.directory_fence import DirectoryFence
 from metastore.node.runtime.environment import AllSockets
 from metastore.transport.protocol.member_ops import JoinRequest, MemberInfo
 
@@ -27,6 +28,7 @@ class MemberConnections:
         self,
         address_book: AddressBook,
         sockets: AllSockets,
+        fence: DirectoryFence,
         publish_members: Callable[[Sequence[MemberInfo]], None],
         is_isolated: Callable[[], bool] = lambda: False,
     ) -> None:
@@ -34,6 +36,7 @@ class MemberConnections:
         this node connects to no peer and accepts none."""
         self._address_book = address_book
         self._sockets = sockets
+        self._fence = fence
         self._publish_members = publish_members
         self._is_isolated = is_isolated
 
@@ -73,6 +76,7 @@ class MemberConnections:
         self._sockets.peers.set_members(book.peer_addresses(), directories, removed)
         self._sockets.receiver.set_members(directories, removed)
         self._sockets.sender.set_directories(book.own.applied.directories)
+        self._fence.follow(book.own.applied.directories, directories)
 
 
 class Links:

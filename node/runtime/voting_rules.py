@@ -18,6 +18,7 @@ from metastore.node.raft.messages import (
 )
 from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.node import RaftCore
+from metastore.node.runtime.directory_fence import DirectoryFence
 
 ELECTIONS = (RequestVote, RequestPreVote, TimeoutNow)
 TERM_LEAP_MAX = 1 << 32  # a larger jump in the term cannot result from real elections
@@ -67,10 +68,16 @@ class MessageFilter:
     `malformed` counts the messages of each peer that no node of this version sends."""
 
     def __init__(
-        self, core: RaftCore, own: OwnMembership, lost_tail: LostTail, logger: Logger
+        self,
+        core: RaftCore,
+        own: OwnMembership,
+        fence: DirectoryFence,
+        lost_tail: LostTail,
+        logger: Logger,
     ) -> None:
         self._core = core
         self._own = own
+        self._fence = fence
         self._lost_tail = lost_tail
         self._log = logger
         self.malformed: dict[int, int] = {}
@@ -83,6 +90,8 @@ class MessageFilter:
             # higher term left.
             self.count_malformed(message.sender, f"term {message.term} is implausibly high")
             return "its term is more than 2^32 ahead"
+        if not self._fence.may_receive(message):
+            return "its data directory is not the one in the configuration"
         if not core.last_index and isinstance(message, Heartbeat) and message.commit_index:
             # This node has started with a new disk. The sender is a former leader that has not
             # received this information yet.

@@ -6,7 +6,6 @@ from metastore.node.membership.address_book import AddressBook
 from metastore.node.membership.follower_reports import FollowerReports
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.membership.split_brain_guard import SplitBrainGuard
-from metastore.node.raft.node import RaftCore
 from metastore.node.replies import Replies
 from metastore.node.runtime.environment import AllSockets
 from metastore.node.runtime.leader_search import (
@@ -15,6 +14,7 @@ from metastore.node.runtime.leader_search import (
     make_registrar,
 )
 from metastore.node.runtime.member_connections import MemberConnections
+from metastore.node.runtime.parts.replication import ReplicationParts
 from metastore.node.runtime.resources import Resources
 from metastore.transport.addresses import NodeAddress
 
@@ -25,7 +25,7 @@ class ClusterParts:
     def __init__(
         self,
         resources: Resources,
-        core: RaftCore,
+        replication: ReplicationParts,
         address_book: AddressBook,
         sockets: AllSockets,
         replies: Replies,
@@ -35,7 +35,7 @@ class ClusterParts:
         is_disk_hanging: Callable[[], bool],
     ) -> None:
         """`note_confirmed` durably stores `Identity.confirmed_list`."""
-        settings, store = resources.settings, resources.store
+        settings, store, core = resources.settings, resources.store, replication.core
         timeout_ticks = settings.election_timeout_ticks
         self._resources = resources
         self._is_disk_hanging = is_disk_hanging
@@ -54,6 +54,7 @@ class ClusterParts:
         self.connections = MemberConnections(
             address_book,
             sockets,
+            replication.fence,
             resources.status_board.show_members,
             is_isolated=lambda: self.split_brain_guard.may_be_copy,
         )

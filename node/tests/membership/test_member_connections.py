@@ -6,6 +6,7 @@ from typing import Any
 from metastore.node.member_record import MemberRecord, first_membership
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.membership.own_membership import OwnMembership
+from metastore.node.runtime.effects import Outbox
 from metastore.node.runtime.member_connections import MemberConnections
 from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol.member_ops import MemberInfo
@@ -59,7 +60,7 @@ def record(node_id: int, role: str = "voter", directory_id: int = 0) -> MemberRe
 
 def following(own_id: int, recorded: Any) -> MemberConnections:
     address_book = AddressBook(OwnMembership(own_id, first_membership([], 0)), (), {})
-    return MemberConnections(address_book, recorded, recorded.show)
+    return MemberConnections(address_book, recorded, Outbox().fence, recorded.show)
 
 
 MEMBERS = first_membership([record(1), record(2, directory_id=77), record(3)], 1)

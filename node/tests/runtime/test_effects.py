@@ -30,7 +30,7 @@ from metastore.node.requests.write_requests import Proposal
 from metastore.node.runtime import effects
 from metastore.node.storage.disk import Append
 from metastore.node.storage.snapshot_reports import Saved, SnapshotReceived
-from metastore.node.tests.bootstrap import record_of
+from metastore.node.tests.bootstrap import bootstrapped_by
 from metastore.node.tests.driven_node import CLIENT, Runtime
 from metastore.node.tests.leader_messages import append, normal, put
 from metastore.transport.protocol import envelope, schema
@@ -158,7 +158,7 @@ def test_new_entries_are_sent_before_committed_ones_are_applied(make_runtime: Ma
 def received_file(folder: Path, index: int) -> SnapshotReceived:
     """Returns the report about a snapshot of another node's state at `index`."""
     other = MemoryStore(folder / "other", node_id=2)
-    other.skip(1, 1, record_of(ConfigurationState(voters=(1, 2, 3, 5))).encode())
+    other.skip(1, 1, bootstrapped_by(1, 2, 3, 5).encode())
     other.apply([normal(i, put(b"from-2")) for i in range(2, index + 1)])
     done: Queue[Exception | None] = Queue()
     meta = other.save_snapshot(done.put)
