@@ -323,7 +323,7 @@ class Registrar:
             return NotAccepted("it did not reply to the registration")
         if isinstance(answer, Error):
             return self._on_error(answer)
-        return self._registration.interpret(answer)
+        return self._registration.interpret(answer.results)
 
     def _on_error(self, error: Error) -> Outcome:
         if error.code == ErrorCode.NOT_LEADER:

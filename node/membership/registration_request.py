@@ -20,7 +20,6 @@ from metastore.node.storage.identity import (
 )
 from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.envelope import Results
 from metastore.transport.protocol.failures import DetailedFailure, Reason
 from metastore.transport.protocol.member_ops import (
     Enrollment,
@@ -48,7 +47,6 @@ class Registered(Struct, frozen=True):
     members: tuple[MemberInfo, ...]
     leader_id: int
     index: int = 0  # log index of the last change of the member list
-    term: int = 0  # the term in which the leader replied
 
 
 class PermanentRefusal(Struct, frozen=True):
@@ -84,8 +82,8 @@ class MemberRequest(Struct, frozen=True):
         details = (own.name, own.client_urls, own.peer_urls, own.version_max)
         return encode_change(JoinRequest(*_sender(own), *details, bootstrap, voter_index))
 
-    def interpret(self, reply: Results) -> Registered | NotAccepted | PermanentRefusal:
-        result = decode_result_or_none(reply.results, reply.term)
+    def interpret(self, data: bytes) -> Registered | NotAccepted | PermanentRefusal:
+        result = decode_result_or_none(data)
         if isinstance(result, Failure):
             return _interpret_failure(result, self.own.node_id)
         return result or _UNDECODABLE
@@ -107,8 +105,8 @@ class EnrollmentRequest(Struct, frozen=True):
         digest = list_digest(self.listed)
         return encode_change(Enrollment(*_sender(self.own), self.position, digest))
 
-    def interpret(self, reply: Results) -> Enrolled | NotAccepted | PermanentRefusal:
-        result = _result_or_none(EnrollmentOk, reply.results)
+    def interpret(self, data: bytes) -> Enrolled | NotAccepted | PermanentRefusal:
+        result = _result_or_none(EnrollmentOk, data)
         if isinstance(result, Failure):
             if _is_final_for_applicant(result):
                 return _interpret_failure(result, self.own.node_id)
@@ -146,11 +144,11 @@ def _is_final_for_applicant(failure: Failure) -> bool:
     return failure.code == Code.INVALID_ARGUMENT or failure.reason is Reason.REMOVED
 
 
-def decode_result_or_none(data: bytes, term: int = 0) -> Registered | Failure | None:
+def decode_result_or_none(data: bytes) -> Registered | Failure | None:
     """Returns the result of a registration, or None if `data` is not such a result."""
     found = _result_or_none(MembersOk, data)
     if isinstance(found, MembersOk):
-        return Registered(found.members, found.leader_id, found.index, term)
+        return Registered(found.members, found.leader_id, found.index)
     return found
 
 

@@ -203,7 +203,7 @@ class SimulatedRegistrar:
         outcome = (
             NotAccepted(frame.message)
             if isinstance(frame, envelope.Error)
-            else self._registration.interpret(frame)
+            else self._registration.interpret(frame.results)
         )
         if isinstance(outcome, NotAccepted):
             self._reason = outcome.reason

@@ -34,7 +34,7 @@ Answer = Callable[[int], bytes]
 
 def accepted(leader_id: int = 1) -> Answer:
     result = (0, leader_id, CLUSTER, 3, (tuple(INFO),))
-    return lambda id: envelope.Results(id, 5, 0, schema.encode_results((result,))).encode()
+    return lambda id: envelope.Results(id, 0, 0, schema.encode_results((result,))).encode()
 
 
 def refused(failure: Failure) -> Answer:

@@ -42,7 +42,7 @@ def test_the_leader_receives_id_and_addresses_of_the_node_and_returns_the_member
     node: Any, asking: Any
 ) -> None:
     leader = node(1)
-    assert asking([leader.address]).answer() == Registered((INFO,), 1, 3, term=5)
+    assert asking([leader.address]).answer() == Registered((INFO,), 1, 3)
     ((join,),) = [request.changes for request in leader.joins]
     assert join == JoinRequest(4, "learner", *OWN.addresses, 99, "", "", "", 1, None, 0)
 

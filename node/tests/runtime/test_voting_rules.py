@@ -8,12 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from metastore.engines.memory.wal import WriteAheadLog
-from metastore.node.membership.registration_request import Registered
 from metastore.node.raft.messages import (
     Heartbeat,
     Message,
     RequestPreVote,
-    RequestPreVoteReply,
     RequestVote,
     TimeoutNow,
 )
@@ -25,7 +23,6 @@ from metastore.node.raft.model import (
     EntryType,
     RaftRole,
 )
-from metastore.node.runtime.voting_rules import TERM_LEAP_MAX
 from metastore.node.settings.schema import Settings
 from metastore.node.tests.driven_node import ELECTION_TICKS, Runtime, ask, errors, get
 from metastore.node.tests.leader_messages import append, normal, put
@@ -122,28 +119,6 @@ def test_a_node_without_a_log_does_not_vote(make_runtime: MakeRuntime, message: 
         make_runtime(None).replication.filter.why_not(message)
         == "a node does not vote until its log names its data directory"
     )
-
-
-@pytest.mark.parametrize(("term", "leader_id"), [(2, 2), (3, 0), (TERM_LEAP_MAX + 1, 2)])
-def test_a_new_disk_follows_no_leader_from_before_its_registration(
-    make_runtime: MakeRuntime, term: int, leader_id: int
-) -> None:
-    node = make_runtime(None)
-    node.inbox.put(Registered((), leader_id=3, term=term))
-    node.receive(Heartbeat(sender=2, to=1, term=2))
-    assert node.core.leader_id == leader_id
-
-
-def test_a_candidate_ignores_the_members_of_the_leader_of_its_term(
-    make_runtime: MakeRuntime,
-) -> None:
-    node = make_runtime((1, 2, 3))
-    node.core.campaign()
-    node.settle()
-    node.step(RequestPreVoteReply(sender=2, to=1, term=2))
-    node.inbox.put(Registered(tuple(node.membership.infos()), leader_id=3, index=9, term=2))
-    node.loop.turn()
-    assert (node.core.role, node.cluster.address_book.leader_members) == (RaftRole.CANDIDATE, ())
 
 
 def test_a_node_without_a_log_serves_no_local_reads(make_runtime: MakeRuntime) -> None:
