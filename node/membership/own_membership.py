@@ -42,18 +42,9 @@ class OwnMembership:
         return own is None or own.directory_id != self._identity.directory_id
 
     @property
-    def is_unlisted(self) -> bool:
-        """Returns whether the ID of this node refers to another data directory in `newest`: a
-        predecessor, or a successor whose entries were sent to this address."""
-        own = self.newest.get(self.node_id)
-        if self._identity is not None and own is not None and own.directory_id:
-            return own.directory_id != self._identity.directory_id
-        return self.is_before_own_entry
-
-    @property
     def voter_index(self) -> int:
         """Returns the index of `newest` if this data directory is a voter in it, or else 0."""
-        is_voter = self.node_id in self.newest.voter_ids and not self.is_unlisted
+        is_voter = self.node_id in self.newest.voter_ids and not self.is_before_own_entry
         return self.newest.index if is_voter else 0
 
     @property

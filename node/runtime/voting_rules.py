@@ -10,7 +10,6 @@ from collections.abc import Callable, Collection
 from metastore.node.logs import Logger
 from metastore.node.membership.own_membership import OwnMembership
 from metastore.node.raft.messages import (
-    Heartbeat,
     Message,
     RequestPreVote,
     RequestVote,
@@ -68,15 +67,9 @@ class MessageFilter:
     `malformed` counts the messages of each peer that no node of this version sends."""
 
     def __init__(
-        self,
-        core: RaftCore,
-        own: OwnMembership,
-        fence: DirectoryFence,
-        lost_tail: LostTail,
-        logger: Logger,
+        self, core: RaftCore, fence: DirectoryFence, lost_tail: LostTail, logger: Logger
     ) -> None:
         self._core = core
-        self._own = own
         self._fence = fence
         self._lost_tail = lost_tail
         self._log = logger
@@ -92,15 +85,10 @@ class MessageFilter:
             return "its term is more than 2^32 ahead"
         if not self._fence.may_receive(message):
             return "its data directory is not the one in the configuration"
-        if not core.last_index and isinstance(message, Heartbeat) and message.commit_index:
-            # This node has started with a new disk. The sender is a former leader that has not
-            # received this information yet.
-            return "it is for an earlier node with this id"
         if isinstance(message, ELECTIONS):
-            if not core.last_index or self._own.is_before_own_entry:
-                # A candidate with an old member list counts this vote for the node that had this
-                # id before, and that may have acknowledged entries which the candidate lacks.
-                return "a node does not vote until its log names its data directory"
+            if not core.last_index:
+                # A second defence, for a voter that has lost its log but kept its identity file.
+                return "a node without a log does not vote"
             if self._lost_tail.refuses(message):
                 return "committed entries are missing from the log"
         return ""

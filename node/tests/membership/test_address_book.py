@@ -224,12 +224,3 @@ def test_only_the_listed_directory_of_a_voter_reports_its_list(
     listed = first_membership([record(1), replace(record(2, role), directory_id=22)], index=7)
     identity = Identity(1, 2, "memory", directory_id=directory_id, joined=listed.bootstrap)
     assert OwnMembership(2, listed, identity=identity).voter_index == index
-
-
-@pytest.mark.parametrize(("listed_id", "is_replaced"), [(22, False), (0, False), (23, True)])
-def test_the_replaced_disk_of_an_initial_member_is_no_voter(
-    listed_id: int, is_replaced: bool
-) -> None:
-    listed = first_membership([record(1), replace(record(2), directory_id=listed_id)], index=7)
-    own = OwnMembership(2, listed, identity=Identity(1, 2, "memory", directory_id=22))
-    assert (own.is_unlisted, own.voter_index) == (is_replaced, 0 if is_replaced else 7)

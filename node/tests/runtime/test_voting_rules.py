@@ -117,7 +117,7 @@ def test_a_sole_voter_continues_without_its_lost_entries(make_runtime: MakeRunti
 def test_a_node_without_a_log_does_not_vote(make_runtime: MakeRuntime, message: Message) -> None:
     assert (
         make_runtime(None).replication.filter.why_not(message)
-        == "a node does not vote until its log names its data directory"
+        == "a node without a log does not vote"
     )
 
 
