@@ -42,11 +42,11 @@ def own_record(settings: Settings, addresses: Sequence[str], directory_id: int) 
 
 
 class _Move(NamedTuple):
-    """A member's change of its peer address. Valid while the member list contains the address
-    `before`."""
+    """A member's new addresses. Valid while the member list contains the peer address `before`."""
 
     before: str
-    after: str
+    peer: str
+    snapshot: str
 
 
 class AddressBook:
@@ -129,23 +129,25 @@ class AddressBook:
     def _addresses_of(self, member: _Member) -> list[str]:
         if pinned := self._dial.get(member.node_id):
             return [pinned]
-        hint, move = self._hints.get(member.node_id), self._moves.get(member.node_id)
-        has_moved = move is not None and move.before == member.peer
-        moved_to = move.after if move is not None and has_moved else ""
+        hint = self._hints.get(member.node_id)
         # A position in `members` can differ from the id, so a hint can be another member's address.
         taken = {other.peer for other in self._members}
         hinted = hint.peer if hint is not None and hint.peer not in taken else ""
-        return _distinct(moved_to, member.peer, hinted)
+        return _distinct(self._location(member).peer, member.peer, hinted)
 
-    def note_move(self, node_id: int, directory_id: int, peer: str) -> bool:
-        """Records that a member is now at the address `peer`. Returns whether this address is new.
+    def _location(self, member: _Member) -> _Member | _Move:
+        move = self._moves.get(member.node_id)
+        return move if move is not None and move.before == member.peer else member
 
-        The new address is used before the member list contains it. Only a leader can change the
-        list, and the election of a leader may need this member."""
+    def note_move(self, node_id: int, directory_id: int, peer: str, snapshot: str) -> bool:
+        """Records the current addresses of a member. Returns whether they are new.
+
+        They are used before the member list contains them, because changing the list may need this
+        member: first its vote, and then its acknowledgement, for which it may need a snapshot."""
         member = self.own.applied.get(node_id)
         if member is None or directory_id == 0 or member.directory_id != directory_id:
             return False
-        move = _Move(member.peer, peer)
+        move = _Move(member.peer, peer, snapshot)
         if member.peer == peer or self._moves.get(node_id) == move:
             return False
         self._moves[node_id] = move
@@ -158,7 +160,7 @@ class AddressBook:
 
     def snapshot_address_or_none(self, node_id: int) -> str | None:
         member = self.own.applied.get(node_id)
-        return member.snapshot if member is not None else None
+        return self._location(member).snapshot if member is not None else None
 
     def snapshot_addresses(self) -> dict[int, str]:
         """Returns the known snapshot addresses of the other members."""

@@ -57,7 +57,7 @@ class MemberConnections:
         """Connects to a member that registers with this node, if it is a new voter or has moved.
         Called only while this node does not lead."""
         book = self._address_book
-        has_moved = book.note_move(join.node_id, join.directory_id, join.peer)
+        has_moved = book.note_move(join.node_id, join.directory_id, join.peer, join.snapshot)
         if book.note_voter(join) or has_moved:
             self._set_members()
 

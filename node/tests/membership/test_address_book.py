@@ -146,13 +146,16 @@ def test_a_reported_new_address_is_dialled_first_until_the_record_changes() -> N
     known = replace(record(2), directory_id=77)
     membership = first_membership([record(1), known], index=1)
     address_book = AddressBook(OwnMembership(1, membership), [], dial={})
-    assert address_book.note_move(2, 77, "tcp://new:1")
-    assert not address_book.note_move(2, 77, "tcp://new:1"), "a known address is not a move"
+    addresses = ("tcp://new:1", "tcp://new:4")
+    assert address_book.note_move(2, 77, *addresses)
+    assert not address_book.note_move(2, 77, *addresses), "a known address is not a move"
+    assert address_book.snapshot_address_or_none(2) == "tcp://new:4"
     assert address_book.peer_addresses() == {2: ["tcp://new:1", known.peer]}
 
     moved = replace(known, peer="tcp://newer:1")
     address_book.own.follow(membership.changed(membership.configuration, put=[moved], index=2))
     assert address_book.peer_addresses() == {2: ["tcp://newer:1"]}
+    assert address_book.snapshot_address_or_none(2) == moved.snapshot
 
 
 def test_a_reported_move_without_the_recorded_data_directory_is_ignored() -> None:
@@ -160,7 +163,7 @@ def test_a_reported_move_without_the_recorded_data_directory_is_ignored() -> Non
         OwnMembership(1, first_membership([record(1), record(2)], index=1)), [], dial={}
     )
     for node_id, directory_id in ((2, 0), (2, 77), (3, 77)):
-        assert not address_book.note_move(node_id, directory_id, "tcp://new:1")
+        assert not address_book.note_move(node_id, directory_id, "tcp://new:1", "tcp://new:4")
 
 
 def voter(node_id: int, directory_id: int, index: int) -> JoinRequest:
