@@ -4,6 +4,7 @@ from collections.abc import Callable, Collection
 
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.membership.follower_reports import FollowerReports
+from metastore.node.membership.held_refusals import HeldRefusals
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.membership.split_brain_guard import SplitBrainGuard
 from metastore.node.replies import Replies
@@ -58,6 +59,7 @@ class ClusterParts:
             resources.status_board.show_members,
             is_isolated=lambda: self.split_brain_guard.may_be_copy,
         )
+        self._held_refusals = HeldRefusals(core, replication.barrier, replies)
         self.members = MembershipManager(
             core,
             settings.cluster_id,
@@ -67,6 +69,7 @@ class ClusterParts:
             election_timeout_ticks=timeout_ticks,
             own_peer=self.own_addresses.peer,
             answer_probe=lambda probe: self.split_brain_guard.answer(probe),
+            refuse_registration=self._held_refusals.add,
             on_applicant=make_applicant_handler(resources, address_book, sockets),
             why_not_admit=lambda: self.split_brain_guard.why_not_admit(),
             unfit=self._unfit,
@@ -97,4 +100,5 @@ class ClusterParts:
     def on_tick(self, *, is_stopping: bool) -> None:
         self.follower_reports.on_tick(is_stopping=is_stopping)
         self.members.on_tick()
+        self._held_refusals.on_tick()
         self.split_brain_guard.on_tick()

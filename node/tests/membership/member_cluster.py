@@ -80,15 +80,17 @@ class MemberServer(Server):
         super().__init__(node_id, voters=(), snapshot=first, **(PROTECTIONS | settings))
         self.changes: list[Membership] = []
         self.outcomes: dict[Waiter, Outcome] = {}
+        replies = Recorder(self.core, self._note)
         self.manager = MembershipManager(
             self.core,
             CLUSTER_ID,
             membership or Membership(),
-            Recorder(self.core, self._note),
+            replies,
             self,
             election_timeout_ticks=ELECTION_TIMEOUT_TICKS,
             own_peer=record(node_id).peer,
             answer_probe=lambda probe: pytest.fail("no test sends a probe"),
+            refuse_registration=lambda waiter, results: replies.answer([waiter], [results]),
         )
 
     def follow(self, membership: Membership) -> None:

@@ -107,3 +107,21 @@ def test_a_restored_member_that_starts_late_elects_a_new_disk() -> None:
     machines.simulation.run_for(3.0)
     machines.start(5)
     machines.wait("a write succeeds", lambda: bool(machines.write()))
+
+
+def test_a_former_leader_does_not_stop_a_disk_that_is_newer_than_its_list() -> None:
+    cluster = SimulatedNodes(simulation := Simulation(1), size=5)
+    cluster.start()
+    simulation.run_for(5.0)
+    former = cluster.leader_or_none()
+    former.sleep()
+    cluster.links.partition([former.node_id], cluster.nodes.keys() - {former.node_id})
+    new = cluster.give_new_disk(5)
+    new.start()
+    simulation.run_for(20.0)
+    new.kill()
+    new.start()
+    cluster.links.reconnect(5)
+    former.wake()
+    simulation.run_for(10.0)
+    assert new.is_running, new.ended_by
