@@ -106,13 +106,17 @@ def fetch_backup(
     with closing(_connect(context, endpoint, security, silence_s, private_id)) as client:
         connection = _BackupRequests(client, endpoint, silence_s)
         started_s, on_wait = time.monotonic(), lambda: progress(0, 0)
-        if is_current:
-            _wait_until_current(connection, started_s + min(catch_up_s, wait_s), on_wait)
+        current_by_s = started_s + min(catch_up_s, wait_s)
+        index_min = _wait_until_current(connection, current_by_s, on_wait) if is_current else 0
         ready = connection.retry_until(
             lambda: connection.ask_backup(user), started_s + wait_s, on_wait
         )
         if not isinstance(ready, BackupReady):
             raise Unavailable(f"{connection.address} sent an unexpected reply")
+        # The socket reconnects silently, and a restarted node first has an older state.
+        if ready.snapshot_index < index_min:
+            connection.ask_piece(ready, ready.size_bytes)  # lets the node delete the backup
+            raise NotCurrent(f"{connection.address} restarted during the backup; try again")
         with atomic_write(target, check) as file:
             if _fetch(connection, ready, file.write, progress) != ready.sha256:
                 text = "the backup was damaged in transit (SHA-256 differs)"
@@ -124,14 +128,18 @@ def fetch_backup(
 
 def _wait_until_current(
     connection: "_BackupRequests", deadline: float, on_wait: Callable[[], None]
-) -> None:
+) -> int:
+    """Returns an index up to which the log has all writes that were acknowledged so far."""
     # A backup contains everything that its node had applied at the time of the request. A node that
     # has answered a linearizable read has applied all writes that were acknowledged before. This
     # includes leases, users and sessions, which do not change the revision.
     try:
-        connection.retry_until(connection.ask_question, deadline, on_wait)
+        reply = connection.retry_until(connection.ask_question, deadline, on_wait)
     except _TooLate as error:
         raise NotCurrent(str(error)) from None
+    if not isinstance(reply, envelope.Results):
+        raise Unavailable(f"{connection.address} sent an unexpected reply")
+    return reply.log_index
 
 
 def _fetch(

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import zmq
 
-from metastore.client.cluster.backups import BackupFacts, fetch_backup
+from metastore.client.cluster.backups import BackupFacts, NotCurrent, fetch_backup
 from metastore.client.connections.client_keys import CANNOT_CHECK, OTHER_KEY, ClientSecurity
 from metastore.client.errors import PermissionDenied, Unavailable
 from metastore.client.tests.backup_node import DATA, WAIT_S, BackupNode
@@ -145,6 +145,16 @@ def test_a_current_backup_waits_until_the_node_has_caught_up(
     assert backups_at_question == [0, 0]
     assert node.backups_count == 1
     assert {question.read_level for question in node.questions} == {ReadLevel.LINEARIZABLE}
+
+
+def test_a_current_backup_is_refused_if_a_restart_has_set_the_node_back(
+    node: BackupNode, target: Path
+) -> None:
+    node.on_question = lambda request: envelope.Results(request.request_id, 1, 4, b"").encode()
+    with pytest.raises(NotCurrent, match="restarted"):
+        fetch(node, target, is_current=True)
+    assert nothing_has_changed(target)
+    assert node.released.wait(WAIT_S)
 
 
 def test_a_backup_that_may_be_outdated_works_without_a_majority(
