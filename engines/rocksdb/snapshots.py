@@ -50,6 +50,7 @@ class Checkpoints(SnapshotDirectory):
         found = self.open()
         while found and index_of(found[-1]) > applied:
             self._remove(found.pop())
+            self._files.sync_directory(self._directory)  # it must not return after a power loss
         if found:
             path = found[-1]
             with SnapshotReader(path if path.suffix else path / _FROZEN, self._files) as reader:

@@ -49,6 +49,7 @@ class SnapshotDirectory:
                 # user removes them.
                 with suppress(PermissionError):
                     self._remove(self._directory / name)
+        self._files.sync_directory(self._directory)  # a kill can leave a name that is not durable
         return find_snapshots(self._directory, self._files)
 
     def file_of(self, meta: SnapshotMeta) -> Path:
