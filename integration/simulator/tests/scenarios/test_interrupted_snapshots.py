@@ -30,3 +30,20 @@ def test_a_snapshot_that_a_kill_left_unsynced_survives_a_later_power_loss() -> N
     cluster.settle()
     (reader := Connection(cluster, node)).ask(ReadLevel.LINEARIZABLE)
     assert reader.value_read() == b"acknowledged"
+
+
+@pytest.mark.parametrize("engine", ["memory", "rocksdb"])
+def test_a_joining_node_restarts_if_its_first_snapshot_overtook_its_log(engine: str) -> None:
+    options = {"snapshot_entries": 10, "snapshot_trailing_entries": 2}
+    cluster = SimulatedNodes(simulation := Simulation(1), size=1, engine=engine, options=options)
+    cluster.start()
+    simulation.run_for(3.0)
+    writer, new = Connection(cluster, cluster.nodes[1]), cluster.join(2)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(new.disk, "latency_s", lambda: 5.0)
+        while new.loop is None or not new.real.store.last_applied:
+            writer.write("value")
+        new.kill()
+    new.start()
+    cluster.settle()
+    assert new.is_running
