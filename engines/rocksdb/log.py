@@ -26,6 +26,7 @@ from metastore.engines.contract import (
 )
 from metastore.engines.durable_log import DurableLog, TermRuns, recovered_log
 from metastore.engines.rocksdb.binding import Binding, Write
+from metastore.engines.rocksdb.write_chain import LOG_CHAIN, WriteChain
 
 LOG_FAMILY = "log"
 META_FAMILY = "meta"
@@ -53,6 +54,7 @@ class RocksLog(DurableLog):
         binding = self._binding
         for family in {LOG_FAMILY, META_FAMILY} - set(binding.families()):
             binding.create_family(family)
+        self._chain = WriteChain(binding, LOG_CHAIN)
         hard_state = self._read_hard_state()
         self._snapshot = self._read_snapshot()
         self._terms = TermRuns(self._snapshot.index, self._snapshot.term)
@@ -79,7 +81,7 @@ class RocksLog(DurableLog):
             self._take_snapshot(snapshot, batch)
         self._take_entries(entries, batch)
         if batch:
-            self._binding.write(batch)
+            self._chain.write(batch)
         if snapshot is not None:
             self._delete_covered()
 

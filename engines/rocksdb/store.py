@@ -49,6 +49,7 @@ from metastore.engines.rocksdb.loading import (
 from metastore.engines.rocksdb.log import RocksLog
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.snapshots import Checkpoints
+from metastore.engines.rocksdb.write_chain import STORE_CHAIN, WriteChain
 from metastore.engines.snapshots.background import BackgroundWork, Work
 from metastore.engines.snapshots.digests import UNREADABLE, FrozenState, digest_of
 from metastore.engines.snapshots.snapshot_format import (
@@ -113,6 +114,7 @@ class RocksStore(Store):
 
     def _load(self, binding: Binding, node_id: int, raft: RaftNode | None) -> None:
         self._binding = binding
+        self._chain = WriteChain(binding, STORE_CHAIN)
         self.limits = binding.limits
         self.raft_log = RocksLog(binding)
         self._generations = Generations(binding)
@@ -284,7 +286,7 @@ class RocksStore(Store):
         opened = prepared.opened
         writes = opened.take_writes(opened.state.take_changed_rows())
         meta = StoreMeta(prepared.meta, len(opened.records))
-        self._binding.write([*writes, *self._generations.activate(prepared.generation, meta)])
+        self._chain.write([*writes, *self._generations.activate(prepared.generation, meta)])
         self._binding.sync()
         self._generations.current = prepared.generation
         self._opened = opened
@@ -301,7 +303,7 @@ class RocksStore(Store):
             meta_rows[UNFINISHED_ROW], self._has_slices = None, False
         writes = self._opened.take_writes(meta_rows)
         writes.append(self._generations.applied(StoreMeta(applied, len(self._opened.records))))
-        self._binding.write(writes)
+        self._chain.write(writes)
         self.applied = applied
 
     def _write_slice(self) -> None:
@@ -309,7 +311,7 @@ class RocksStore(Store):
         All others wait for `_write`."""
         rows = {} if self._has_slices else {UNFINISHED_ROW: b"%d" % self._state.stored_revision}
         self._has_slices = True
-        self._binding.write(self._opened.take_writes(rows))
+        self._chain.write(self._opened.take_writes(rows))
 
     def _refuse_if_failed(self) -> None:
         if self._failure is not None:

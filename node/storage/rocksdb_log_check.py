@@ -12,6 +12,7 @@ from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.engines.rocksdb.binding import CHECKPOINT_BUFFERS_BYTES, Binding
 from metastore.engines.rocksdb.log import LOG_FAMILY, META_FAMILY, SNAPSHOT_KEY
 from metastore.engines.rocksdb.opening import open_database
+from metastore.engines.rocksdb.write_chain import ChainBroken, check_chains
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.recovery import LOG_IS_GONE
 
@@ -31,6 +32,9 @@ def check_database(database: Path, binding_name: str, identity: Identity) -> Non
         )
         with closing(binding):
             has_log = _contains_log(binding, joined=identity.joined is not None)
+            check_chains(binding)
+    except ChainBroken:
+        raise  # opening the database for writing would merge the log's files
     except (StorageDamaged, StorageFailed):
         return  # these errors are reported later, when the store is opened
     if not has_log:

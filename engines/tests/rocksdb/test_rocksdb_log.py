@@ -94,7 +94,7 @@ def test_term_and_vote_are_one_value_in_the_same_batch_as_the_entries(tmp_path: 
         log, _ = recovered(watched)
         log.append(entries(1, 2), (5, 3, 0), None)
         (batch,) = watched.batches
-        assert [family for family, _, _ in batch] == [META, LOG, LOG]
+        assert [family for family, _, _ in batch] == [META, LOG, LOG, META, META]
 
 
 def test_a_snapshot_that_conflicts_with_the_log_removes_all_old_entries(tmp_path: Path) -> None:

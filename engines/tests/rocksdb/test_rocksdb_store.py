@@ -131,7 +131,7 @@ def test_opening_a_store_does_not_scan_the_keys(tmp_path: Path) -> None:
     store.close()
     again, binding = open_cut_store(power)
     assert again.key_count == 7
-    assert set(binding.iterated) == {family_names(1).meta_rows}
+    assert set(binding.iterated) == {"meta", family_names(1).meta_rows}
     again.close()
 
 

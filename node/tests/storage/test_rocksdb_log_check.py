@@ -2,6 +2,7 @@
 the same id. The node does not change its remaining data."""
 
 import shutil
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -10,6 +11,8 @@ import pytest
 
 from integration.support.hardware.open_directories import copy_open_directory
 from metastore.engines.contract import StorageDamaged
+from metastore.engines.rocksdb.opening import open_database
+from metastore.engines.rocksdb.store import RocksStore
 from metastore.node import logs, opening
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import SystemEnvironment
@@ -147,3 +150,36 @@ def test_files_that_a_cut_manifest_does_not_name_are_not_deleted(
         start(settings, tmp_path / "data", "rocksdb")
     assert sorted(database.glob("*.sst")) == files
     assert damages(tmp_path / "data")
+
+
+@pytest.mark.parametrize("writer", ["store", "log"])
+def test_a_new_log_file_without_the_unsynced_end_of_the_old_one_is_refused(
+    settings: Settings, tmp_path: Path, writer: str
+) -> None:
+    pytest.importorskip("rocksdict")
+    live, image = tmp_path / "live", tmp_path / "image"
+    make_directory(live, "rocksdb")
+    with closing(open_data_directory(live, CLUSTER_ID, NODE_ID, "rocksdb")) as directory:
+        directory.note_log()
+    binding = open_database(live / "rocksdb/database")
+    with closing(RocksStore(live / "rocksdb", node_id=NODE_ID, binding=binding)) as store:
+        hard_state = store.raft_log.recover().hard_state
+
+        def write() -> None:
+            if writer == "store":
+                store.compact_step(1)
+            else:
+                store.raft_log.append((), hard_state, None)
+
+        write()
+        copy_open_directory(live, image)
+        write()
+        binding.flush(["meta"])  # begins a new file, as a full write buffer does
+        write()
+        newest = shutil.copy(max(live.glob("rocksdb/database/*.log")), image / "rocksdb/database")
+    assert damages(image)
+    with pytest.raises(StorageDamaged, match="has a gap"):
+        start(settings, image, "rocksdb")
+    Path(newest).unlink()
+    with pytest.raises(Started):
+        start(settings, image, "rocksdb")

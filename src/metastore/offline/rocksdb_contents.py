@@ -22,6 +22,7 @@ from metastore.engines.rocksdb.loading import META, Generations, open_state, sto
 from metastore.engines.rocksdb.log import RocksLog
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.records import RocksRecords, family_names
+from metastore.engines.rocksdb.write_chain import check_chains
 from metastore.engines.snapshots.directory import snapshot_name
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader
 from metastore.engines.snapshots.verification import verify
@@ -160,6 +161,7 @@ def _read_state(binding: ReadOnlyBinding) -> StoredState:
     number = stored_generation(binding) if META in binding.families() else None
     if number is None:  # the node's first start was interrupted, so the store counts as empty
         return StoredState(SnapshotMeta(), State(RocksRecords(binding, family_names(1))))
+    check_chains(binding)
     meta = Generations(binding).meta()
     state = open_state(binding, family_names(number), meta.live_keys, may_write=False).state
     return StoredState(meta.applied, state)
