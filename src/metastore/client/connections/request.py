@@ -4,6 +4,7 @@ routing.py decides what happens to a request. Not thread-safe.
 """
 
 from collections.abc import Callable, Sequence
+from itertools import count
 
 from metastore.client.errors import (
     InvalidRequest,
@@ -30,6 +31,7 @@ _REFUSALS: dict[str, Callable[[str], InvalidRequest | RequestRefused]] = {
     ErrorCode.WRONG_CLUSTER: WrongCluster,
     ErrorCode.WRONG_VERSION: WrongVersion,
 }
+_SERIALS = count()
 
 
 def _repeats_itself(operations: Sequence[Operation]) -> bool:
@@ -79,6 +81,7 @@ class PendingRequest:
         "round",
         "sent_at",
         "sequence",
+        "serial",
         "session",
         "term",
         "too_large_for",
@@ -123,6 +126,7 @@ class PendingRequest:
         self.needs_barrier = not self.is_read
 
         # For routing.py
+        self.serial = next(_SERIALS)  # higher for each later request
         self.is_forwarded = False  # whether the current attempt goes through another node
         # The last connection for which the request was too large, or None. The client asks that
         # node for its current limit and leader before it fails the request.

@@ -44,6 +44,23 @@ def test_a_pipeline_keeps_order_if_its_connection_breaks(simulated: SimulatedClu
     assert sent.result().revision < unsent.result().revision
 
 
+@pytest.mark.parametrize("delay_us", range(0, 2000, 400))
+def test_a_pipeline_keeps_order_if_its_node_refuses_a_write_and_exits(
+    simulated: SimulatedCluster, delay_us: int
+) -> None:
+    client = simulated.client()
+    client.put("key", "")
+    simulated.at(delay_us / 1e6, lambda: simulated.stop(1))
+    simulated.at(1, simulated.start)
+    with client.pipeline() as pipeline:
+        futures = []
+        for _ in range(2):
+            futures.append(pipeline.put("key", ""))
+            pipeline.send()
+            simulated.run_for(0.002)
+    assert futures[0].result().revision < futures[1].result().revision
+
+
 def test_a_pipeline_sends_requests_in_the_background(cluster: Any) -> None:
     node = cluster.leader
     with Client(node.address) as client, client.pipeline() as pipeline:
