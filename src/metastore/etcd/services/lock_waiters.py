@@ -16,7 +16,7 @@ from metastore.client import errors, ops
 from metastore.client.comparisons import create_revision, mod_revision
 from metastore.client.errors import RequestRefused, WrongVersion
 from metastore.client.recipes.lock_queue import LockQueue, QueueView
-from metastore.client.results import KeyValue, RangeResult
+from metastore.client.results import KeyValue, RangeResult, TxnResult
 from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.services.lock_backend import NodeClientBackend, NodeClientWatch
@@ -65,7 +65,7 @@ class QueuePosition:
         """Adds the key at the end of the queue, or takes over the key that this lease already has.
         Raises RequestRefused if the key exists but is not attached to this lease."""
         while (entry := await self._add_or_take_over(value)) is None:
-            continue  # the key was changed concurrently, so try again
+            continue  # the key was deleted concurrently, so try again
         return entry
 
     async def _add_or_take_over(self, value: bytes) -> Entry | None:
@@ -74,22 +74,20 @@ class QueuePosition:
         revision = done.revision
         if done.succeeded:
             return Entry(revision, revision, entered_revision=revision)
-        result = done.results[0]
-        if not isinstance(result, RangeResult) or not result.items:
-            raise WrongVersion("the node returned results for the wrong branch of a transaction")
-        found = result.items[0]
+        found = _item_read_by(done)
         if not self.queue.is_participant(found):
             raise RequestRefused(
                 f"the key {self.key!r} exists, but is not attached to lease {self.lease_id:x}; "
                 "delete the key, or use another lease for this lock or election"
             )
-        is_same_entry = mod_revision(self.key) == found.mod_revision
+        is_same_entry = create_revision(self.key) == found.create_revision
         # Write the entry even if its value stays the same. Another gateway may still be about to
         # delete the entry for an earlier call of the client, but only at its old mod_revision.
-        done = await self.queue.backend.txn(is_same_entry, [put])
+        done = await self.queue.backend.txn(is_same_entry, [get, put])
         if not done.succeeded:
             return None
-        return Entry(found.create_revision, done.revision, revision, found.mod_revision)
+        replaced = _item_read_by(done)
+        return Entry(found.create_revision, done.revision, revision, replaced.mod_revision)
 
     async def predecessor(self, entry: Entry) -> tuple[KeyValue | None, QueueView]:
         """Returns the key directly ahead of the entry (None if the entry is first), and the whole
@@ -104,6 +102,13 @@ class QueuePosition:
         exists = create_revision(self.key) == entry.create_revision
         if not (await self.queue.backend.txn(exists, [put])).succeeded:
             raise errors.LeaseLost(self.lease_id, "its key was deleted while waiting in the queue")
+
+
+def _item_read_by(done: TxnResult) -> KeyValue:
+    result = done.results[0]
+    if not isinstance(result, RangeResult) or not result.items:
+        raise WrongVersion("the node returned results for the wrong branch of a transaction")
+    return result.items[0]
 
 
 @dataclass(slots=True)

@@ -335,3 +335,15 @@ async def test_an_abandoned_request_that_writes_last_does_not_release_the_lock(
     node_client.slow_txns.set()
     await eventually(lambda: not service._waiters._leaving)
     assert node_client.keys() == [b"n/7"]
+
+
+async def test_concurrent_requests_with_one_lease_do_not_make_each_other_retry(
+    node_client: EngineNodeClient, service: LockService
+) -> None:
+    node_client.lease(7)
+    node_client.slow_txns = asyncio.Event()
+    calls = [asking(service, 7) for _ in range(10)]
+    await eventually(lambda: len(node_client.asked) == len(calls))
+    node_client.slow_txns.set()
+    await asyncio.gather(*calls)
+    assert sum(type(operation) is Txn for _, operation, _ in node_client.asked) <= 3 * len(calls)
