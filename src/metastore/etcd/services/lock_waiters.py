@@ -12,7 +12,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from metastore.base import clock
-from metastore.client import errors, ops
+from metastore.client import comparisons, errors, ops
+from metastore.client.admission import exempt
 from metastore.client.comparisons import create_revision, mod_revision
 from metastore.client.errors import RequestRefused, WrongVersion
 from metastore.client.recipes.lock_queue import LockQueue, QueueView
@@ -96,10 +97,15 @@ class QueuePosition:
         before = view.before(self.key, entry.create_revision, self.lease_id)
         return (before[-1] if before else None), view
 
-    async def rewrite(self, entry: Entry) -> None:
+    async def rewrite(self, entry: Entry, value: bytes) -> None:
         """Changes only the mod_revision of the entry. Raises LeaseLost if the entry is gone."""
-        put = ops.put(self.key, ignore_value=True, ignore_lease=True)
         exists = create_revision(self.key) == entry.create_revision
+        # A full store admits only a put that contains the value, which is usually this call's.
+        has_value = comparisons.value(self.key) == value
+        put = exempt(ops.put(self.key, value, lease=self.lease_id))
+        if (await self.queue.backend.txn([exists, has_value], [put])).succeeded:
+            return
+        put = ops.put(self.key, ignore_value=True, ignore_lease=True)
         if not (await self.queue.backend.txn(exists, [put])).succeeded:
             raise errors.LeaseLost(self.lease_id, "its key was deleted while waiting in the queue")
 
@@ -186,7 +192,7 @@ class Waiters:
                 calls.note_waiting(view.revision)
                 await self._wait_for_deletion(position, previous, view.revision)
             if view.participants[0].mod_revision not in calls.writes:
-                await position.rewrite(entry)
+                await position.rewrite(entry, value)
         except BaseException:
             leaving = asyncio.ensure_future(self._leave(entering, position, calls))
             self._leaving.add(leaving)

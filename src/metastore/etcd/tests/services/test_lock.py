@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from metastore.client.results import KeyValue
 from metastore.client.tests.aio_running import eventually
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import WatchCompacted
@@ -13,7 +14,7 @@ from metastore.etcd.services.concurrency import LockService
 from metastore.etcd.services.lock_waiters import Waiters
 from metastore.etcd.tests.services.engine_client import CALLER, EngineNodeClient, cancelled
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.operations import Txn
+from metastore.transport.protocol.operations import Alarm, AlarmChange, Txn
 
 
 @pytest.fixture
@@ -347,3 +348,19 @@ async def test_concurrent_requests_with_one_lease_do_not_make_each_other_retry(
     node_client.slow_txns.set()
     await asyncio.gather(*calls)
     assert sum(type(operation) is Txn for _, operation, _ in node_client.asked) <= 3 * len(calls)
+
+
+@pytest.mark.parametrize(("is_full", "value"), [(True, b""), (False, b"proclaimed")])
+async def test_a_waiter_rewrites_the_entry_of_another_gateway_and_keeps_its_value(
+    node_client: EngineNodeClient, service: LockService, is_full: bool, value: bytes
+) -> None:
+    node_client.lease(7), node_client.lease(8)
+    await asking(service, 8)
+    call = asking(service, 7)
+    await eventually(lambda: len(node_client.watches) == 2)
+    node_client.apply(schema.put(b"n/7", value, lease=7))
+    node_client.apply(AlarmChange(Alarm.NOSPACE, is_full))
+    node_client.revoke(8)
+    (row,) = node_client.apply(schema.range_((await call).key))[0].rows
+    item = KeyValue(*row)
+    assert (item.value, item.lease, item.version) == (value, 7, 3)
