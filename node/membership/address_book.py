@@ -65,6 +65,7 @@ class AddressBook:
         self._dial = dial
         self._hints = {hint.node_id: hint for hint in hints}
         self._moves: dict[int, _Move] = {}
+        self._doubted_moves: set[int] = set()  # members whose next snapshot ignores their move
         self.leader_members: Sequence[MemberInfo] = ()
         self._leader_members_index = 0
         # Replaced instead of changed, because the registrar's thread reads it.
@@ -151,7 +152,13 @@ class AddressBook:
         if member.peer == peer or self._moves.get(node_id) == move:
             return False
         self._moves[node_id] = move
+        self._doubted_moves.discard(node_id)
         return True
+
+    def note_failed_snapshot(self, node_id: int) -> None:
+        """Switches between the reported and the listed address. A member that has moved back tells
+        only the leader of that time, so a report can be outdated."""
+        self._doubted_moves ^= {node_id}
 
     def directories(self) -> Mapping[int, int]:
         """Returns the data directory that each other member must have, or 0 for a restored one."""
@@ -160,7 +167,9 @@ class AddressBook:
 
     def snapshot_address_or_none(self, node_id: int) -> str | None:
         member = self.own.applied.get(node_id)
-        return self._location(member).snapshot if member is not None else None
+        if member is None:
+            return None
+        return (member if node_id in self._doubted_moves else self._location(member)).snapshot
 
     def snapshot_addresses(self) -> dict[int, str]:
         """Returns the known snapshot addresses of the other members."""

@@ -58,3 +58,17 @@ def test_a_node_without_a_log_learns_the_new_address_of_a_leader_that_it_hears()
     leader.settings = replace(leader.settings, members=(moved,), address=address, listen=address)
     leader.start()
     assert simulation.run_until(lambda: new.real.core.last_index > 0, 30.0)
+
+
+def test_a_member_that_has_moved_back_gets_a_snapshot() -> None:
+    cluster = SimulatedNodes(simulation := Simulation(1), size=3)
+    cluster.start()
+    cluster.settle()
+    leader = cluster.leader_or_none()
+    member = next(node for node in cluster.running() if node is not leader)
+    away = member_of(MOVED_TO)
+    book = leader.real.cluster.address_book
+    assert book.note_move(member.node_id, member.directory_id, away.peer, away.snapshot)
+    cluster.give_new_disk(member.node_id).start()
+    simulation.run_for(1.0)
+    cluster.settle()
