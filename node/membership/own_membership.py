@@ -50,8 +50,8 @@ class OwnMembership:
     @property
     def is_sole_voter(self) -> bool:
         """Unlike `RaftCore.is_sole_voter`, this is False while the first node of a grown store
-        replays the time in which it was alone."""
-        return self.newest.voter_ids == {self.node_id}
+        replays the time in which it was alone, and on a later disk of that node."""
+        return self.newest.voter_ids == {self.node_id} and not self.is_before_own_entry
 
     @property
     def is_sole_member(self) -> bool:

@@ -227,3 +227,10 @@ def test_only_the_listed_directory_of_a_voter_reports_its_list(
     listed = first_membership([record(1), replace(record(2, role), directory_id=22)], index=7)
     identity = Identity(1, 2, "memory", directory_id=directory_id, joined=listed.bootstrap)
     assert OwnMembership(2, listed, identity=identity).voter_index == index
+
+
+@pytest.mark.parametrize(("directory_id", "is_sole"), [(11, True), (12, False)])
+def test_a_later_disk_of_a_sole_voter_is_not_that_voter(directory_id: int, is_sole: bool) -> None:
+    listed = first_membership([replace(record(1), directory_id=11)], index=7)
+    identity = Identity(1, 1, "memory", directory_id=directory_id, joined=listed.bootstrap)
+    assert OwnMembership(1, listed, identity=identity).is_sole_voter is is_sole
