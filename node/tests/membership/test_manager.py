@@ -363,3 +363,12 @@ def test_a_snapshot_replaces_the_record() -> None:
     assert cluster.at(2).changes == [newer]
     with pytest.raises(RecordDamaged):
         cluster.manager(2).on_installed(b"\xc1")
+
+
+def test_a_member_of_an_earlier_restore_does_not_seal_a_later_one() -> None:
+    cluster = MemberCluster([record(node_id, directory_id=0) for node_id in (1, 2, 3)])
+    unsealed = cluster.membership.bootstrap
+    survivor = join(3, bootstrap=unsealed._replace(seal=directory(3)))
+    assert cluster.code(1, cluster.begin(1, survivor)) == ErrorCode.UNAVAILABLE
+    cluster.do(join(2, bootstrap=unsealed))
+    assert "another bootstrap" in cluster.refusal(survivor)
