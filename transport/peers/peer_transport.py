@@ -119,7 +119,7 @@ class PeerTransport:
         self.foreign_message: tuple[int, bytes] | None = None
         self._must_update_links = False  # True if opening a socket failed, so `tick` must retry
         self._has_lacked_sockets = False
-        # When an unknown node first sent a message after the last `set_members`.
+        # When a member list first caused a refusal after the last `set_members`.
         self._unknown_since = math.inf
         self._router, self.address = open_router(
             context,
@@ -221,7 +221,7 @@ class PeerTransport:
         """Counts a refusal. Logs only the first one of each sender and reason, so that a flood of
         refused messages cannot fill the log."""
         self._refused.count(sender, refusal.value)
-        if refusal is PeerRefusal.UNKNOWN_NODE:
+        if refusal in _BY_MEMBER_LIST:
             self._unknown_since = min(self._unknown_since, self._clock())
             if self._clock() - self._unknown_since < MEMBER_LIST_GRACE_S:
                 return

@@ -269,6 +269,20 @@ def test_a_refused_unknown_sender_is_logged_with_the_reason(
     }
 
 
+def test_a_new_disk_is_not_logged_as_lost_data_while_this_node_may_replay_its_log(
+    node: Opener, raw: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    now, header = 0.0, encode_header(Header(CLUSTER, 2, 77, 1))
+    one = node(1, {}, clock=lambda: now)
+    one.set_members({}, {2: 76}, ())
+    speak(raw, one.address, header, b"payload")
+    eventually("the peer is refused", lambda: one.drain(10) or one.counters()["refused"])
+    assert not caplog.records
+    now = MEMBER_LIST_GRACE_S
+    speak(raw, one.address, header, b"payload")
+    eventually("the line is logged", lambda: one.drain(10) or "lost data" in caplog.text)
+
+
 def test_a_node_of_another_cluster_with_the_id_of_a_peer_does_not_take_its_connection(
     pair: tuple[PeerTransport, PeerTransport], node: Opener
 ) -> None:
