@@ -269,6 +269,18 @@ def test_a_transfer_target_ignores_a_campaign_request_of_an_earlier_term() -> No
     assert network[2].core.leader_id == 3
 
 
+def test_a_late_campaign_request_elects_no_target_that_lacks_a_committed_entry() -> None:
+    network = elected()
+    network.isolate(2)
+    transfer(network, 2)
+    network.tick(1, ELECTION_TIMEOUT_TICKS)  # the leader gives up, and accepts writes again
+    network.propose(1)
+    assert network[1].core.commit_index > network[2].core.last_index
+    network.heal()
+    network.send(TimeoutNow(sender=1, to=2, term=1))
+    assert (network[2].core.term, network[2].core.role) == (2, RaftRole.FOLLOWER)
+
+
 def test_a_transfer_request_forwarded_by_a_follower_contains_the_target() -> None:
     network = elected()
     network[3].core.transfer_leadership(2)

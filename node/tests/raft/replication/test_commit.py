@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from metastore.node.raft.messages import AppendEntries, AppendEntriesReply
+from metastore.node.raft.messages import AppendEntries, AppendEntriesReply, HeartbeatReply
 from metastore.node.raft.model import (
     ConfigurationChange,
     Entry,
@@ -113,6 +113,16 @@ def test_a_leader_ignores_acknowledgements_from_its_own_earlier_term() -> None:
 def test_a_leader_ignores_acknowledgements_beyond_its_own_log() -> None:
     leader = an_answer_of_an_earlier_term(index=5, term=3)
     assert progress_of(leader, 2).match_index == 0
+
+
+def test_a_heartbeat_reply_acknowledges_no_entry() -> None:
+    # Unlike an acknowledgement, this reply does not wait for the follower's disk.
+    leader = Server(1, voters=(1, 2, 3))
+    leader.lead()
+    leader.core.propose(b"sent")
+    leader.read()
+    leader.step(HeartbeatReply(sender=2, to=1, term=leader.core.term))
+    assert (progress_of(leader, 2).match_index, leader.core.commit_index) == (1, 1)
 
 
 def the_same_entry_written_over_and_back() -> Server:
