@@ -3,12 +3,18 @@
 A refused node stops for good. A former leader would refuse every disk that is newer than its list.
 """
 
+import math
 from typing import NamedTuple
 
+from metastore.node.membership.registration import DECISION_S_MAX
 from metastore.node.raft.model import RaftRole
 from metastore.node.raft.node import RaftCore
 from metastore.node.read_barrier import ReadBarrier, Ticket
 from metastore.node.replies import Replies, Waiter
+from metastore.node.ticks import Ticks
+from metastore.transport.protocol.envelope import ErrorCode
+
+UNCONFIRMED = "this leader could not confirm in time that its member list is current"
 
 
 class _Refusal(NamedTuple):
@@ -16,19 +22,26 @@ class _Refusal(NamedTuple):
     results: bytes
     term: int
     ticket: Ticket
+    deadline_tick: int
 
 
 class HeldRefusals:
-    """Needs no time limit, because a leader without a majority steps down."""
+    """A refusal is held at most as long as the registering node waits for a reply. The limit
+    matters on a leader that keeps its majority but applies nothing, as with a hanging disk."""
 
-    def __init__(self, core: RaftCore, barrier: ReadBarrier, replies: Replies) -> None:
+    def __init__(
+        self, core: RaftCore, barrier: ReadBarrier, replies: Replies, ticks: Ticks
+    ) -> None:
         self._core = core
         self._barrier = barrier
         self._replies = replies
+        self._ticks = ticks
         self._held: list[_Refusal] = []
 
     def add(self, waiter: Waiter, results: bytes) -> None:
-        self._held.append(_Refusal(waiter, results, self._core.term, self._barrier.enter()))
+        ticket = self._barrier.enter()
+        deadline_tick = self._ticks.count + math.ceil(DECISION_S_MAX / self._ticks.tick_s)
+        self._held.append(_Refusal(waiter, results, self._core.term, ticket, deadline_tick))
 
     def on_tick(self) -> None:
         held, self._held = self._held, []
@@ -37,5 +50,7 @@ class HeldRefusals:
                 self._replies.refuse_not_leader([refusal.waiter])
             elif self._barrier.has_passed(refusal.ticket):
                 self._replies.answer([refusal.waiter], [refusal.results])
+            elif self._ticks.count >= refusal.deadline_tick:
+                self._replies.refuse([refusal.waiter], ErrorCode.UNAVAILABLE, UNCONFIRMED)
             else:
                 self._held.append(refusal)

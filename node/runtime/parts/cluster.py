@@ -59,7 +59,7 @@ class ClusterParts:
             resources.status_board.show_members,
             is_isolated=lambda: self.split_brain_guard.may_be_copy,
         )
-        self._held_refusals = HeldRefusals(core, replication.barrier, replies)
+        self._held_refusals = HeldRefusals(core, replication.barrier, replies, replication.ticks)
         self.members = MembershipManager(
             core,
             settings.cluster_id,
