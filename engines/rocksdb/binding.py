@@ -145,6 +145,11 @@ class Binding(Protocol):
         """Deletes the family and all its rows."""
         ...
 
+    def is_compaction_behind(self) -> bool:
+        """Returns whether `checkpoint` would now block all threads until a running compaction of
+        RocksDB has ended. The caller should then wait first."""
+        return False
+
     def checkpoint(self, path: Path) -> None:
         """Creates a separate, durable database at `path`, which must not exist. The new database
         contains everything written before this call. A checkpoint is cheap, because its files are

@@ -8,7 +8,6 @@ from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from threading import Lock
-from time import sleep
 from typing import Any
 from weakref import WeakSet
 
@@ -55,7 +54,6 @@ GAVE_UP = "Result incomplete"
 # RocksDB holds back the flush that would create a family's 20th level-0 file. A checkpoint flushes
 # twice, and a full write buffer can add another file meanwhile.
 LEVEL_0_FILES_MAX = 16
-COMPACTION_POLL_S = 0.05
 
 
 class RocksdictBinding(FailStop):
@@ -207,10 +205,7 @@ class RocksdictBinding(FailStop):
         self._refuse_if_failed()
         try:
             # rocksdict does not release Python's lock while it creates a checkpoint, so the node
-            # would stand still during a flush, and while that flush waits for a compaction. `sleep`
-            # and `flush` release the lock.
-            while self._is_compaction_behind():
-                sleep(COMPACTION_POLL_S)
+            # would stand still during a flush. `flush` releases the lock.
             for table in list(self._tables.values()):
                 # If the flush fails, the column family was dropped meanwhile, or the checkpoint
                 # below fails too.
@@ -221,12 +216,17 @@ class RocksdictBinding(FailStop):
         except Exception as error:
             raise translated(f"creating the checkpoint {path}", error) from error
 
-    def _is_compaction_behind(self) -> bool:
+    def is_compaction_behind(self) -> bool:
         """Returns False if no compaction runs, for example because the disk is full."""
-        return bool(self._database.property_int_value("rocksdb.num-running-compactions")) and any(
-            int(table.property_value("rocksdb.num-files-at-level0") or 0) > LEVEL_0_FILES_MAX
-            for table in list(self._tables.values())
-        )
+        try:
+            if not self._database.property_int_value("rocksdb.num-running-compactions"):
+                return False
+            return any(
+                int(table.property_value("rocksdb.num-files-at-level0") or 0) > LEVEL_0_FILES_MAX
+                for table in list(self._tables.values())
+            )
+        except Exception as error:
+            raise self._not_read("the properties", error) from error
 
     def close(self) -> None:
         if self._is_closed:

@@ -30,6 +30,7 @@ from metastore.engines.snapshots.snapshot_format import (
 
 # The names of the RocksDB checkpoint and the metadata file within a snapshot's folder.
 _DATABASE, _FROZEN = "database", "frozen"
+COMPACTION_POLL_S = 0.05
 
 
 class Checkpoints(SnapshotDirectory):
@@ -99,12 +100,20 @@ class Checkpoints(SnapshotDirectory):
         write_snapshot(
             aside / _FROZEN, self._files, header, (), (), meta_rows, self._stopped, self._pause
         )
+        self._wait_for_compaction()
         self._binding.checkpoint(aside / _DATABASE)
         share_directory(aside / _DATABASE)
         self._files.sync_directory(aside)
         # The applied entries must be durable in the database before the node deletes them from its
         # log.
         self._binding.sync()
+
+    def _wait_for_compaction(self) -> None:
+        """Raises WritingStopped when the store is closing, because a compaction can take long."""
+        while self._binding.is_compaction_behind():
+            if self._stopped():
+                raise WritingStopped("the store was closed while a snapshot waited for RocksDB")
+            self._pause(COMPACTION_POLL_S)
 
     def _on_unusable_file(self, meta: SnapshotMeta, error: Exception) -> None:
         path = self.file_of(meta)

@@ -49,6 +49,7 @@ class CutBinding:
         self.get = inner.get
         self.last = inner.last
         self.families = inner.families
+        self.is_compaction_behind = inner.is_compaction_behind
         self.open_checkpoint = inner.open_checkpoint
         self.close = inner.close
 

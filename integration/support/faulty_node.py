@@ -185,6 +185,7 @@ class FaultyBinding:
         self.last = inner.last
         self.read = inner.read
         self.families = inner.families
+        self.is_compaction_behind = inner.is_compaction_behind
         self.open_checkpoint = inner.open_checkpoint
         self.close = inner.close
 

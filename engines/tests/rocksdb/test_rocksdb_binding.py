@@ -179,7 +179,7 @@ def test_the_database_is_flushed_before_a_checkpoint_is_created(
     assert unflushed == [0]
 
 
-def test_a_checkpoint_waits_for_a_lagging_compaction_before_it_stops_all_threads(
+def test_a_compaction_is_behind_while_it_runs_and_a_family_has_many_new_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with opened(tmp_path / "data") as opened_binding:
@@ -189,15 +189,13 @@ def test_a_checkpoint_waits_for_a_lagging_compaction_before_it_stops_all_threads
         for _ in range(18):
             binding.write([(LOG, key, value) for key, value in ROWS])
             binding.flush([LOG])
-        binding.checkpoint(tmp_path / "first")  # no compaction runs, so waiting would not help
+        assert not binding.is_compaction_behind()  # none runs, so waiting would not help
         with monkeypatch.context() as patch:
-            # Report one running compaction, which ends during the first pause.
+            # Report one running compaction.
             patch.setattr(binding, "_database", Mock(**{"property_int_value.return_value": 1}))
-            patch.setattr(rocksdict_binding, "sleep", lambda _: table.compact_range(None, None))
-            patch.setattr(rocksdict_binding, "Checkpoint", Mock())
-            binding.checkpoint(tmp_path / "second")
-        files = table.property_value("rocksdb.num-files-at-level0")
-    assert files == "0"
+            assert binding.is_compaction_behind()
+            table.compact_range(None, None)
+            assert not binding.is_compaction_behind()
 
 
 def test_a_checkpoint_at_an_existing_path_fails_and_the_database_stays_usable(

@@ -1,6 +1,7 @@
 """Tests what is specific to the store of RocksDB: checkpoints, iterators and generations."""
 
 import queue
+import threading
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ from metastore.engines.records import record_bytes
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.records import family_names
 from metastore.engines.rocksdb.store import RocksStore
-from metastore.engines.snapshots.snapshot_format import SnapshotReader
+from metastore.engines.snapshots.snapshot_format import SnapshotReader, WritingStopped
 from metastore.engines.tests.engines_under_test import (
     ALL,
     export,
@@ -61,6 +62,37 @@ def test_a_snapshot_excludes_entries_applied_between_its_request_and_its_checkpo
     binding.before_checkpoint = meanwhile
     assert content(store.export_snapshot(save(store))) == expected
     store.close()
+
+
+def test_a_checkpoint_waits_until_rocksdb_has_merged_its_files(tmp_path: Path) -> None:
+    store, binding = open_cut_store(Power(tmp_path / "data", tmp_path / "left"))
+    fill(store)
+    answers, left_at_checkpoint = [True, True, False], list[int]()
+    binding.is_compaction_behind = lambda: answers.pop(0)
+    binding.before_checkpoint = lambda: left_at_checkpoint.append(len(answers))
+    save(store)
+    store.close()
+    assert left_at_checkpoint == [0]
+
+
+def test_closing_does_not_wait_until_rocksdb_has_merged_its_files(tmp_path: Path) -> None:
+    power = Power(tmp_path / "data", tmp_path / "left")
+    store, binding = open_cut_store(power)
+    fill(store)
+    is_waiting = threading.Event()
+    answers = iter([True] * 200)  # limited, so that a failure does not hang the test
+
+    def is_behind() -> bool:
+        is_waiting.set()
+        return next(answers, False)
+
+    binding.is_compaction_behind = is_behind
+    errors: list[Exception | None] = []
+    store.save_snapshot(errors.append)
+    assert is_waiting.wait(10)
+    store.close()
+    assert "checkpoint" not in power.steps
+    assert [type(error) for error in errors] == [WritingStopped]
 
 
 def test_a_compaction_delayed_by_a_snapshot_continues_afterwards(tmp_path: Path) -> None:
