@@ -49,7 +49,7 @@ from metastore.engines.rocksdb.loading import (
 from metastore.engines.rocksdb.log import RocksLog
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.snapshots import Checkpoints
-from metastore.engines.rocksdb.write_chain import STORE_CHAIN, WriteChain
+from metastore.engines.rocksdb.write_chain import STORE_CHAIN, WriteChain, check_chains
 from metastore.engines.snapshots.background import BackgroundWork, Work
 from metastore.engines.snapshots.digests import UNREADABLE, FrozenState, digest_of
 from metastore.engines.snapshots.snapshot_format import (
@@ -114,6 +114,7 @@ class RocksStore(Store):
 
     def _load(self, binding: Binding, node_id: int, raft: RaftNode | None) -> None:
         self._binding = binding
+        check_chains(binding, self._directory / _DATABASE)
         self._chain = WriteChain(binding, STORE_CHAIN)
         self.limits = binding.limits
         self.raft_log = RocksLog(binding)

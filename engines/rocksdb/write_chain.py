@@ -8,6 +8,7 @@ So each batch adds a numbered row, and deletes the row of its predecessor. A gap
 """
 
 from collections.abc import Sequence
+from pathlib import Path
 
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.rocksdb.binding import Binding, Write
@@ -23,28 +24,30 @@ class ChainBroken(StorageDamaged):
     """A batch is missing, although a later one exists."""
 
 
-def check_chains(binding: Binding) -> None:
-    """Raises ChainBroken."""
-    for chain in (LOG_CHAIN, STORE_CHAIN):
-        _last_number(binding, chain)
+def check_chains(binding: Binding, database: Path) -> None:
+    """Raises ChainBroken. `database` is the folder of RocksDB's files."""
+    if any(len(_numbers(binding, chain)) > 1 for chain in (LOG_CHAIN, STORE_CHAIN)):
+        raise ChainBroken(
+            f"{database}: RocksDB's write-ahead log has a gap, probably from a power loss. If the "
+            "other nodes have a leader, start this node with a new data_dir. Otherwise, repair "
+            "the log as described in docs/operations/runbooks/rocksdb-log-gap.md"
+        )
 
 
-def _last_number(binding: Binding, chain: bytes) -> int:
+def _numbers(binding: Binding, chain: bytes) -> list[int]:
     if _FAMILY not in binding.families():
-        return 0
-    keys = [key for key, _ in binding.iterate(_FAMILY, chain, prefix_end(chain))]
-    if len(keys) > 1:
-        raise ChainBroken("RocksDB's write-ahead log has a gap, probably from a power loss")
-    return int.from_bytes(keys[0].removeprefix(chain)) if keys else 0
+        return []
+    rows = binding.iterate(_FAMILY, chain, prefix_end(chain))
+    return [int.from_bytes(key.removeprefix(chain)) for key, _ in rows]
 
 
 class WriteChain:
-    """Writes the batches of one thread. The constructor raises ChainBroken."""
+    """Writes the batches of one thread to a database that has passed `check_chains`."""
 
     def __init__(self, binding: Binding, chain: bytes) -> None:
         self._binding = binding
         self._chain = chain
-        self._number = _last_number(binding, chain)
+        self._number = max(_numbers(binding, chain), default=0)
 
     def write(self, batch: Sequence[Write]) -> None:
         previous = self._chain + self._number.to_bytes(2)

@@ -32,7 +32,7 @@ def check_database(database: Path, binding_name: str, identity: Identity) -> Non
         )
         with closing(binding):
             has_log = _contains_log(binding, joined=identity.joined is not None)
-            check_chains(binding)
+            check_chains(binding, database)
     except ChainBroken:
         raise  # opening the database for writing would merge the log's files
     except (StorageDamaged, StorageFailed):

@@ -10,10 +10,11 @@ from typing import Any
 import pytest
 
 from integration.support.hardware.open_directories import copy_open_directory
-from metastore.engines.contract import StorageDamaged
+from metastore.engines.contract import LogRecord, StorageDamaged
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.store import RocksStore
 from metastore.node import logs, opening
+from metastore.node.raft.model import EntryType
 from metastore.node.runtime.node import Node
 from metastore.node.runtime.system_environment import SystemEnvironment
 from metastore.node.settings.schema import Settings
@@ -23,7 +24,10 @@ from metastore.node.tests.bootstrap import initial_members
 from metastore.node.tests.data_directories import (
     CLUSTER_ID,
     ENGINES,
+    LAST_INDEX,
     NODE_ID,
+    REVISION,
+    TERM,
     damages,
     entries,
     findings,
@@ -32,6 +36,9 @@ from metastore.node.tests.data_directories import (
 from metastore.offline.restore import opened_engine
 from metastore.offline.verify import Integrity
 from metastore.transport.peers.peer_header import BootstrapId
+
+DATABASE = "rocksdb/database"
+SYNCED = LogRecord(TERM, LAST_INDEX + 1, EntryType.NORMAL, b"")
 
 engines = pytest.mark.parametrize("engine", ENGINES)
 
@@ -152,16 +159,15 @@ def test_files_that_a_cut_manifest_does_not_name_are_not_deleted(
     assert damages(tmp_path / "data")
 
 
-@pytest.mark.parametrize("writer", ["store", "log"])
-def test_a_new_log_file_without_the_unsynced_end_of_the_old_one_is_refused(
-    settings: Settings, tmp_path: Path, writer: str
-) -> None:
+def make_with_gap(path: Path, writer: str, later_files: int = 1) -> Path:
+    """Returns a data directory after a power loss that kept RocksDB's later log files, but not the
+    unsynced end of the first one. The last synced record is the entry SYNCED."""
     pytest.importorskip("rocksdict")
-    live, image = tmp_path / "live", tmp_path / "image"
+    live, image = path / "live", path / "image"
     make_directory(live, "rocksdb")
     with closing(open_data_directory(live, CLUSTER_ID, NODE_ID, "rocksdb")) as directory:
         directory.note_log()
-    binding = open_database(live / "rocksdb/database")
+    binding = open_database(live / DATABASE)
     with closing(RocksStore(live / "rocksdb", node_id=NODE_ID, binding=binding)) as store:
         hard_state = store.raft_log.recover().hard_state
 
@@ -171,15 +177,44 @@ def test_a_new_log_file_without_the_unsynced_end_of_the_old_one_is_refused(
             else:
                 store.raft_log.append((), hard_state, None)
 
-        write()
+        store.raft_log.append([SYNCED], None, None)
+        store.raft_log.sync()
         copy_open_directory(live, image)
         write()
-        binding.flush(["meta"])  # begins a new file, as a full write buffer does
-        write()
-        newest = shutil.copy(max(live.glob("rocksdb/database/*.log")), image / "rocksdb/database")
-    assert damages(image)
+        for _ in range(later_files):
+            binding.flush(["meta"])  # begins a new file, as a full write buffer does
+            write()
+            shutil.copy(max((live / DATABASE).glob("*.log")), image / DATABASE)
+    return image
+
+
+@pytest.mark.parametrize("writer", ["store", "log"])
+def test_a_new_log_file_without_the_unsynced_end_of_the_old_one_is_refused(
+    settings: Settings, tmp_path: Path, writer: str
+) -> None:
+    path = make_with_gap(tmp_path, writer)
+    with pytest.raises(StorageDamaged, match=r"has a gap.*rocksdb-log-gap\.md") as refusal:
+        start(settings, path, "rocksdb")
+    assert str(path / DATABASE) in str(refusal.value)
+    assert [message for _, message in damages(path)] == [str(refusal.value)]
     with pytest.raises(StorageDamaged, match="has a gap"):
-        start(settings, image, "rocksdb")
-    Path(newest).unlink()
+        RocksStore(path / "rocksdb", node_id=NODE_ID)
+
+
+@pytest.mark.parametrize("later_files", [1, 2])
+def test_removing_the_log_files_after_a_gap_keeps_every_synced_record(
+    settings: Settings, tmp_path: Path, later_files: int
+) -> None:
+    """Follows docs/operations/runbooks/rocksdb-log-gap.md."""
+    path = make_with_gap(tmp_path, "log", later_files)
+    with pytest.raises(StorageDamaged, match="has a gap"):
+        start(settings, path, "rocksdb")
+    for _ in range(later_files):
+        assert damages(path)
+        max((path / DATABASE).glob("*.log")).unlink()
+    assert not damages(path)
     with pytest.raises(Started):
-        start(settings, image, "rocksdb")
+        start(settings, path, "rocksdb")
+    with closing(RocksStore(path / "rocksdb", node_id=NODE_ID)) as store:
+        assert store.raft_log.recover().entries[-1] == SYNCED
+        assert store.revision == REVISION

@@ -161,7 +161,6 @@ def _read_state(binding: ReadOnlyBinding) -> StoredState:
     number = stored_generation(binding) if META in binding.families() else None
     if number is None:  # the node's first start was interrupted, so the store counts as empty
         return StoredState(SnapshotMeta(), State(RocksRecords(binding, family_names(1))))
-    check_chains(binding)
     meta = Generations(binding).meta()
     state = open_state(binding, family_names(number), meta.live_keys, may_write=False).state
     return StoredState(meta.applied, state)
@@ -182,8 +181,9 @@ def _open_copy(database: Path) -> Iterator[ReadOnlyBinding]:
                 cache_bytes=_BUFFERS_BYTES,
                 write_buffer_bytes=_BUFFERS_BYTES,
             )
-        with closing(binding):
-            yield ReadOnlyBinding(binding, folders)
+        with closing(ReadOnlyBinding(binding, folders)) as read_only:
+            check_chains(read_only, database)
+            yield read_only
 
 
 def _link(database: Path, folder: Path) -> None:
