@@ -186,7 +186,8 @@ def _new_start(
     if old.revision < clock.real_time() * 1_000_000 < old.revision + bump_revision:
         raise RestoreRefused(
             f"revision {old.revision} + {bump_revision} is ahead of the clock, so a later restore "
-            "could repeat revisions; use --bump-revision 1, which jumps to the current time"
+            "could repeat revisions; use --bump-revision 1, which jumps to the current time. "
+            "All members need the same value, so also repeat the restores that have succeeded"
         )
     # All members must be restored from the same file. Otherwise their states would differ
     # unnoticed, so the digest of the file becomes part of the identity of the new cluster.

@@ -254,7 +254,7 @@ def test_a_revision_beyond_53_bits_is_refused(backup: Path, tmp_path: Path) -> N
 
 
 def test_a_bump_that_overtakes_the_clock_is_refused(backup: Path, tmp_path: Path) -> None:
-    with pytest.raises(RestoreRefused, match="ahead of the clock"):
+    with pytest.raises(RestoreRefused, match=r"ahead of the clock.*same value"):
         make(backup, tmp_path / "new", bump_revision=1 << 52)
 
 
