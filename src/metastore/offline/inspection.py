@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from msgspec.structs import asdict, astuple
+from msgspec.structs import asdict, astuple, replace
 
 from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta
 from metastore.engines.records import KeyValue
@@ -21,6 +21,7 @@ from metastore.node.member_record import (
     membership_of,
 )
 from metastore.node.raft.model import ChangeType, ConfigurationChange, EntryType
+from metastore.node.storage.recovery import is_log_replaced
 from metastore.offline.contents import Contents, Progress, StoredState
 from metastore.offline.directory import identity_of, locked, open_contents
 from metastore.transport.protocol.auth_ops import (
@@ -127,11 +128,16 @@ def inspect_directory(path: Path, selection: Selection, progress: Progress) -> I
         yield Listed("identity", asdict(identity))
         with open_contents(path, identity.engine, progress) as contents:
             log = contents.log()
-            yield from _log_pieces(contents, log, selection)
-            yield from _state_pieces(_apply_committed(contents.stored(), log), selection)
+            yield from _log_pieces(contents, log)
+            stored = contents.stored()
+            if is_log_replaced(log.snapshot, log.entries, stored.applied):
+                yield _replacement_warning(stored.applied)
+                log = replace(log, entries=())
+            yield from _entry_pieces(log, selection)
+            yield from _state_pieces(_apply_committed(stored, log), selection)
 
 
-def _log_pieces(contents: Contents, log: RecoveredLog, selection: Selection) -> Iterator[Listed]:
+def _log_pieces(contents: Contents, log: RecoveredLog) -> Iterator[Listed]:
     term, voted_for, commit = log.hard_state
     yield Listed("hard_state", {"term": term, "voted_for": voted_for, "commit_index": commit})
     yield Listed("log_base", _meta(log.snapshot))
@@ -141,6 +147,15 @@ def _log_pieces(contents: Contents, log: RecoveredLog, selection: Selection) -> 
         header = snapshot.check()
         revisions = {"revision": header.revision, "compacted_revision": header.compacted_revision}
         yield Listed("snapshot", {"file": snapshot.path.name, **_meta(header.meta), **revisions})
+
+
+def _replacement_warning(applied: SnapshotMeta) -> Listed:
+    end = f"index {applied.index} of term {applied.term}"
+    return Listed("warning", {"what": f"a snapshot has replaced the log, which now ends at {end}"})
+
+
+def _entry_pieces(log: RecoveredLog, selection: Selection) -> Iterator[Listed]:
+    _, _, commit = log.hard_state
     for entry in log.entries:
         if selection.first_index <= entry.index and not 0 < selection.last_index < entry.index:
             yield Listed("entry", _entry(entry, commit, selection.formatter))

@@ -7,6 +7,7 @@ import pytest
 
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.wal import WriteAheadLog
+from metastore.engines.tests.engines_under_test import save
 from metastore.node.member_record import MemberRecord, encode_edits
 from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, EntryType
 from metastore.node.storage.identity import open_data_directory
@@ -18,6 +19,7 @@ from metastore.node.tests.data_directories import (
     make_directory,
     quiet,
 )
+from metastore.offline.directory import identity_of
 from metastore.offline.inspection import (
     BYTES_SHOWN_MAX,
     Selection,
@@ -27,6 +29,7 @@ from metastore.offline.inspection import (
     literal,
     requests_of,
 )
+from metastore.offline.restore import opened_engine
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import (
     AuthEnable,
@@ -149,6 +152,26 @@ def test_inspect_shows_only_entries_in_the_requested_range_of_indexes(tmp_path: 
     assert indexes(first_index=9) == [9, 10]
     assert indexes(last_index=2) == [2]
     assert indexes(first_index=99) == []
+
+
+@engines
+@pytest.mark.parametrize("index", [LAST_INDEX + 1, LAST_INDEX + 5])
+def test_inspect_leaves_out_entries_that_a_snapshot_has_replaced(
+    tmp_path: Path, engine: str, index: int
+) -> None:
+    path = make_directory(tmp_path / "data", engine)
+    with opened_engine(path, identity_of(path)) as (store, log):
+        log.recover()
+        uncommitted = [LogRecord(2, LAST_INDEX + n, EntryType.NORMAL, b"") for n in (1, 2)]
+        log.append(uncommitted, None, None)
+        log.sync()
+        for skipped in range(store.last_applied + 1, index + 1):
+            store.skip(skipped, 7, b"")
+        save(store)
+    found = pieces(path)
+    assert "entry" not in found
+    (warning,) = found["warning"]
+    assert f"ends at index {index} of term 7" in warning["what"]
 
 
 def test_inspect_shows_keys_only_if_requested(tmp_path: Path) -> None:
