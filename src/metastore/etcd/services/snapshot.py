@@ -31,7 +31,7 @@ VERSION = "3.5.0"  # the etcd storage version of the snapshot file
 BLOB_BYTES = 256 << 10
 HASH_BYTES = 32
 AT_ONCE_MAX = 2  # maximum number of concurrent snapshots; matches the node's limit on backups
-LEADER_S = 2.0  # timeout for the read that checks whether the cluster has a leader
+LEADER_S = 2.0  # how long a read may wait for an election, before the node's status decides
 BACKUP_TIMEOUT_S = 60.0  # time allowed for the node to create its backup
 
 
@@ -106,7 +106,10 @@ class SnapshotFiles:
         try:
             await self._node_client.execute_unchecked(question, timeout_s=LEADER_S)
         except ApiError:
-            return False
+            # The read also fails on a node that is slow or catching up. A learner keeps the ID of a
+            # leader that has failed, so the ID alone does not prove that there is a leader.
+            status = await self._node_client.status()
+            return bool(status.leader_id) and not status.leaderless_s
         return True
 
     def _fetch(self, backup: Path, user: str, is_current: bool, has_left: threading.Event) -> None:

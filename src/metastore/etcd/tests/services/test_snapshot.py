@@ -4,7 +4,9 @@ import asyncio
 import hashlib
 import threading
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -37,19 +39,27 @@ def write_backup(path: Path, value_bytes: int = 100_000) -> None:
 
 
 class OneNode:
-    """A node client to a node whose cluster may have no leader."""
+    """A node client to a node whose cluster has a leader."""
 
     private_id = b""
     context = security = None
     client_address = "tcp://127.0.0.1:1"
 
-    def __init__(self, *, has_leader: bool = True) -> None:
-        self.has_leader = has_leader
+    async def execute_unchecked(self, operation: Any, **_: Any) -> Any:
+        return RangeOk(REVISION, (), False, 0)
+
+
+class SlowNode(OneNode):
+    """A node client whose reads time out."""
+
+    def __init__(self, *, leader_id: int, leaderless_s: float) -> None:
+        self._status = SimpleNamespace(leader_id=leader_id, leaderless_s=leaderless_s)
 
     async def execute_unchecked(self, operation: Any, **_: Any) -> Any:
-        if not self.has_leader:
-            raise ApiError(Status.UNAVAILABLE, "etcdserver: request timed out")
-        return RangeOk(REVISION, (), False, 0)
+        raise ApiError(Status.UNAVAILABLE, "etcdserver: request timed out")
+
+    async def status(self) -> Any:
+        return self._status
 
 
 @pytest.fixture(autouse=True)
@@ -96,12 +106,20 @@ def test_the_pieces_form_an_etcd_snapshot_and_report_the_remaining_bytes(
         assert len(list(reader.items(b"key"))) == REVISION - 1
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("has_leader", [True, False])
+@pytest.mark.parametrize(
+    ("node", "has_leader"),
+    [
+        (OneNode(), True),
+        (SlowNode(leader_id=2, leaderless_s=0.0), True),
+        (SlowNode(leader_id=0, leaderless_s=0.0), False),
+        (SlowNode(leader_id=2, leaderless_s=9.0), False),  # a learner whose leader has failed
+    ],
+)
 def test_a_snapshot_requires_current_data_only_if_the_cluster_has_a_leader(
-    tmp_path: Path, asked: list[dict[str, Any]], has_leader: bool
+    asked: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch, node: OneNode, has_leader: bool
 ) -> None:
-    asyncio.run(collect(SnapshotFiles(OneNode(has_leader=has_leader))))
+    monkeypatch.setattr(snapshot, "convert", AsyncMock(side_effect=Path.rename))
+    asyncio.run(collect(SnapshotFiles(node)))
     (request,) = asked
     assert request["is_current"] == has_leader
     assert request["endpoint"] == OneNode.client_address
