@@ -171,6 +171,7 @@ class RequestAdmission:
         limits: RequestLimits,
         tick_ms: int,
         has_watches: Callable[[bytes], bool],
+        has_leader: Callable[[], bool],
         logger: Logger,
         membership: Callable[[], Membership] | None = None,
     ) -> None:
@@ -181,6 +182,7 @@ class RequestAdmission:
         its own gateway; see unauthenticated.py."""
         self._is_node = is_node
         self._membership = membership
+        self._has_leader = has_leader
         self._store = store
         self.held = held
         self._connections_max = connections_max
@@ -268,7 +270,9 @@ class RequestAdmission:
     def _admit_unauthenticated(
         self, message: ClientMessage, membership: Membership
     ) -> ClientFrame | None:
-        admitted = unauthenticated.admitted_or_refusal(message.frame, membership)
+        admitted = unauthenticated.admitted_or_refusal(
+            message.frame, membership, has_leader=self._has_leader()
+        )
         if isinstance(admitted, str):
             self._refuse(message, "permission", admitted)
             return None

@@ -44,7 +44,9 @@ def with_own_directory(membership: Membership, node_id: int, directory_id: int) 
     return replace(membership, members=(replace(membership.members[0], directory_id=directory_id),))
 
 
-def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFrame | str:
+def admitted_or_refusal(
+    frame: ClientFrame, membership: Membership, *, has_leader: bool
+) -> ClientFrame | str:
     """Returns the frame that the node should execute, or why it is refused."""
     if isinstance(frame, Hello):
         # Allowed although the reply lists the members, because etcd's peer port also reveals them.
@@ -63,11 +65,21 @@ def admitted_or_refusal(frame: ClientFrame, membership: Membership) -> ClientFra
         return ONLY_THE_GATEWAY
     change = _registration_or_none(changes[0], membership)
     if change is None:
-        return NOT_ADDED
+        return NOT_ADDED if has_leader else _refusal_without_leader(membership)
     if isinstance(change, JoinRequest):
         change = replace(change, voter_index=0)  # anyone could claim to be a newer voter
     request = schema.encode_request((member_ops.member_change((change,)),))
     return Request(frame.request_id, frame.read_level, request)
+
+
+def _refusal_without_leader(membership: Membership) -> str:
+    """This node may have missed the sender's addition, so NOT_ADDED could make an operator remove a
+    healthy voter."""
+    voters = ", ".join(map(str, sorted(membership.voter_ids)))
+    return (
+        f"a node without a leader does not know this member, and counts the voters {voters}; start "
+        "more of these voters, or see docs/operations/runbooks/lost-quorum.md"
+    )
 
 
 def _registration_or_none(

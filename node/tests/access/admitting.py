@@ -69,6 +69,7 @@ class Admitter:
             limits=RequestLimits(SETTING_BYTES_MAX),
             tick_ms=TICK_MS,
             has_watches=self.watching.__contains__,
+            has_leader=lambda: self.core.hears_leader,
             logger=logs.get_logger(),
         )
 

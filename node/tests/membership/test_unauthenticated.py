@@ -35,10 +35,13 @@ def enroll(node_id: int, addresses: tuple[str, ...], directory_id: int = OTHER) 
     return Enrollment(node_id, "voter", *addresses, directory_id, 0, 0)
 
 
-def outcome(membership: Membership, *changes: MemberChange) -> MemberChange | str:
+def outcome(
+    membership: Membership, *changes: MemberChange, has_leader: bool = True
+) -> MemberChange | str:
     """Returns the change that the node carries out, or the refusal."""
     request = schema.encode_request([member_ops.member_change(changes)])
-    admitted = admitted_or_refusal(Request(1, ReadLevel.LINEARIZABLE, request), membership)
+    frame = Request(1, ReadLevel.LINEARIZABLE, request)
+    admitted = admitted_or_refusal(frame, membership, has_leader=has_leader)
     if isinstance(admitted, str):
         return admitted
     assert isinstance(admitted, Request)
@@ -86,6 +89,14 @@ def test_a_stranger_neither_joins_nor_takes_the_place_of_a_member(change: Member
 )
 def test_a_stranger_makes_no_other_change(changes: list[MemberChange]) -> None:
     assert outcome(ADDED, *changes) == ONLY_THE_GATEWAY
+
+
+def test_a_node_without_a_leader_names_its_voters_and_advises_no_membership_change() -> None:
+    refusal = outcome(ADDED, join(5), has_leader=False)
+    assert isinstance(refusal, str)
+    assert "the voters 1, 2, 3;" in refusal
+    assert "runbooks/lost-quorum.md" in refusal
+    assert "etcdctl member" not in refusal
 
 
 def test_only_a_sole_member_moves_by_its_registration() -> None:
