@@ -29,6 +29,7 @@ from metastore import (
     ClientClosed,
     ClientMisused,
     InvalidRequest,
+    LeaseLost,
     OutcomeUnknown,
     PermissionDenied,
     RequestRefused,
@@ -165,6 +166,15 @@ def test_a_run_ends_before_its_job_is_handed_over(
         mine.gate.set()
     assert others.wait_for(1).time > tick.time
     assert second.get("finished") is not None
+
+
+def test_a_finished_tick_fails_its_check_although_its_process_still_leads(first: Client) -> None:
+    runs = Runs()
+    job = first.every(PERIOD_S, runs, name="job")
+    runs.wait_for(2)
+    with pytest.raises(LeaseLost, match="has ended"):
+        runs.ticks[0].check()
+    assert job.is_leader
 
 
 def test_a_function_can_give_its_run_to_the_next_process(first: Client, second: Client) -> None:
