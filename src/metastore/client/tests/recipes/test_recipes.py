@@ -86,6 +86,7 @@ def test_only_the_leader_works_and_the_next_one_follows(simulated: SimulatedClus
 def test_a_leadership_that_outlives_its_function_is_lost(simulated: SimulatedCluster) -> None:
     leadership = simulated.client().lead("scheduler", lambda leadership: leadership)
     assert leadership.lost.is_set()
+    assert repr(leadership).endswith(" lost>")
     with pytest.raises(LeaseLost, match="was released"):
         leadership.check()
 
