@@ -19,7 +19,13 @@ from metastore.transport import limits
 from metastore.transport.client_socket import ClientMessage, Delivery
 from metastore.transport.counters import ANYBODY, Counters
 from metastore.transport.errors import Malformed
-from metastore.transport.peers.peer_connection import NOT_CONNECTED, QUEUE_FULL
+from metastore.transport.peers.peer_connection import (
+    DIAL_TIMEOUT_S,
+    HANDSHAKE_TIMEOUT_S,
+    NOT_CONNECTED,
+    PONG_TIMEOUT_S,
+    QUEUE_FULL,
+)
 from metastore.transport.peers.peer_header import (
     WRONG_PEER_REFUSALS,
     BootstrapId,
@@ -58,20 +64,32 @@ class ProcessorConditions:
     floors_scale: float = 1.0
 
 
+@dataclass(slots=True)
+class _Attempt:
+    """The address in use for a peer, and when it was dialled or has last answered."""
+
+    address: str
+    since_s: float
+    is_open: bool = False
+
+
 class SimulatedPeers:
     """Implements contract.PeerTransportInterface. `on_arrival` wakes the node.
 
-    If no node answers at an address, the transport tries the peer's next address after one tick."""
+    If the node at an address is down, frozen or cut off, the transport tries the peer's next
+    address, after the same timeouts as peer_connection.py."""
 
     def __init__(
         self, ids: tuple[int, int, int, int], address: str, network: "PeerNetwork"
     ) -> None:
         self.on_arrival: Callable[[], None] = lambda: None
+        self.is_frozen: Callable[[], bool] = lambda: False
         self.address = address
         self._network = network
         self._header = Header(*ids)
         self._verifier = PeerVerifier(*ids[:3], {})
-        self._addresses: dict[int, deque[str]] = {}  # the first address is the one in use
+        self._addresses: dict[int, tuple[str, ...]] = {}
+        self._attempts: dict[int, _Attempt] = {}
         self._inbox: deque[tuple[SimulatedPeers, bytes, bytes]] = deque()
         self._foreign_message: tuple[int, bytes] | None = None
         self._dropped = Counters()
@@ -86,18 +104,21 @@ class SimulatedPeers:
 
     def on_reset(self, address: str) -> None:
         """Records that the connection to this address has ended."""
-        self.closed.update(peer for peer, known in self._addresses.items() if known[0] == address)
+        for peer, attempt in self._attempts.items():
+            if attempt.address == address:
+                attempt.is_open = False
+                self.closed.add(peer)
         self.on_arrival()
 
     def check_connections(self) -> None:
         """Does nothing, because `on_reset` updates `closed` at once."""
 
     def send(self, node_id: int, payload: bytes) -> bool:
-        candidates = self._addresses.get(node_id)
-        if candidates is None:
+        attempt = self._attempts.get(node_id)
+        if attempt is None:
             self._dropped.count(ANYBODY, UNKNOWN_PEER)
             return False
-        address = candidates[0]
+        address = attempt.address
         reason = self._reason_to_drop(address, payload)
         if reason:
             self._dropped.count(node_id, reason)
@@ -164,24 +185,48 @@ class SimulatedPeers:
         removed: Collection[int],
     ) -> None:
         self._verifier.set_members(directories, removed)
-        before, self._addresses = self._addresses, {}
-        for peer, candidates in addresses.items():
-            if candidates and peer != self._header.node_id:
-                current = before.get(peer, deque(candidates))
-                if set(current) != set(candidates):
-                    current = deque(dict.fromkeys(candidates))
-                self._addresses[peer] = current
+        before = self._addresses
+        self._addresses = {
+            peer: tuple(dict.fromkeys(candidates))
+            for peer, candidates in addresses.items()
+            if candidates and peer != self._header.node_id
+        }
+        for peer in before.keys() - self._addresses.keys():
+            del self._attempts[peer]
+        for peer, candidates in self._addresses.items():
+            attempt = self._attempts.get(peer)
+            stays_open = attempt is not None and attempt.is_open and attempt.address in candidates
+            if candidates != before.get(peer) and not stays_open:
+                self._dial(peer, candidates[0])
+
+    def _dial(self, peer: int, address: str) -> None:
+        self._refusals.pop(address, None)
+        self._attempts[peer] = _Attempt(address, self._network.now)
 
     def set_bootstrap(self, bootstrap: BootstrapId | None) -> None:
         self._verifier.set_bootstrap(bootstrap)
 
     def tick(self) -> None:
-        for candidates in self._addresses.values():
-            is_wrong_peer = self._refusals.get(candidates[0]) in WRONG_PEER_REFUSALS
-            is_silent = self._network.receiver_or_none(candidates[0]) is None
-            if len(candidates) > 1 and (is_wrong_peer or is_silent):
-                self._refusals.pop(candidates[0], None)
-                candidates.rotate(-1)
+        now = self._network.now
+        for peer, candidates in self._addresses.items():
+            attempt = self._attempts[peer]
+            receiver = self._reached_or_none(attempt.address)
+            if receiver is not None and not receiver.is_frozen():
+                attempt.since_s, attempt.is_open = now, True
+            if attempt.is_open:
+                timeout_s = PONG_TIMEOUT_S
+            else:
+                timeout_s = DIAL_TIMEOUT_S if receiver is None else HANDSHAKE_TIMEOUT_S
+            is_wrong_peer = self._refusals.get(attempt.address) in WRONG_PEER_REFUSALS
+            if now - attempt.since_s >= timeout_s or (is_wrong_peer and len(candidates) > 1):
+                position = candidates.index(attempt.address)
+                self._dial(peer, candidates[(position + 1) % len(candidates)])
+
+    def _reached_or_none(self, address: str) -> "SimulatedPeers | None":
+        network = self._network
+        if network.is_cut(self.address, address) or network.is_cut(address, self.address):
+            return None
+        return network.receiver_or_none(address)
 
     @property
     def foreign_message(self) -> tuple[int, bytes] | None:
@@ -195,9 +240,9 @@ class SimulatedPeers:
     @property
     def refusals(self) -> dict[int, str]:
         return {
-            peer: str(self._refusals[candidates[0]])
-            for peer, candidates in self._addresses.items()
-            if candidates[0] in self._refusals
+            peer: str(self._refusals[attempt.address])
+            for peer, attempt in self._attempts.items()
+            if attempt.address in self._refusals
         }
 
     def counters(self) -> dict[str, Any]:
@@ -208,9 +253,9 @@ class SimulatedPeers:
             "refused": self._refused.as_dict(),
             "connected": [
                 peer
-                for peer, candidates in self._addresses.items()
-                if self._network.receiver_or_none(candidates[0]) is not None
-                and not self._network.is_cut(self.address, candidates[0])
+                for peer, attempt in self._attempts.items()
+                if self._network.receiver_or_none(attempt.address) is not None
+                and not self._network.is_cut(self.address, attempt.address)
             ],
         }
 
@@ -276,6 +321,10 @@ class PeerNetwork:
         self._links = links
         # The latest arrival time, if the order is kept.
         self._arrivals: dict[tuple[str, str], float] = {}
+
+    @property
+    def now(self) -> float:
+        return self._simulation.now
 
     def listen(self, address: str, transport: SimulatedPeers) -> None:
         """Registers the transport that listens at an address, and replaces an earlier one there."""

@@ -450,6 +450,7 @@ class SimulatedEnvironment:
         peers = SimulatedPeers(ids, settings.binds.peer, networks.peers)
         clients = SimulatedClients(networks.clients, settings.binds.client)
         peers.on_arrival = clients.on_arrival = self._on_arrival
+        peers.is_frozen = lambda: process.is_asleep
         receiver = SimulatedReceiver(
             ids,
             settings.binds.snapshot,
