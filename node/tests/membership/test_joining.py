@@ -27,7 +27,7 @@ from metastore.node.raft.model import (
 )
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import Identity
-from metastore.node.storage.recovery import recover
+from metastore.node.storage.recovery import BOOTSTRAP_TERM, recover
 from metastore.node.storage.snapshot_reports import SnapshotReceived
 from metastore.node.tests.bootstrap import bootstrapped_by, initial_members
 from metastore.node.tests.data_directories import ENGINES
@@ -75,7 +75,8 @@ def test_a_joining_node_starts_without_data_even_after_a_restart(
         with opened() as (store, log):
             found = recover(log, store, None)
             assert found.in_memory_log.newest == Snapshot()
-            assert found.in_memory_log.initial_state() == (HardState(), ConfigurationState())
+            initial_state = (HardState(BOOTSTRAP_TERM), ConfigurationState())
+            assert found.in_memory_log.initial_state() == initial_state
             assert (found.last_applied, indexes(found)) == (0, [])
             assert found.membership == Membership()
 
@@ -140,7 +141,6 @@ def test_a_joined_node_with_a_state_but_an_empty_log_is_refused(
     """The log contains no term and no vote, so it is lost or belongs to another node."""
     meta, received = leaders_snapshot(tmp_path, 9)
     with opened() as (store, log):
-        recover(log, store, None)
         store.prepare_snapshot(meta, received)
         store.install_snapshot(meta, received)
     with opened() as (store, log), pytest.raises(StorageDamaged, match="the log is missing"):
