@@ -92,6 +92,10 @@ class SimulatedDisk:
         """Returns the paths of all files in order. Files of databases are not included."""
         return [path for path, node in self._tree.walk() if type(node) is SimulatedFile]
 
+    def write_back(self) -> None:
+        """Writes the cached contents of all files to the disk, as a kernel may at any time."""
+        self._tree.write_back()
+
     # Ends of processes
 
     def kill(self) -> None:
@@ -111,11 +115,12 @@ class SimulatedDisk:
 
     # Faults
 
-    def cut_power_after(self, operations: int) -> None:
+    def cut_power_after(self, operations: int, first: str = "") -> None:
         """Cuts the power after this number of further file operations, and writes and syncs of
         databases. The next operation raises PowerLost. All later operations raise PowerLost too,
-        until `kill` or `lose_power` is called."""
-        self._faults.cut_power_after(operations)
+        until `kill` or `lose_power` is called. With `first`, the count begins at the next operation
+        of that name."""
+        self._faults.cut_power_after(operations, first)
 
     def fail_next(self, operation: str, error: OSError, *, keeps_pages: bool = False) -> None:
         """Lets the next call of `operation` raise `error`. `operation` is the name of a method of

@@ -32,8 +32,11 @@ from metastore.engines.durable_log import DurableLog
 from metastore.engines.files import Files
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.membership.registration import (
+    DECISION_S_MAX,
     NO_NODE_REPLIES,
     PROBE_S,
+    TIMEOUT_S,
+    TIMEOUT_S_MAX,
     FinalOutcome,
     Probed,
     Report,
@@ -61,7 +64,6 @@ from metastore.node.storage.disk import (
 )
 from metastore.node.storage.identity import Identity
 from metastore.node.storage.snapshot_reports import SnapshotReceived
-from metastore.transport.errors import Malformed
 from metastore.transport.lease_marks import RecordLocksInterface
 from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol import envelope
@@ -69,7 +71,6 @@ from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import Probe, ProbeReply
 from metastore.transport.protocol.operations import Stamp
 
-REPLY_TIMEOUT_S = 2.0  # seconds to wait for the reply of one node
 PAUSE_S = 0.3  # seconds before the node contacts all addresses again
 WALL_START_MS = 1_800_000_000_000  # since 1970
 _HELLO, _JOIN = 1, 2  # request ids
@@ -96,18 +97,21 @@ class SimulatedRegistrar:
         self._process = process
         self._machine = machine
         self._request = b""
-        self._waiting: list[str] = []
-        self._reported_addresses: list[str] = []  # addresses of members that other nodes have sent
+        self._waiting: list[str] = []  # the addresses that this round has yet to ask
+        self._asked: set[str] = set()
+        self._clients: dict[int, str] = {}  # node ID -> client address, from Welcome replies
         self._channel: ClientChannel | None = None
+        self._sent: envelope.Frame | None = None
         self._is_asking = False
-        self._attempt = 0
+        self._timeout_s = TIMEOUT_S
         self._reason = NO_NODE_REPLIES  # of the last refusal
 
     def ask(self, bootstrap: BootstrapId | None = None, voter_index: int = 0) -> None:
         self._request = self._registration.encode(bootstrap, voter_index)
         if not self._is_asking:
             self._is_asking = True
-            self._process.after(0.0, self._next, "registers")
+            self._timeout_s = TIMEOUT_S
+            self._process.after(0.0, self._begin_round, "registers")
 
     def probe(self, probe: Probe, addresses: Sequence[str]) -> None:
         name = f"node {self._machine}"
@@ -129,46 +133,38 @@ class SimulatedRegistrar:
         self._is_asking = False
         self._drop()
 
+    def _begin_round(self) -> None:
+        self._waiting = [*self._addresses(), *self._clients.values()]
+        self._asked.clear()
+        self._next()
+
     def _next(self) -> None:
-        """Contacts the next address. After the last address, pauses and starts again with the first
-        one."""
+        """Greets the next address. After the last one, pauses and begins another round."""
         self._drop()
         if not self._is_asking:
             return
-        if not self._waiting:
-            addresses = (*self._addresses(), *self._reported_addresses)
-            self._waiting = [address for address in dict.fromkeys(addresses) if address]
-            if self._attempt or not self._waiting:
-                self._report(RoundFailed(self._reason))
-            if self._attempt:
-                self._attempt = 0
-                self._process.after(PAUSE_S, self._next, "registers again")
-                return
-        if not self._waiting:
-            self._process.after(PAUSE_S, self._next, "registers again")
+        address = next((one for one in self._waiting if one and one not in self._asked), "")
+        if not address:
+            self._report(RoundFailed(self._reason))
+            self._timeout_s = min(2 * self._timeout_s, TIMEOUT_S_MAX)
+            self._process.after(PAUSE_S, self._begin_round, "registers again")
             return
-        self._attempt += 1
-        address, number = self._waiting.pop(0), self._attempt
+        self._asked.add(address)
         channel = self._network.connect(f"node {self._machine}", address, self._machine)
         self._channel = channel
         channel.on_change = lambda: self._process.after(
             0.0, self._read, "hears of its registration"
         )
-        hello = envelope.Hello(_HELLO, self._cluster_id).encode()
-        join = envelope.Request(_JOIN, ReadLevel.LINEARIZABLE, self._request).encode()
-        # The frames are sent after the connection is established, because earlier frames would be
-        # lost.
+        self._send(channel, envelope.Hello(_HELLO, self._cluster_id), self._timeout_s)
 
-        def send() -> None:
-            channel.send([hello, join])
-
-        self._process.after(0.01, send, "registration leaves")
-
+    def _send(self, channel: ClientChannel, frame: envelope.Frame, timeout_s: float) -> None:
         def give_up() -> None:
-            if self._channel is channel and self._attempt == number:
+            if self._channel is channel and self._sent is frame:
                 self._next()
 
-        self._process.after(REPLY_TIMEOUT_S, give_up, "registration takes long")
+        self._sent = frame
+        channel.send([frame.encode()])
+        self._process.after(timeout_s, give_up, "registration takes long")
 
     def _drop(self) -> None:
         channel, self._channel = self._channel, None
@@ -180,42 +176,40 @@ class SimulatedRegistrar:
         channel = self._channel
         if channel is None:
             return
-        for frames in channel.receive():
-            for data in frames:
-                if self._is_answered(data):
-                    return
-        if channel.is_broken:
+        if messages := channel.receive():
+            self._on_reply(channel, envelope.decode_node_frame(messages[0][0]))
+        elif channel.is_broken:
             self._next()
 
-    def _is_answered(self, data: bytes) -> bool:
-        """Returns whether this frame decides the registration, or at least the attempt at this
-        address."""
-        try:
-            frame = envelope.decode_node_frame(data)
-        except Malformed:
-            return False
+    def _on_reply(self, channel: ClientChannel, frame: envelope.Frame) -> None:
         if isinstance(frame, envelope.Welcome):
-            # Keep all addresses, because a later reply may contain fewer members than earlier ones.
-            addresses = (*self._reported_addresses, *(member.client for member in frame.members))
-            self._reported_addresses = list(dict.fromkeys(addresses))
-        if not isinstance(frame, envelope.Results | envelope.Error) or frame.request_id != _JOIN:
-            return False
-        outcome = (
-            NotAccepted(frame.message)
-            if isinstance(frame, envelope.Error)
-            else self._registration.interpret(frame.results)
-        )
-        if isinstance(outcome, NotAccepted):
-            self._reason = outcome.reason
-            self._next()
+            self._on_welcome(channel, frame)
+        elif isinstance(frame, envelope.Error):
+            self._on_refusal(frame.message)
+        elif isinstance(frame, envelope.Results):
+            outcome = self._registration.interpret(frame.results)
+            if isinstance(outcome, NotAccepted):
+                self._on_refusal(outcome.reason)
+            else:
+                self._end(outcome)
+
+    def _on_welcome(self, channel: ClientChannel, welcome: envelope.Welcome) -> None:
+        """As with the real registrar, a node that names a leader does not get the request."""
+        known = {member.node_id: member.client for member in welcome.members if member.client}
+        self._clients = known if welcome.leader_id else self._clients | known
+        if welcome.leader_id != welcome.node_id and welcome.leader_id in self._clients:
+            self._waiting.insert(0, self._clients[welcome.leader_id])
+            self._on_refusal(f"node {welcome.leader_id} is the leader")
         else:
-            self._end(outcome)
-        return True
+            request = envelope.Request(_JOIN, ReadLevel.LINEARIZABLE, self._request)
+            self._send(channel, request, DECISION_S_MAX)
+
+    def _on_refusal(self, reason: str) -> None:
+        self._reason = reason
+        self._next()
 
     def _end(self, outcome: FinalOutcome) -> None:
         self._is_asking = False
-        self._waiting.clear()
-        self._attempt = 0
         self._drop()
         self._report(outcome)
 
@@ -307,6 +301,7 @@ class SimulatedDiskThread:
         # The jobs that are being written; new jobs wait for the next group.
         self._group: list[Append | Compact] = []
         self._is_busy = False
+        self._sync_interval_s = sync_interval_s
 
     def start(self) -> None:
         """Does nothing, because there is no thread to start."""
@@ -335,6 +330,12 @@ class SimulatedDiskThread:
             self._is_busy = True
             return
         self._work_later()
+        if self._writer.sync_mode == "interval":
+            self._process.after(self._sync_interval_s, self._sync_if_idle, "syncs")
+
+    def _sync_if_idle(self) -> None:
+        if not self._is_busy:
+            self._writer.sync_if_due()
 
     def _note_durable(self, done: Sequence[StorageAppend]) -> None:
         self.outstanding -= len(done)
@@ -346,6 +347,7 @@ class SimulatedDiskThread:
         if jobs := [*self._group, *self._jobs]:
             self._group, self._jobs = [], []
             self._writer.perform(jobs)
+        self._writer.finish()
         return True
 
 
@@ -389,7 +391,7 @@ class SimulatedEnvironment:
 
     def __init__(
         self,
-        node_id: int,
+        machine: int,
         networks: Networks,
         disk: Disk,
         process: SimulatedProcess,
@@ -404,7 +406,7 @@ class SimulatedEnvironment:
         self.clock = self.boottime_clock = clock
         self.files: Files = disk.files
         self.lease_marks: RecordLocksInterface | None = None  # set for the node of a folder
-        self._node_id = node_id
+        self._machine = machine
         self._networks = networks
         self._disk = disk
         self._process = process
@@ -416,7 +418,7 @@ class SimulatedEnvironment:
         """The clock of a simulated machine continues through a power loss, as within one boot.
         Its wall clock is correct."""
         wall_ms = WALL_START_MS + int(self._process.simulation.now * 1000)
-        return Stamp(self._node_id, int(self.clock() * 1000), wall_ms)
+        return Stamp(self._machine, int(self.clock() * 1000), wall_ms)
 
     def make_inbox(self) -> SimulatedInbox:
         return SimulatedInbox(self._on_arrival)
@@ -463,7 +465,7 @@ class SimulatedEnvironment:
                 SnapshotReceived(sender, metadata, path)
             ),
         )
-        sender = SimulatedSender(ids, self._node_id, disk, networks.snapshots, process)
+        sender = SimulatedSender(ids, self._machine, disk, networks.snapshots, process)
         return SimulatedSockets(peers, clients, sender, receiver)
 
     def make_registrar(
@@ -481,7 +483,7 @@ class SimulatedEnvironment:
             inbox.put,
             self._networks.clients,
             self._process,
-            self._node_id,
+            self._machine,
         )
 
     def disk_bytes(self, data_dir: Path) -> int:

@@ -44,15 +44,17 @@ class DiskFaults:
         self.errors_count = 0  # of the operations that a planned fault has failed
         self._failures: dict[str, OSError] = {}
         self._operations_left: int | None = None
+        self._first_counted = ""
         self._free_bytes: int | None = None
 
     def fail_next(self, operation: str, error: OSError) -> None:
         self._failures[operation] = error
         self._look()
 
-    def cut_power_after(self, operations: int) -> None:
-        """Allows this number of further operations. All later operations raise PowerLost."""
-        self._operations_left = operations
+    def cut_power_after(self, operations: int, first: str = "") -> None:
+        """Allows this number of further operations. All later operations raise PowerLost. With
+        `first`, the count begins at the next operation of that name."""
+        self._operations_left, self._first_counted = operations, first
         self._look()
 
     def restore_power(self) -> None:
@@ -80,7 +82,8 @@ class DiskFaults:
         planned OSError."""
         if self.is_quiet:
             return
-        if self._operations_left is not None:
+        if self._operations_left is not None and self._first_counted in ("", operation):
+            self._first_counted = ""
             if self._operations_left == 0:
                 raise PowerLost(operation)
             self._operations_left -= 1
@@ -431,6 +434,14 @@ class FileTree:
             yield node
             if type(node) is Directory:
                 waiting += node.children
+
+    def write_back(self) -> None:
+        """Makes the contents of all files and databases durable, but not their names."""
+        for node in self.all():
+            if isinstance(node, SimulatedFile):
+                node.sync()
+            elif node.database is not None:
+                node.database.sync()
 
     def lose_power(self, rng: random.Random | None) -> None:
         """Drops data that was not synced. `rng` decides which part of it survives. Without

@@ -151,6 +151,11 @@ class SimulatedNode:
         self._wake_loop()
 
     @property
+    def machine(self) -> int:
+        """The number of the machine in the networks, which changes with the node's address."""
+        return machine_of(self.settings.binds.peer)
+
+    @property
     def directory_id(self) -> int:
         return self.identity.directory_id
 
@@ -207,7 +212,7 @@ class SimulatedNode:
             )
         store, raft_log = self._open_engine(self, process)
         environment = SimulatedEnvironment(
-            self.node_id,
+            self.machine,
             self._networks,
             self.disk,
             process,
@@ -330,7 +335,7 @@ class SimulatedNode:
     def _exit(self) -> None:
         """Ends the process on a machine that continues, so the peers notice the end."""
         self._die()
-        self._networks.peers.reset_all_to(machine_of(self.settings.binds.peer))
+        self._networks.peers.reset_all_to(self.machine)
 
     def _die(self) -> None:
         """Ends the process at once. None of its scheduled events run."""

@@ -7,6 +7,7 @@ import pytest
 
 from integration.simulator.clients.environment import simulated_client
 from integration.simulator.cluster import SimulatedNodes
+from integration.simulator.machine import disk
 from integration.simulator.machine.node import SimulatedNode
 from integration.simulator.network import NetworkConditions
 from integration.simulator.simulation import Simulation
@@ -52,7 +53,8 @@ class Play:
 
 
 @pytest.fixture(params=range(4))
-def play(request: pytest.FixtureRequest) -> Iterator[Play]:
+def play(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Play]:
+    monkeypatch.setattr(disk, "HICCUP_S", 0.0)  # one slow sync would take as long as QUICK_S
     play = Play(request.param)
     yield play
     for client in play.clients:
