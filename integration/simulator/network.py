@@ -169,6 +169,10 @@ class SimulatedPeers:
     def pollable(self) -> None:
         """There is no socket: the owner must call drain() at every turn."""
 
+    def address_in_use(self, node_id: int) -> str:
+        attempt = self._attempts.get(node_id)
+        return "" if attempt is None else attempt.address
+
     def link_identity(self, node_id: int) -> bytes:
         return self._verifier.link_identity(self._header, node_id)
 

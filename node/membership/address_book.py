@@ -8,13 +8,14 @@ Both use the members that the leader sent when they registered. Without a leader
 newer voters from the registrations of these voters.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
 from metastore.node.member_record import MemberRecord
 from metastore.node.membership.own_membership import OwnMembership
 from metastore.node.settings.schema import Settings
 from metastore.node.settings.values import ListedMember
+from metastore.transport.peers.peer_header import names_directory
 from metastore.transport.protocol import versions
 from metastore.transport.protocol.envelope import MemberAddresses
 from metastore.transport.protocol.member_ops import JoinRequest, MemberInfo, MemberState
@@ -65,7 +66,6 @@ class AddressBook:
         self._dial = dial
         self._hints = {hint.node_id: hint for hint in hints}
         self._moves: dict[int, _Move] = {}
-        self._doubted_moves: set[int] = set()  # members whose next snapshot ignores their move
         self.leader_members: Sequence[MemberInfo] = ()
         self._leader_members_index = 0
         # Replaced instead of changed, because the registrar's thread reads it.
@@ -130,15 +130,18 @@ class AddressBook:
     def _addresses_of(self, member: _Member) -> list[str]:
         if pinned := self._dial.get(member.node_id):
             return [pinned]
-        hint = self._hints.get(member.node_id)
-        # A position in `members` can differ from the id, so a hint can be another member's address.
-        taken = {other.peer for other in self._members}
-        hinted = hint.peer if hint is not None and hint.peer not in taken else ""
-        return _distinct(self._location(member).peer, member.peer, hinted)
+        return _distinct(*(location.peer for location in self._locations(member)))
 
-    def _location(self, member: _Member) -> _Member | _Move:
+    def _locations(self, member: _Member) -> Iterator[_Member | _Move]:
+        """Yields where a member may be, the most likely location first."""
         move = self._moves.get(member.node_id)
-        return move if move is not None and move.before == member.peer else member
+        if move is not None and move.before == member.peer:
+            yield move
+        yield member
+        # A position in `members` can differ from the id, so a hint can be another member's address.
+        hint = self._hints.get(member.node_id)
+        if hint is not None and all(hint.peer != other.peer for other in self._members):
+            yield hint
 
     def note_move(self, node_id: int, directory_id: int, peer: str, snapshot: str) -> bool:
         """Records the current addresses of a member. Returns whether they are new.
@@ -146,30 +149,29 @@ class AddressBook:
         They are used before the member list contains them, because changing the list may need this
         member: first its vote, and then its acknowledgement, for which it may need a snapshot."""
         member = self.own.applied.get(node_id)
-        if member is None or directory_id == 0 or member.directory_id != directory_id:
+        if member is None or not names_directory(member.directory_id, directory_id):
             return False
         move = _Move(member.peer, peer, snapshot)
         if member.peer == peer or self._moves.get(node_id) == move:
             return False
         self._moves[node_id] = move
-        self._doubted_moves.discard(node_id)
         return True
-
-    def note_failed_snapshot(self, node_id: int) -> None:
-        """Switches between the reported and the listed address. A member that has moved back tells
-        only the leader of that time, so a report can be outdated."""
-        self._doubted_moves ^= {node_id}
 
     def directories(self) -> Mapping[int, int]:
         """Returns the data directory that each other member must have, or 0 for a restored one."""
         others = (member for member in self._members if member.node_id != self._own_id)
         return {member.node_id: member.directory_id for member in others}
 
-    def snapshot_address_or_none(self, node_id: int) -> str | None:
+    def snapshot_address_or_none(self, node_id: int, peer_address: str) -> str | None:
+        """Returns the snapshot address of the location at which the member gets its Raft messages.
+
+        `peer_address` is the address in use. If it is that of a proxy (`dial`), the member list
+        decides."""
         member = self.own.applied.get(node_id)
         if member is None:
             return None
-        return (member if node_id in self._doubted_moves else self._location(member)).snapshot
+        in_use = (location for location in self._locations(member) if location.peer == peer_address)
+        return next(in_use, member).snapshot
 
     def snapshot_addresses(self) -> dict[int, str]:
         """Returns the known snapshot addresses of the other members."""

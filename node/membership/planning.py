@@ -14,7 +14,7 @@ from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, T
 from metastore.node.settings.values import MEMBERS_MAX, NODE_ID_MAX
 from metastore.transport.addresses import names_address, parse_connect_address, split_urls
 from metastore.transport.errors import BadAddress
-from metastore.transport.peers.peer_header import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId, names_directory
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import (
@@ -257,7 +257,8 @@ def _join(draft: Draft, change: JoinRequest) -> None:
     _check_applicant(draft.membership, change)
     check_client_urls(node_id, change.client_urls)
     listed = draft.membership.get(node_id) or MemberRecord(node_id, change.role)
-    if listed.directory_id not in (0, change.directory_id):
+    is_taken = listed.directory_id or draft.is_active(node_id)
+    if is_taken and not names_directory(listed.directory_id, change.directory_id):
         raise denied(
             Reason.LOST_DATA,
             f"node {node_id} is now registered with another data directory. Check "

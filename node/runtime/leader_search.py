@@ -22,6 +22,7 @@ from metastore.node.membership.registration_request import (
     RegistrationRequest,
 )
 from metastore.node.raft.messages import AppendEntries, Heartbeat
+from metastore.node.raft.model import NO_NODE
 from metastore.node.raft.node import RaftCore
 from metastore.node.runtime.environment import AllSockets, Registrations
 from metastore.node.runtime.resources import Resources
@@ -158,11 +159,12 @@ class LeaderSearch:
             self._ask_for_address_of_leader()
 
     def _ask_for_address_of_leader(self) -> None:
-        """Registers again if this node has no log, and hears a leader that it cannot reach. Its
-        only member list is from its registration, and the leader may have moved since."""
-        core = self._core
-        is_waiting = not core.last_index and core.hears_leader
-        if is_waiting and core.leader_id not in self._peers.counters()["connected"]:
+        """Registers again if this node hears a leader that its replies do not reach. The leader may
+        have moved, and without replies, it does not send the entry with its new address."""
+        leader_id, peers = self._core.heard_leader_id, self._peers
+        if leader_id in (NO_NODE, self._core.id):
+            return
+        if leader_id not in peers.counters()["connected"] or leader_id in peers.refusals:
             self._register()
 
     def _ask_refusing_members(self) -> None:

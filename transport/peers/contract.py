@@ -50,6 +50,10 @@ class PeerTransportInterface(Protocol):
         """Returns at most `budget` messages that have arrived, as (sender's node id, payload)."""
         ...
 
+    def address_in_use(self, node_id: int) -> str:
+        """Returns which of the peer's addresses `send` uses now, or "" for an unknown peer."""
+        ...
+
     def link_identity(self, node_id: int) -> bytes:
         """Returns bytes that identify the bootstrap, the data directories and the processes of this
         node and the peer, or b"" if this node accepts no messages of the peer yet."""

@@ -222,6 +222,10 @@ class PeerConnection:
         self.refused_since = math.inf  # when the peer began refusing this node; inf if not refused
 
     @property
+    def address(self) -> str:
+        return self._attempt.endpoint.address
+
+    @property
     def is_connected(self) -> bool:
         return self._attempt.state is State.OPEN
 

@@ -240,6 +240,10 @@ class PeerTransport:
 
     # Members
 
+    def address_in_use(self, node_id: int) -> str:
+        link = self._links.get(node_id)
+        return "" if link is None else link.address
+
     def link_identity(self, node_id: int) -> bytes:
         return self._verifier.link_identity(self._header, node_id)
 

@@ -12,6 +12,7 @@ from metastore.node.raft.model import ConfigurationState
 from metastore.node.settings.sources import load
 from metastore.node.storage.identity import Identity
 from metastore.node.tests.membership.member_records import join
+from metastore.transport.peers.peer_header import RESTORED_DIRECTORY_ID_MAX
 from metastore.transport.protocol.member_ops import JoinRequest, MemberInfo
 from metastore.transport.protocol.versions import CLUSTER_VERSION_MAX
 
@@ -149,20 +150,35 @@ def test_a_reported_new_address_is_dialled_first_until_the_record_changes() -> N
     addresses = ("tcp://new:1", "tcp://new:4")
     assert address_book.note_move(2, 77, *addresses)
     assert not address_book.note_move(2, 77, *addresses), "a known address is not a move"
-    assert address_book.snapshot_address_or_none(2) == "tcp://new:4"
     assert address_book.peer_addresses() == {2: ["tcp://new:1", known.peer]}
 
     moved = replace(known, peer="tcp://newer:1")
     address_book.own.follow(membership.changed(membership.configuration, put=[moved], index=2))
     assert address_book.peer_addresses() == {2: ["tcp://newer:1"]}
-    assert address_book.snapshot_address_or_none(2) == moved.snapshot
+
+
+@pytest.mark.parametrize(
+    ("in_use", "expected"),
+    [("reported", "reported"), ("here", "here"), ("configured", "configured"), ("proxy", "here")],
+)
+def test_a_snapshot_goes_where_the_raft_messages_go(in_use: str, expected: str) -> None:
+    address_book = AddressBook(OwnMembership(1, THREE), [record(2, place="configured")], dial={})
+    reported = record(2, place="reported")
+    address_book.note_move(2, 77, reported.peer, reported.snapshot)
+    found = address_book.snapshot_address_or_none(2, record(2, place=in_use).peer)
+    assert found == record(2, place=expected).snapshot
+
+
+def test_a_restored_member_can_move_before_the_list_has_its_directory() -> None:
+    address_book = AddressBook(OwnMembership(1, THREE), [], dial={})
+    assert address_book.note_move(2, RESTORED_DIRECTORY_ID_MAX, "tcp://new:1", "tcp://new:4")
+    assert address_book.peer_addresses()[2][0] == "tcp://new:1"
 
 
 def test_a_reported_move_without_the_recorded_data_directory_is_ignored() -> None:
-    address_book = AddressBook(
-        OwnMembership(1, first_membership([record(1), record(2)], index=1)), [], dial={}
-    )
-    for node_id, directory_id in ((2, 0), (2, 77), (3, 77)):
+    members = [record(1), record(2), replace(record(3), directory_id=77)]
+    address_book = AddressBook(OwnMembership(1, first_membership(members, index=1)), [], dial={})
+    for node_id, directory_id in ((2, RESTORED_DIRECTORY_ID_MAX + 1), (3, 0), (3, 78), (4, 77)):
         assert not address_book.note_move(node_id, directory_id, "tcp://new:1", "tcp://new:4")
 
 

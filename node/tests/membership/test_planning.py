@@ -32,6 +32,7 @@ from metastore.node.tests.membership.member_records import (
     three,
     update,
 )
+from metastore.transport.peers.peer_header import RESTORED_DIRECTORY_ID_MAX
 from metastore.transport.protocol.member_ops import (
     PRIORITY_MAX,
     Announcement,
@@ -129,6 +130,12 @@ def test_a_registered_member_may_move_to_the_addresses_of_another_member() -> No
 
 def test_registering_a_member_with_a_different_data_directory_is_refused() -> None:
     assert "metastore: this node has lost its data" in refusal(three(), join(3, directory_id=5))
+
+
+def test_a_directory_that_began_empty_cannot_register_as_a_restored_voter() -> None:
+    restored = bootstrapped(record(1), record(2, directory_id=0))
+    emptied = join(2, directory_id=RESTORED_DIRECTORY_ID_MAX + 1)
+    assert "this node has lost its data" in refusal(restored, emptied)
 
 
 def test_a_removed_node_cannot_join_again() -> None:

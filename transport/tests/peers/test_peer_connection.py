@@ -100,7 +100,7 @@ def test_the_address_search_for_a_peer_does_not_restart_when_another_peer_is_add
     clock.now = DIAL_TIMEOUT_S
     one.tick()
     one.set_members({2: places, 3: [NOWHERE]}, {2: 0, 3: 0}, ())
-    assert one._links[2]._attempt.endpoint.address == places[1]
+    assert one.address_in_use(2) == places[1]
 
 
 def test_the_second_address_is_tried_when_the_first_does_not_answer(
@@ -111,13 +111,13 @@ def test_the_second_address_is_tried_when_the_first_does_not_answer(
     one.set_members({2: [NOWHERE, two.address]}, {2: 0}, ())
     clock.now = DIAL_TIMEOUT_S - 0.01
     one.tick()
-    assert one._links[2]._attempt.endpoint.address == NOWHERE
+    assert one.address_in_use(2) == NOWHERE
     clock.now = DIAL_TIMEOUT_S
     one.tick()
     becomes_connected(one, 2)
     clock.now = 100.0
     one.tick()
-    assert one._links[2]._attempt.endpoint.address == two.address
+    assert one.address_in_use(2) == two.address
     assert eventually("the message arrives", lambda: drain_after_send(one, 2, two))
 
 
@@ -199,11 +199,11 @@ def test_a_slow_handshake_is_waited_for_before_the_next_address_is_tried(
         eventually("the handshake begins", lambda: state_of(one._links[2]) is State.HANDSHAKING)
         clock.now = 2 * DIAL_TIMEOUT_S
         one.tick()
-        assert one._links[2]._attempt.endpoint.address == address
+        assert one.address_in_use(2) == address
         connection.close()
         eventually("the connection fails", lambda: state_of(one._links[2]) is State.FAILED)
         one.tick()
-        assert one._links[2]._attempt.endpoint.address == NOWHERE
+        assert one.address_in_use(2) == NOWHERE
 
 
 def test_a_new_connection_looks_for_a_refusal_at_every_tick() -> None:

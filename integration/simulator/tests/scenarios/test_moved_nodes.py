@@ -60,6 +60,26 @@ def test_a_node_without_a_log_learns_the_new_address_of_a_leader_that_it_hears()
     assert simulation.run_until(lambda: new.real.core.last_index > 0, 30.0)
 
 
+def test_a_follower_that_has_missed_the_move_of_its_leader_catches_up() -> None:
+    cluster = SimulatedNodes(simulation := Simulation(1), size=3)
+    cluster.start()
+    simulation.run_for(3.0)
+    moved, frozen = cluster.nodes[2], cluster.nodes[3]
+    frozen.sleep()
+    cluster.links.partition([3], [1, 2, MOVED_TO])
+    moved.kill()
+    address = str(member_of(MOVED_TO).addresses)
+    moved.settings = replace(moved.settings, address=address, listen=address)
+    moved.start()
+    simulation.run_for(15.0)
+    cluster.leader_or_none().real.core.transfer_leadership(2)
+    simulation.run_for(2.0)
+    assert cluster.leader_or_none() is moved
+    cluster.links.heal()
+    frozen.wake()
+    cluster.settle(10.0)
+
+
 def test_a_member_that_has_moved_back_gets_a_snapshot() -> None:
     cluster = SimulatedNodes(simulation := Simulation(1), size=3)
     cluster.start()
