@@ -229,14 +229,17 @@ class StandingCheckers:
             if state is None:
                 continue
             durable.term = max(durable.term, state.term)
-            if not state.voted_for:
-                continue
-            known = durable.votes.setdefault(state.term, state.voted_for)
-            if known != state.voted_for:
-                raise Violation(
-                    f"node {node.node_id} votes for {state.voted_for} in term {state.term}, "
-                    f"in which it voted for {known}"
-                )
+            if state.voted_for:
+                self._note_vote(node, state.term, state.voted_for)
+
+    def _note_vote(self, node: SimulatedNode, term: int, voted_for: int) -> None:
+        durable = self._durable.setdefault(node.node_id, _Durable())
+        known = durable.votes.setdefault(term, voted_for)
+        if known != voted_for:
+            raise Violation(
+                f"node {node.node_id} votes for {voted_for} in term {term}, "
+                f"in which it voted for {known}"
+            )
 
     def on_end(self, node: SimulatedNode, error: BaseException | None) -> None:
         """Checks why a node has ended. A node may end itself only because of a disk error, or

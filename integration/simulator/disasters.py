@@ -23,12 +23,59 @@ from metastore.engines.snapshots.snapshot_format import SnapshotReader
 from metastore.engines.store import Store
 from metastore.node.member_record import membership_of
 from metastore.node.membership.address_book import to_record
+from metastore.node.settings.values import ListedMember
 from metastore.offline import recover, restore
 from metastore.transport.peers.peer_header import RESTORED_DIRECTORY_ID_MAX
 
 Backup = tuple[SnapshotMeta, bytes]
 NOTICE_S_MAX = 7.0  # for an idle program, after the new timeline has served another one
 _SOURCE, _NEW_STATE = Path("/backup/source"), Path("/backup/new")
+
+
+def back_up(machine: SimulatedNode) -> Backup:
+    """Kills the node, and returns the state after its whole log."""
+    machine.kill()
+    with _engine_of(machine) as (store, log):
+        recover.apply_whole_log(store, log)
+        saved: list[Exception | None] = []
+        meta = store.save_snapshot(saved.append)
+        machine.simulation.run_until(lambda: bool(saved), WAIT_S_MAX)
+        return meta, machine.disk.read_file(store.export_snapshot(meta))
+
+
+def restore_on(
+    machine: SimulatedNode, node_id: int, members: Sequence[ListedMember], backup: Backup
+) -> None:
+    """Gives the machine a new disk, which makes it one of the `members` of a restored cluster."""
+    old_meta, data = backup
+    machine.wipe()
+    directory_id = 1 + machine.directory_id % RESTORED_DIRECTORY_ID_MAX
+    machine.identity = replace(
+        machine.identity, node_id=node_id, has_log=True, directory_id=directory_id
+    )
+    records = [to_record(member) for member in members]
+    _install(machine, data, restore.restored_meta(old_meta, records, b""))
+
+
+def _install(machine: SimulatedNode, data: bytes, meta: SnapshotMeta) -> None:
+    files = machine.disk.files
+    machine.disk.write_file(_SOURCE, data)
+    with SnapshotReader(_SOURCE, files) as reader:
+        restore.write_new_timeline(reader, _NEW_STATE, files, restore.TimelineStart(meta))
+    machine.disk.remove(_SOURCE)
+    with _engine_of(machine) as (store, log):
+        restore.install_state(store, log, meta, _NEW_STATE)
+
+
+@contextmanager
+def _engine_of(machine: SimulatedNode) -> Iterator[tuple[Store, DurableLog]]:
+    def fail(error: BaseException) -> None:
+        raise error
+
+    process = SimulatedProcess(machine.simulation, "an offline command", fail)
+    yield open_engine(machine, process)
+    process.end()
+    machine.disk.kill()
 
 
 class Disasters:
@@ -49,59 +96,27 @@ class Disasters:
         return simulated_client(self._simulation, network, endpoints, name, timeout_s=WAIT_S_MAX)
 
     def back_up(self, number: int) -> Backup:
-        machine = self._deployment.machines[number]
-        machine.kill()
-        with self._engine_of(machine) as (store, log):
-            recover.apply_whole_log(store, log)
-            saved: list[Exception | None] = []
-            meta = store.save_snapshot(saved.append)
-            self._simulation.run_until(lambda: bool(saved), WAIT_S_MAX)
-            return meta, machine.disk.read_file(store.export_snapshot(meta))
+        return back_up(self._deployment.machines[number])
 
     def restore(self, backup: Backup, numbers: Sequence[int]) -> None:
         """Makes these machines the members of a new cluster, one after the other."""
-        old_meta, data = backup
-        members = [to_record(member_of(number)) for number in numbers]
+        self._deployment.forget_writes()
+        members = [member_of(number) for number in numbers]
         for number in numbers:
-            machine = self._deployment.machines[number]
-            machine.wipe()
-            directory_id = 1 + machine.directory_id % RESTORED_DIRECTORY_ID_MAX
-            machine.identity = replace(
-                machine.identity, node_id=number, has_log=True, directory_id=directory_id
-            )
-            self._install(machine, data, restore.restored_meta(old_meta, members, b""))
+            restore_on(self._deployment.machines[number], number, members, backup)
             self._simulation.run_for(self._rng.random())
 
     def recover(self, number: int) -> None:
         machine = self._deployment.machines[number]
         last, data = self.back_up(number)
-        with self._engine_of(machine) as (_, log):
+        with _engine_of(machine) as (_, log):
             recovered = log.recover()
         lists = (membership_of(last), membership_of(last))
         origin = 1 + self._rng.getrandbits(63)
         entry = (last.index, last.term)
         meta = recover.recovered_meta(machine.identity, recovered, entry, lists, origin)
-        self._install(machine, data, meta)
-
-    def _install(self, machine: SimulatedNode, data: bytes, meta: SnapshotMeta) -> None:
         self._deployment.forget_writes()
-        files = machine.disk.files
-        machine.disk.write_file(_SOURCE, data)
-        with SnapshotReader(_SOURCE, files) as reader:
-            restore.write_new_timeline(reader, _NEW_STATE, files, restore.TimelineStart(meta))
-        machine.disk.remove(_SOURCE)
-        with self._engine_of(machine) as (store, log):
-            restore.install_state(store, log, meta, _NEW_STATE)
-
-    @contextmanager
-    def _engine_of(self, machine: SimulatedNode) -> Iterator[tuple[Store, DurableLog]]:
-        def fail(error: BaseException) -> None:
-            raise error
-
-        process = SimulatedProcess(self._simulation, "an offline command", fail)
-        yield open_engine(machine, process)
-        process.end()
-        machine.disk.kill()
+        _install(machine, data, meta)
 
     # A whole run
 

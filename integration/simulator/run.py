@@ -14,6 +14,8 @@ from integration.simulator.cluster import SimulatedNodes
 from integration.simulator.deployment import Deployment
 from integration.simulator.disasters import Disasters
 from integration.simulator.folder import Folder
+from integration.simulator.lifecycle.fleet import Fleet
+from integration.simulator.lifecycle.options import LifecycleOptions
 from integration.simulator.machine.node import SimulatedNode
 from integration.simulator.nemesis import Nemesis
 from integration.simulator.options import Options, draw
@@ -54,7 +56,7 @@ class RunResult:
     """The result of a run. `violation` is "" if no rule was broken."""
 
     seed: int | str
-    options: Options
+    options: Options | LifecycleOptions
     violation: str = ""
     steps: int = 0
     simulated_s: float = 0.0
@@ -249,7 +251,7 @@ class Trace:
         self._write = write
         self._last_state = ""
 
-    def __call__(self, cluster: SimulatedNodes, line: str) -> None:
+    def __call__(self, cluster: SimulatedNodes | Fleet, line: str) -> None:
         now = f"{cluster.simulation.now:10.4f}"
         if line:
             self._write(f"{now}  ---- {line}")

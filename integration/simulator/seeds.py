@@ -10,10 +10,10 @@ import signal
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
+from integration.simulator.lifecycle.options import LifecycleOptions, draw_lifecycle
+from integration.simulator.lifecycle.run import LifecycleRun
 from integration.simulator.options import Options, draw
-from integration.simulator.run import Run, RunResult
-
-COMMAND = "scripts/simulate --seed {seed}"
+from integration.simulator.run import Run, RunResult, Trace
 
 
 @dataclass(slots=True)
@@ -59,6 +59,22 @@ def play(seed: int | str) -> RunResult:
     return Run(seed, options=draw(seed)).play()
 
 
+def play_lifecycle(seed: int | str) -> RunResult:
+    return LifecycleRun(seed, options=draw_lifecycle(seed)).play()
+
+
+def play_with(
+    seed: int | str,
+    options: Options | LifecycleOptions,
+    skip: Collection[int] = (),
+    trace: Trace | None = None,
+) -> RunResult:
+    """Plays the kind of run that the options describe."""
+    if isinstance(options, LifecycleOptions):
+        return LifecycleRun(seed, options=options, skip=skip, trace=trace).play()
+    return Run(seed, options=options, skip=skip, trace=trace).play()
+
+
 def play_all(
     seeds: Sequence[int], workers: int = 1, play: Callable[[int], RunResult] = play
 ) -> Iterator[RunResult]:
@@ -81,9 +97,21 @@ def failures(outcomes: Iterable[RunResult]) -> Iterator[str]:
     """Yields a paragraph of text for each failed run."""
     for outcome in outcomes:
         if outcome.violation:
-            command = COMMAND.format(seed=outcome.seed)
-            options = outcome.options.describe()
-            yield f"seed {outcome.seed}: {outcome.violation}\n  {options}\n  replay: {command}"
+            kind = " --lifecycle" if isinstance(outcome.options, LifecycleOptions) else ""
+            lines = (
+                f"seed {outcome.seed}: {outcome.violation}",
+                outcome.options.describe(),
+                *describe_faults(outcome),
+                f"replay: scripts/simulate{kind} --seed {outcome.seed}",
+            )
+            yield "\n  ".join(lines)
+
+
+def describe_faults(outcome: RunResult) -> Iterator[str]:
+    """Yields a line for each fault, or for each action in the steps of a lifecycle run."""
+    unit = "step" if isinstance(outcome.options, LifecycleOptions) else "fault"
+    for number, time_s, description in outcome.faults:
+        yield f"{time_s:10.4f}  {unit} {number}, {description}"
 
 
 ATTEMPTS_MAX = 200
@@ -98,7 +126,9 @@ class Shrinking:
         self._report = report
         self._attempts = 0
 
-    def run(self, options: Options | None = None) -> tuple[RunResult, frozenset[int]]:
+    def run(
+        self, options: Options | LifecycleOptions | None = None
+    ) -> tuple[RunResult, frozenset[int]]:
         """Returns the smallest failing outcome that was found, and the numbers of the faults left
         out. Raises ValueError if the seed does not fail."""
         outcome = self._play(frozenset(), options or draw(self._seed))
@@ -109,17 +139,17 @@ class Shrinking:
         outcome = self._shorter(outcome, skip)
         return outcome, skip
 
-    def _play(self, skip: Collection[int], options: Options) -> RunResult:
+    def _play(self, skip: Collection[int], options: Options | LifecycleOptions) -> RunResult:
         self._attempts += 1
-        return Run(self._seed, options=options, skip=skip).play()
+        return play_with(self._seed, options, skip)
 
     def _without_faults(
         self, outcome: RunResult, skip: frozenset[int]
     ) -> tuple[RunResult, frozenset[int]]:
         """Leaves out half of the faults first, then smaller and smaller groups."""
-        size = max(1, len(outcome.faults) // 2)
+        size = max(1, len({number for number, _, _ in outcome.faults}) // 2)
         while size:
-            numbers = [number for number, _, _ in outcome.faults]
+            numbers = sorted({number for number, _, _ in outcome.faults})
             for start in range(0, len(numbers), size):
                 if self._attempts >= ATTEMPTS_MAX:
                     return outcome, skip
@@ -133,6 +163,8 @@ class Shrinking:
 
     def _shorter(self, outcome: RunResult, skip: frozenset[int]) -> RunResult:
         options = outcome.options
+        if isinstance(options, LifecycleOptions):
+            return outcome
         for changed in (
             replace(options, clients=1),
             replace(options, watchers=0),

@@ -1,0 +1,95 @@
+"""Checks that a majority of the voters acknowledges a write whenever it runs and is connected."""
+
+from collections.abc import Sequence
+
+from integration.simulator.lifecycle.checkers import is_majority
+from integration.simulator.lifecycle.clients import Clients
+from integration.simulator.lifecycle.fleet import Fleet
+from integration.simulator.lifecycle.server import Server
+from integration.simulator.network import address_of
+from integration.simulator.simulation import Violation
+
+PROGRESS_S_MAX = 60.0  # since the last fault
+PATIENCE_S = 8.0  # until a stall is compared with the documented limits
+POLL_S = 0.5
+
+
+def majority_or_none(fleet: Fleet) -> list[Server] | None:
+    """Returns the connected voters that are a majority of the committed member list."""
+    groups = fleet.connected_groups()
+    return next((group for group in groups if is_majority(group, fleet.membership)), None)
+
+
+def demand_progress(fleet: Fleet, clients: Clients) -> bool:
+    """Returns True once a write is acknowledged, and False if the cluster may stall. Raises
+    Violation otherwise. Faults can still strike meanwhile."""
+    simulation = fleet.simulation
+    began_s = simulation.now
+    keys: set[bytes] = set()
+    updated: set[Server] = set()
+    while majority := majority_or_none(fleet):
+        keys.update(clients.write(server) for server in majority if server.leads)
+        if simulation.run_until(lambda: not keys.isdisjoint(clients.written), POLL_S):
+            return True
+        stalled_s = simulation.now - max(began_s, fleet.disturbed_s)
+        if stalled_s < PATIENCE_S or majority != majority_or_none(fleet):
+            continue
+        if _counts_earlier_voters(fleet, majority):
+            return False
+        for server in _with_outdated_settings(majority):
+            if server not in updated:
+                updated.add(server)
+                fleet.update_members(server)
+        if stalled_s > PROGRESS_S_MAX:
+            raise Violation(
+                f"{majority}, a connected majority of {sorted(fleet.membership.voter_ids)}, "
+                f"acknowledged no write in {PROGRESS_S_MAX:.0f} s: {describe(majority)}"
+            )
+    return False
+
+
+def _counts_earlier_voters(fleet: Fleet, majority: Sequence[Server]) -> bool:
+    """Returns whether the nodes with the newest log cannot win, because they have not learned that
+    the last change is committed (docs/operations/runbooks/lost-quorum.md)."""
+
+    def log_end(server: Server) -> tuple[int, int]:
+        return server.real.core.last_term, server.real.core.last_index
+
+    def can_win(server: Server) -> bool:
+        is_voter = server.is_in(server.known) and server.member_id in server.known.voter_ids
+        return is_voter and is_majority(majority, server.known)
+
+    newest = max(map(log_end, majority))
+    return not any(can_win(server) for server in majority if log_end(server) == newest)
+
+
+def _with_outdated_settings(majority: Sequence[Server]) -> list[Server]:
+    """Returns the nodes whose `members` an operator must correct. Two nodes cannot find each other
+    if neither has the address of the other."""
+    return [
+        server
+        for server in majority
+        if "`members`" in server.real.cluster.split_brain_guard.waits_for
+        or not all(knows(server, other) or knows(other, server) for other in majority)
+    ]
+
+
+def knows(server: Server, other: Server) -> bool:
+    """Returns whether a running node has the present address of another one."""
+    known = (*server.settings.join, *server.real.cluster.address_book.client_addresses())
+    return server is other or address_of(other.machine, "client") in known
+
+
+def describe(servers: Sequence[Server]) -> str:
+    return "; ".join(map(_describe, servers))
+
+
+def _describe(server: Server) -> str:
+    if server.loop is None:
+        return f"{server} is down"
+    core = server.real.core
+    return (
+        f"{server} is {core.role.value} in term {core.term} at {core.commit_index}/"
+        f"{core.last_index} with the voters {sorted(server.known.voter_ids)}, and waits for "
+        f"{server.real.waits_for() or 'nothing'}"
+    )

@@ -1,0 +1,76 @@
+"""A Raft server: a node ID with one data directory (decision 0047), which can change machines."""
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from integration.simulator.machine.disk import PowerLost
+from integration.simulator.machine.environment import Networks
+from integration.simulator.machine.node import SimulatedNode, Watchers
+from integration.simulator.network import ProcessorConditions
+from integration.simulator.simulation import Simulation
+from metastore.node.member_record import Membership
+from metastore.node.raft.model import RaftRole
+from metastore.node.runtime.loop import NodeLoop
+from metastore.node.settings.schema import Settings
+
+WAKE_S_MAX = 0.005  # several messages then share a turn, which makes a run faster
+
+
+class Server(SimulatedNode):
+    """`member_id` is the node ID in the cluster. `node_id`, by which the simulator knows a node,
+    also counts the directories of that member: 302 is the second directory of member 3."""
+
+    def __init__(
+        self,
+        simulation: Simulation,
+        number: int,
+        settings: Settings,
+        networks: Networks,
+        watchers: Watchers,
+    ) -> None:
+        numbered = replace(settings, node_id=number)
+        super().__init__(simulation, numbered, networks, ProcessorConditions(), watchers)
+        self.settings = settings
+        self.member_id = settings.node_id
+        self.is_restored = False
+        self.replay_turn_s = 0.0  # the longest pause between two turns of a replay
+        self.known = Membership()  # the newest committed member list that its last process had
+        self.after_turns: list[Callable[[Server], None]] = []
+        # Ends the process when the disk reaches the operation that `cut_power_after` has planned.
+        self.on_interrupted: Callable[[], None] = self.lose_power
+
+    def __repr__(self) -> str:
+        return str(self.node_id)
+
+    @property
+    def is_awake(self) -> bool:
+        return self.loop is not None and not self.is_asleep
+
+    @property
+    def leads(self) -> bool:
+        return self.loop is not None and self.real.core.role is RaftRole.LEADER
+
+    def is_in(self, membership: Membership) -> bool:
+        """Returns whether the list names this directory. The node's own rule is under test, so
+        this does not use it."""
+        record = membership.get(self.member_id)
+        if record is None:
+            return False
+        return record.directory_id == self.directory_id if record.directory_id else self.is_restored
+
+    def _after_turn(self, loop: NodeLoop) -> None:
+        self.known = loop.node.cluster.own_membership.newest
+        delay_s = self.replay_turn_s if loop.node.is_replaying else 0.0
+        self._processor.wake_s_max = WAKE_S_MAX + delay_s
+        super()._after_turn(loop)
+        for observe in self.after_turns:
+            observe(self)
+
+    def _on_error(self, error: BaseException) -> None:
+        if isinstance(error, PowerLost):
+            self.on_interrupted()
+        else:
+            if self.loop is not None:
+                self.known = self.real.cluster.own_membership.newest
+            self.disk.calm()  # the node is about to close its files
+            super()._on_error(error)

@@ -1,0 +1,327 @@
+"""The steps of a lifecycle run: changes by an operator, absences of nodes, and faults."""
+
+import random
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+
+from integration.simulator.lifecycle.checkers import is_majority
+from integration.simulator.lifecycle.clients import Clients
+from integration.simulator.lifecycle.fleet import MAIN_SIDE, Fleet, listed_at, machines_of
+from integration.simulator.lifecycle.options import Absence, Change, Fault, Moment
+from integration.simulator.lifecycle.server import Server
+from integration.simulator.lifecycle.triggers import Triggers
+from metastore.node.storage.identity import RemovedFromCluster
+from metastore.transport.protocol.member_ops import MemberChange, Promote, Remove, member_change
+
+MEMBERS_MAX = 6
+CHANGE_S_MAX = 6.0  # after this time, the next step begins although the change has not ended
+ELECTION_S = 4.0  # enough for a registration and an election
+DISK_OPERATIONS = ("write", "sync", "create", "rename", "rename", "remove")
+JOINING = (Moment.ENROLLED, Moment.REGISTERED, Moment.FIRST_SNAPSHOT, Moment.PROMOTED)
+
+
+class Step:
+    """One step, with its own random numbers. Only the methods for faults take no time."""
+
+    def __init__(
+        self, fleet: Fleet, clients: Clients, triggers: Triggers, rng: random.Random
+    ) -> None:
+        self._fleet = fleet
+        self._clients = clients
+        self._triggers = triggers
+        self._rng = rng
+        self._simulation = fleet.simulation
+        self._options = fleet.options
+
+    def take(self) -> None:
+        """Takes a step in a cluster that works. Nodes leave more often than they return, so that
+        they miss several changes."""
+        fleet, rng = self._fleet, self._rng
+        self.maybe_arm(0.25)
+        absent = self._absent()
+        missed_count = max(map(self._missed_count, absent), default=0)
+        victim = self._victim()
+        if len(fleet.membership.members) < 3 and rng.random() < 0.6:
+            self._add()
+        elif self._can_spare(victim) and rng.random() < (0.05 if absent else 0.7):
+            self._leave_with_open_writes(victim)
+        elif rng.random() < (0.85 if absent and missed_count < 3 else 0.5):
+            self._change(rng.choice(self._options.changes))
+        elif absent and rng.random() < 0.2:
+            self._bring_back(rng.choice(absent))
+        else:
+            self._fault(victim)
+            if fleet.disturbed_s == self._simulation.now:  # otherwise, there was no possible victim
+                self._let_time_pass()
+
+    def repair(self) -> None:
+        """Takes a step in a cluster that stalls: brings back members until they are a majority."""
+        self.maybe_arm(0.25)
+        absent = self._shuffled(self._absent())
+        if self._rng.random() < 0.7:
+            absent.sort(key=lambda server: -server.known.index)  # the stalest stays away
+        for server in absent:
+            self._bring_back(server)
+            if is_majority(self._present(), self._fleet.membership):
+                break
+
+    def maybe_arm(self, share: float, among: Iterable[Moment] = Moment) -> None:
+        """In this share of the calls, plans a fault for one of these moments."""
+        moments = [moment for moment in among if moment in self._options.moments]
+        if moments and self._rng.random() < share:
+            self._triggers.arm(self._rng.choice(moments), self._strike)
+
+    def _strike(self, server: Server) -> None:
+        victim = server if self._rng.random() < 0.8 else self._victim()
+        if self._rng.random() < (0.15 if self._absent() else 0.7):
+            self.leave(victim)
+        else:
+            self._fault(victim)
+
+    # Choices
+
+    def _present(self) -> list[Server]:
+        fleet = self._fleet
+        awake = (one for one in fleet.listed() if one.is_running and not one.is_asleep)
+        return [server for server in awake if fleet.side_of(server) == MAIN_SIDE]
+
+    def _absent(self) -> list[Server]:
+        present = self._present()
+        return [server for server in self._fleet.listed() if server not in present]
+
+    def _missed_count(self, server: Server) -> int:
+        """Returns how many members were added, removed or replaced without this node."""
+        servers, current = self._fleet.nodes.values(), self._fleet.membership
+        changed = (one for one in servers if one.is_in(server.known) != one.is_in(current))
+        return len({one.member_id for one in changed if one.member_id != server.member_id})
+
+    def _usable(self) -> list[Server]:
+        """Returns the directories that can start. A removal is recorded on the disk."""
+        servers = self._fleet.nodes.values()
+        return [one for one in servers if not isinstance(one.ended_by, RemovedFromCluster)]
+
+    def _can_spare(self, server: Server) -> bool:
+        others = [other for other in self._present() if other is not server]
+        return is_majority(others, self._fleet.membership)
+
+    def _victim(self) -> Server:
+        leader = self._fleet.leader_or_none()
+        if leader is not None and self._rng.random() < 0.6:
+            return leader
+        return self._rng.choice(self._present() or self._usable())
+
+    def _shuffled(self, servers: Sequence[Server]) -> list[Server]:
+        return self._rng.sample(servers, len(servers))
+
+    def _let_time_pass(self) -> None:
+        self._simulation.run_for(self._rng.uniform(0.2, 1.0) * ELECTION_S)
+
+    # Absences
+
+    def _leave_with_open_writes(self, server: Server) -> None:
+        for _ in range(self._rng.choice((0, 2, 8))):
+            self._clients.write(server)
+            self._simulation.run_for(self._rng.random() * self._options.network.delay_s_max)
+        self.leave(server)
+
+    def leave(self, server: Server) -> None:
+        fleet, rng = self._fleet, self._rng
+        match rng.choice(self._options.absences):
+            case Absence.DOWN:
+                rng.choice((fleet.kill, fleet.lose_power))(server)
+            case Absence.FROZEN:
+                fleet.freeze(server)
+                # Otherwise, the first messages that it reads tell it of the later terms.
+                if rng.random() < 0.7:
+                    fleet.separate([server], rng)
+            case Absence.CUT_OFF:
+                fleet.separate([server], rng)
+                self._clients.visit([server])
+
+    def _bring_back(self, server: Server) -> None:
+        self._fleet.reconnect(server)
+        self._fleet.start(server)
+
+    # Changes
+
+    def _change(self, change: Change) -> None:
+        members_count = len(self._fleet.membership.members)
+        listed = self._fleet.listed()
+        # A change of a member that an absent node knows makes that node's list wrong.
+        known = [
+            one for one in self._present() for stale in self._absent() if one.is_in(stale.known)
+        ]
+        server = self._rng.choice(listed + 4 * known)
+        if change is Change.MOVE:
+            self._move(server)
+        elif change is Change.REPLACE_DISK and self._can_spare(server):
+            self._replace_disk(server)
+        elif members_count >= MEMBERS_MAX or (change is Change.REMOVE and members_count > 1):
+            self._remove()
+        elif change is Change.ADD_JOINTLY and members_count + 2 <= MEMBERS_MAX:
+            self._add_jointly()
+        else:
+            self._add()
+
+    def _add(self) -> None:
+        server = self._start_new_member("voter")
+        self._wait(lambda: server in self._fleet.voters())
+
+    def _add_jointly(self) -> None:
+        learners = [self._start_new_member("learner") for _ in range(2)]
+        self._wait(lambda: all(server.is_in(server.known) for server in learners))
+        self._fleet.note(f"{learners} are to be promoted")
+        promotions = [Promote(server.member_id) for server in learners]
+        self._request(promotions, lambda: learners[0] in self._fleet.voters())
+
+    def _start_new_member(self, role: str) -> Server:
+        fleet = self._fleet
+        member_id = 1 + max(server.member_id for server in fleet.nodes.values())
+        server = fleet.create(listed_at(member_id, machines_of(member_id)[0], role))
+        fleet.start(server)
+        return server
+
+    def _remove(self) -> None:
+        fleet = self._fleet
+        ids = [member.node_id for member in fleet.membership.members]
+        ids = self._rng.sample(ids, self._rng.choice((1, 1, 2)) if len(ids) > 2 else 1)
+        fleet.note(f"members {ids} are to be removed")
+        self._request(list(map(Remove, ids)), lambda: ids[0] in fleet.membership.removed)
+
+    def _request(self, changes: Sequence[MemberChange], is_done: Callable[[], bool]) -> None:
+        """Asks the leader, which may refuse, or transfer its leadership first."""
+        for _ in range(3):
+            if leader := self._fleet.leader_or_none():
+                self._clients.send(leader, member_change(changes))
+            if self._simulation.run_until(is_done, 0.7):
+                return
+
+    def _move(self, server: Server) -> None:
+        """Moves a directory. An absent one may stay down, and use its new address later."""
+        fleet = self._fleet
+        was_absent = server in self._absent()
+        machines = [one for one in machines_of(server.member_id) if one != server.machine]
+        fleet.move(server, self._rng.choice(machines))
+        if was_absent and self._rng.random() < 0.6:
+            fleet.kill(server)
+        else:
+            fleet.reconnect(server)
+            self._wait(lambda: server.is_awake and not server.real.waits_for())
+
+    def _replace_disk(self, old: Server) -> None:
+        """Often, a stale node meets the new directory before that has caught up."""
+        server = self.give_new_disk(old)
+        if Fault.STALE_MAJORITY in self._options.faults and self._rng.random() < 0.7:
+            self._triggers.arm(self._rng.choice(JOINING), self._give_stale_majority)
+        self._wait(lambda: server in self._fleet.voters())
+
+    def give_new_disk(self, old: Server) -> Server:
+        """Starts an empty disk on the same or another machine. The old disk is kept."""
+        fleet, rng = self._fleet, self._rng
+        if old in self._present():
+            self.leave(old)
+        own = listed_at(
+            old.member_id, rng.choice((old.machine, rng.choice(machines_of(old.member_id))))
+        )
+        members = fleet.current_list(own)
+        must_join = fleet.could_bootstrap(old.member_id, members)
+        server = fleet.create(own, () if must_join or rng.random() < 0.5 else members)
+        self._bring_back(server)
+        return server
+
+    def _wait(self, is_done: Callable[[], bool]) -> None:
+        end_s = self._simulation.now + CHANGE_S_MAX
+        while not is_done() and self._simulation.now < end_s:
+            self._simulation.run_for(0.1)
+
+    # Faults
+
+    def _fault(self, victim: Server) -> None:
+        """Draws a fault. Partitions become more likely as the absent nodes become staler."""
+        listed, faults = self._fleet.listed(), self._options.faults
+        unlisted = [server for server in self._usable() if server not in listed]
+        missed_count = max(map(self._missed_count, self._absent()), default=0)
+        weights = {
+            Fault.STALE_MAJORITY: 0.5 + 2 * missed_count,
+            Fault.BARE_MAJORITY: 0.5 + missed_count / 2,
+            Fault.OLD_DISK: 0.1 + 2 * bool(unlisted),
+        }
+        match self._rng.choices(faults, [weights.get(fault, 1) for fault in faults])[0]:
+            case Fault.CRASH:
+                self._crash(victim)
+            case Fault.CRASH_AT_DISK:
+                self._plan_crash(victim)
+            case Fault.STALE_MAJORITY:
+                self._give_stale_majority(victim)
+            case Fault.BARE_MAJORITY:
+                self._leave_bare_majority()
+            case Fault.OLD_DISK if unlisted:
+                self._bring_back(self._rng.choice(unlisted))
+
+    def _crash(self, server: Server) -> None:
+        """Restarts a node. After a kill, a power loss can take what the restart has relied on."""
+        if self._rng.random() < 0.4:
+            self._restart(server, self._fleet.lose_power)
+            return
+        self._restart(server, self._fleet.kill)
+        if self._rng.random() < 0.7:
+            strike = partial(self._restart, server, self._fleet.lose_power)
+            self._simulation.after(self._rng.random(), strike, "a power loss")
+
+    def _restart(self, server: Server, end: Callable[[Server], None]) -> None:
+        if server.is_running:
+            end(server)
+            self._fleet.start(server)
+
+    def _plan_crash(self, server: Server) -> None:
+        first, count = self._rng.choice(DISK_OPERATIONS), self._rng.choice((0, 1, 1, 2, 4))
+        self._fleet.note(f"{server} is to crash after {count} operations from its next {first}")
+        server.on_interrupted = partial(self._crash, server)
+        server.disk.cut_power_after(count, first)
+
+    def _give_stale_majority(self, preferred: Server) -> None:
+        """Cuts off a node with an old list, together with a majority of the IDs in that list. Any
+        directory can stand for an ID."""
+        fleet, rng, usable = self._fleet, self._rng, self._usable()
+        candidates = [one for one in usable if one.known.index and self._missed_count(one)]
+        if not candidates:
+            return
+        listed = fleet.listed()
+        weights = [
+            (1 + self._missed_count(server)) * (10 if server.leads or server in listed else 1)
+            for server in candidates
+        ]
+        (stale,) = rng.choices(candidates, weights)
+        others = self._shuffled(usable)
+        if rng.random() < 0.85:
+            others.sort(key=lambda server: (server.is_in(stale.known), server is not preferred))
+        voter_ids, side = stale.known.voter_ids, {stale.member_id: stale}
+        for server in others:
+            if server.member_id in voter_ids and len(side) <= len(voter_ids) // 2:
+                side.setdefault(server.member_id, server)
+        self._isolate(list(side.values()))
+
+    def _leave_bare_majority(self) -> None:
+        fleet = self._fleet
+        voters, absent = self._shuffled(fleet.voters()), self._absent()
+        if self._rng.random() < 0.7:
+            # Absent nodes and the newest directories know least about each other.
+            newest_first = list(reversed(fleet.nodes.values()))
+            voters.sort(key=lambda server: (server not in absent, newest_first.index(server)))
+        while is_majority(voters[:-1], fleet.membership):
+            voters.pop()
+        self._isolate(voters)
+
+    def _isolate(self, servers: Sequence[Server]) -> None:
+        fleet = self._fleet
+        fleet.separate(servers, self._rng)
+        for server in servers:
+            if server.is_awake and self._rng.random() < 0.3:
+                fleet.kill(server)  # a node registers at each start
+            if server.is_asleep and self._rng.random() < 0.5:
+                # By then, the others have given up their leader.
+                delay_s = self._rng.random() * ELECTION_S
+                self._simulation.after(delay_s, partial(fleet.wake, server), "a node wakes")
+            else:
+                fleet.start(server)
+        self._clients.visit(servers)
