@@ -27,7 +27,8 @@ RECIPES = ("lock", "semaphore", "lead", "queue", "counter", "barrier", "registry
 
 MIXED_SHARE = 0.5  # the share of runs in which each start of a node has its own settings
 LONG_LEASES_SHARE = 0.1  # the share of runs that last until the time of leases is recorded
-RECIPES_SHARE = 0.25  # the share of runs with recipes, which take twice as long
+RECIPES_SHARE = 0.25  # the share of runs that draw recipes, which take twice as long
+EXCLUSION_SHARE = 0.65  # the share of suitable runs that are made to check mutual exclusion
 DEPLOYMENTS_SHARE = 0.15
 FOLDERS_SHARE = 0.1
 BOOTSTRAPS_SHARE = 0.3  # the share of runs with these faults
@@ -58,6 +59,11 @@ class Options:
     mixed_settings: bool = False
     deployment_size: int = 0  # the machines of deployment.py; 0 leaves it out
     has_folder: bool = False  # whether the run also plays folder.py
+
+    @property
+    def has_correct_clocks(self) -> bool:
+        """Whether no clock drifts or jumps. Otherwise, a lease can expire early."""
+        return not self.processor.drift_max and "clock jump" not in self.kinds
 
     def describe(self) -> str:
         network, kinds = self.network, ", ".join(self.kinds) or "none"
@@ -102,7 +108,19 @@ def draw(seed: int | str, *, engine: str | None = None) -> Options:
     )
     options.mixed_settings = simulation.rng("mixed").random() < MIXED_SHARE
     _draw_leases(options, simulation.rng("leases"))
+    _draw_exclusion(options, simulation.rng("exclusion"))
     return options
+
+
+def _draw_exclusion(options: Options, rng: random.Random) -> None:
+    """Lets some runs check that a cluster's lock and election have one holder, which needs correct
+    clocks and time for an expiry. Runs with a heavier load would become too slow."""
+    is_suitable = options.size > 1 and options.clients == options.lease_holders == 1
+    if is_suitable and rng.random() < EXCLUSION_SHARE:
+        options.recipes = tuple(dict.fromkeys((*options.recipes, "lock", "lead")))
+        options.processor.drift_max = 0.0
+        options.kinds = tuple(kind for kind in options.kinds if kind != "clock jump")
+        options.fault_s = max(options.fault_s, 1.5 * options.recipe_ttl_s)
 
 
 def _draw_leases(options: Options, rng: random.Random) -> None:

@@ -104,7 +104,7 @@ class Run:
         )
         self._trace = trace
         self.nemesis = Nemesis(self.simulation, self.cluster, self.options, skip, self._trace_line)
-        trusts_clocks = not (self.options.processor.drift_max or "clock jump" in self.options.kinds)
+        trusts_clocks = self.options.has_correct_clocks
         self.cluster.checkers.trusts_clocks = trusts_clocks
         self.load = Load(
             self.simulation,

@@ -26,6 +26,13 @@ def test_the_same_seed_repeats_every_step_of_a_simulated_run() -> None:
     assert traced(3) == first
 
 
+@pytest.mark.parametrize("recipe", ["lock", "lead"])
+def test_a_quarter_of_the_seeds_check_mutual_exclusion_in_a_cluster(recipe: str) -> None:
+    drawn = [draw(seed) for seed in range(1, 181)]
+    clusters = [options for options in drawn if options.size >= 3 and options.has_correct_clocks]
+    assert sum(recipe in options.recipes for options in clusters) >= len(drawn) / 4
+
+
 def test_shrinking_a_failing_run_reduces_the_number_of_its_faults(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
