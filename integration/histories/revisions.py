@@ -9,11 +9,13 @@ revisions, there is nothing to check.
 import math
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from itertools import zip_longest
 
 from integration.histories.findings import Anomaly, aligned, quoted, row_of
 from integration.histories.history import (
+    Delete,
     Existed,
     Found,
     Get,
@@ -24,6 +26,7 @@ from integration.histories.history import (
     Put,
     changes_something,
     done_steps,
+    steps_of,
 )
 
 CHECKER = "revisions"
@@ -55,6 +58,7 @@ def _check(history: History) -> Iterator[Anomaly]:
     yield from _check_versions(versions)
     yield from _check_owners(done, versions)
     yield from _check_reads(done, versions)
+    yield from _check_absences(done, versions, _unplaced_deletes(history))
     yield from _check_real_time(done)
 
 
@@ -106,6 +110,36 @@ def _written_versions(operation: Operation) -> Iterator[Version]:
                 last[step.key] = None
     for key, item in last.items():
         yield Version(key, result.revision, item, operation)
+
+
+def _unplaced_deletes(history: History) -> dict[str, float]:
+    """Returns, by key, when the first operation began that may have deleted the key at an unknown
+    revision."""
+    began: dict[str, float] = {}
+    for operation in history.operations:
+        if operation.changes_nothing:
+            continue
+        result = operation.result
+        steps = done_steps(operation.call, result) or steps_of(operation.call)
+        answers = result.answers if result is not None and result.revision is not None else ()
+        for step, answer in zip_longest(steps, answers):
+            if isinstance(step, Delete) and answer is None:
+                began[step.key] = min(operation.invoked, began.get(step.key, math.inf))
+    return began
+
+
+class _Changes:
+    """The known versions of each key, in the order of their revisions."""
+
+    def __init__(self, versions: Iterable[Version]) -> None:
+        self._by_key: defaultdict[str, list[Version]] = defaultdict(list)
+        for version in sorted(versions, key=lambda one: one.revision):
+            self._by_key[version.key].append(version)
+
+    def last_or_none(self, key: str, upto: int) -> Version | None:
+        versions = self._by_key[key]
+        count = bisect_right(versions, upto, key=lambda one: one.revision)
+        return versions[count - 1] if count else None
 
 
 # Checks
@@ -190,38 +224,54 @@ def _written_keys(operation: Operation) -> set[str]:
 
 def _check_reads(done: Iterable[Operation], versions: Iterable[Version]) -> Iterator[Anomaly]:
     """Checks that a read at a revision shows the last write up to this revision."""
-    changes: defaultdict[str, dict[int, Version]] = defaultdict(dict)
-    for version in versions:
-        changes[version.key][version.revision] = version
-    sorted_revisions = {key: sorted(of_key) for key, of_key in changes.items()}
-    for operation in done:
-        result = operation.result
-        if result is None or result.revision is None:
-            continue
-        upto = result.revision - (_own_revision(operation) is not None)
+    changes = _Changes(versions)
+    for operation, upto in _with_read_revisions(done):
         for key, item in _read_items(operation):
-            mod = item.mod_revision
+            mod = None if item is None else item.mod_revision
             if mod is None:
                 continue
             if mod > upto:
                 sentence = f"a change at {mod} was read of a store at {upto}"
                 yield _finding(key, sentence, (operation,))
                 continue
-            revisions = sorted_revisions[key]
-            last = revisions[bisect_right(revisions, upto) - 1]
-            if last > mod:
-                missed = changes[key][last]
+            missed = changes.last_or_none(key, upto)
+            if missed is not None and missed.revision > mod:
                 sentence = f"at revision {upto} it was {_words(missed)}, and was read as of {mod}"
                 yield _finding(key, sentence, (missed.reported_by, operation))
 
 
-def _read_items(operation: Operation) -> Iterator[tuple[str, Item]]:
+def _check_absences(
+    done: Iterable[Operation], versions: Iterable[Version], deletes: Mapping[str, float]
+) -> Iterator[Anomaly]:
+    """Checks that a key that was read as absent can have been deleted since its last known put.
+    `deletes` is the result of `_unplaced_deletes`."""
+    changes = _Changes(versions)
+    for operation, upto in _with_read_revisions(done):
+        for key in (key for key, item in _read_items(operation) if item is None):
+            last = changes.last_or_none(key, upto)
+            if last is None or last.item is None:
+                continue
+            has_delete_begun = deletes.get(key, math.inf) <= operation.returned
+            if not (has_delete_begun and last.revision < upto):
+                sentence = f"at revision {upto} it was {_words(last)}, and was read as absent"
+                yield _finding(key, sentence, (last.reported_by, operation))
+
+
+def _with_read_revisions(done: Iterable[Operation]) -> Iterator[tuple[Operation, int]]:
+    """Yields the operations with the revision of the store before their own writes."""
+    for operation in done:
+        result = operation.result
+        if result is not None and result.revision is not None:
+            yield operation, result.revision - (_own_revision(operation) is not None)
+
+
+def _read_items(operation: Operation) -> Iterator[tuple[str, Item | None]]:
     """Yields the keys that the operation had not changed before it read them."""
     call, result = operation.call, operation.result
     touched = set()
     steps = done_steps(call, result) or ()
     for step, answer in zip(steps, result.answers if result else (), strict=False):
-        if isinstance(answer, Found) and answer.item is not None and step.key not in touched:
+        if isinstance(answer, Found) and step.key not in touched:
             yield step.key, answer.item
         if not isinstance(step, Get):
             touched.add(step.key)

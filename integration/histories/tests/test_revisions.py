@@ -1,5 +1,7 @@
 """The check of revisions over all keys detects replies that cannot come from a single store."""
 
+from dataclasses import replace
+
 from integration.histories.history import (
     Change,
     Delete,
@@ -87,6 +89,28 @@ def test_a_local_read_also_shows_the_last_change_up_to_its_revision() -> None:
         result=found("1", mod_revision=2, revision=3), is_linearizable=False,
     )  # fmt: skip
     assert sentences(put(0, "x", "1", 2), put(1, "x", "2", 3), local)
+
+
+def read_as_absent(revision: int) -> Operation:
+    return replace(get(9, "x", None, revision), is_linearizable=False)
+
+
+def test_a_local_read_finds_a_key_between_its_put_and_its_deletion() -> None:
+    gone = ok("a", 1, 2, Delete("x"), Result((Existed(True),), revision=4))
+    writes = (put(0, "x", "1", 2), gone)
+    assert sentences(*writes, read_as_absent(3)) == [
+        "at revision 3 it was '1', and was read as absent"
+    ]
+    assert not sentences(*writes, read_as_absent(1), read_as_absent(4))
+
+
+def test_a_delete_with_an_unknown_outcome_explains_an_absence_only_if_it_can_precede_it() -> None:
+    written, unknown = put(0, "x", "1", 2), Operation(client="c", call=Delete("x"), invoked=1)
+    assert not sentences(written, unknown, read_as_absent(3))
+    assert sentences(written, unknown, read_as_absent(2))
+    assert sentences(written, replace(unknown, invoked=20), read_as_absent(3))
+    assert sentences(written, replace(unknown, call=Delete("y")), read_as_absent(3))
+    assert sentences(written, replace(unknown, outcome=Outcome.FAILED), read_as_absent(3))
 
 
 def test_a_read_of_a_change_after_the_revision_of_the_store_is_a_violation() -> None:
