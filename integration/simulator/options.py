@@ -65,6 +65,10 @@ class Options:
         """Whether no clock drifts or jumps. Otherwise, a lease can expire early."""
         return not self.processor.drift_max and "clock jump" not in self.kinds
 
+    @property
+    def may_have_quota(self) -> bool:
+        return self.mixed_settings or bool(self.settings.get("quota_bytes"))
+
     def describe(self) -> str:
         network, kinds = self.network, ", ".join(self.kinds) or "none"
         return (

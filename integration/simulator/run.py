@@ -116,6 +116,7 @@ class Run:
                 lease_holders=self.options.lease_holders,
                 ttls_s=self.options.ttls_s,
                 trusts_clocks=trusts_clocks,
+                has_quota=self.options.may_have_quota,
             ),
         )
         self.programs = Programs(

@@ -1,10 +1,11 @@
 """The base of all simulated clients of a load: a real driver that events run, and its requests.
 
 The driver contains discovery, connections, routing, sessions and watches of the
-real library. Raises Violation if a call ends too late (scenario G2).
+real library. Raises Violation if a call ends too late (scenario G2), or with an error that no fault
+explains.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
 from integration.simulator.clients.environment import ClientEnvironment, DriverRunner, Network
@@ -13,10 +14,11 @@ from metastore.client.client import TIMEOUT_S, make_request
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.request import PendingRequest
-from metastore.client.errors import MetastoreError, OutcomeUnknown
+from metastore.client.errors import MetastoreError, OutcomeUnknown, RequestRefused, Unavailable
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.results import BatchResult, ErrorResult, decode_result
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Code, Reason
 from metastore.transport.protocol.operations import Operation
 
 OK, FAILED, UNKNOWN = "ok", "failed", "unknown"
@@ -34,10 +36,16 @@ class CallResult:
 
 
 class Agent:
-    """`name` must be unique in the simulation."""
+    """`name` must be unique in the simulation. `refusals` are the reasons for which the store may
+    refuse the operations of `perform`."""
 
     def __init__(
-        self, simulation: Simulation, network: Network, endpoints: Sequence[str], name: str
+        self,
+        simulation: Simulation,
+        network: Network,
+        endpoints: Sequence[str],
+        name: str,
+        refusals: Collection[Reason] = (),
     ) -> None:
         self.simulation = simulation
         self.name = name
@@ -45,6 +53,7 @@ class Agent:
         self.under_way = 0  # operations that have not ended
         self._network = network
         self._endpoints = list(endpoints)
+        self._refusals = refusals
         self._starts = 0
         self._start_process()
 
@@ -96,7 +105,20 @@ class Agent:
         if late_s > 0:
             text = f"{request.operations} ended {LATE_S + late_s:.3f} s after its deadline"
             raise Violation(f"{self.name}: {text}")
-        then(answer_of(request))
+        answer = answer_of(request)
+        if answer.outcome == FAILED and not self._is_explained(answer):
+            text = f"no fault explains {answer.error or answer.result!r} for {request.operations}"
+            raise Violation(f"{self.name}: {text}")
+        then(answer)
+
+    def _is_explained(self, failure: CallResult) -> bool:
+        if isinstance(failure.result, ErrorResult):
+            return Reason[failure.result.reason] in self._refusals
+        error = failure.error
+        if isinstance(error, RequestRefused) and error.code == Code.RESOURCE_EXHAUSTED:
+            return Reason.NO_SPACE in self._refusals
+        # Any outage can cause Unavailable. Its subclasses need a pinned client or a wrong replica.
+        return type(error) is Unavailable
 
 
 def answer_of(request: PendingRequest) -> CallResult:

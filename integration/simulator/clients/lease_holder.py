@@ -5,7 +5,7 @@ Uses agent.py. The state of a lease is the library's own, and its renewer renews
 """
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
 from integration.simulator.clients.agent import FAILED, OK, Agent, CallResult
@@ -40,8 +40,10 @@ class LeaseHolder(Agent):
         counts: Counter[str],
         ttls_s: range,
         trusts_clocks: bool,
+        refusals: Collection[Reason],
     ) -> None:
-        super().__init__(simulation, network, endpoints, name)
+        # A lease can expire before its put or its revocation arrives.
+        super().__init__(simulation, network, endpoints, name, {*refusals, Reason.LEASE_NOT_FOUND})
         self.has_finished = True  # True if no key of its leases can exist
         self._counts = counts
         self._ttls_s = ttls_s

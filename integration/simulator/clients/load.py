@@ -21,6 +21,7 @@ from integration.simulator.clients.worker import COUNTERS, KEYS, Drawn, Records,
 from integration.simulator.simulation import Simulation, Violation
 from metastore.client import ops
 from metastore.client.results import RangeResult
+from metastore.transport.protocol.failures import Reason
 
 FINAL_TIMEOUT_S = 5.0
 FINAL_PAUSE_S = 0.5
@@ -37,6 +38,7 @@ class LoadOptions:
     lease_holders: int = 1
     ttls_s: range = range(1, 5)
     trusts_clocks: bool = False
+    has_quota: bool = False  # whether the load can fill the store
 
 
 class Load:
@@ -54,10 +56,12 @@ class Load:
         self._simulation = simulation
         self._lease_counts: Counter[str] = Counter()
         common = (simulation, network, endpoints)
+        refusals = [Reason.NO_SPACE] if options.has_quota else []
         self._workers = [
-            Worker(*common, f"w{n}", records=self.records) for n in range(options.clients)
+            Worker(*common, f"w{n}", records=self.records, refusals=refusals)
+            for n in range(options.clients)
         ]
-        self._reader = Worker(*common, "last", records=self.records)
+        self._reader = Worker(*common, "last", records=self.records, refusals=())
         self._holders = [
             LeaseHolder(
                 *common,
@@ -65,6 +69,7 @@ class Load:
                 counts=self._lease_counts,
                 ttls_s=options.ttls_s,
                 trusts_clocks=options.trusts_clocks,
+                refusals=refusals,
             )
             for number in range(options.lease_holders)
         ]

@@ -6,7 +6,7 @@ identifies its writer.
 
 import math
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 
 from integration.histories import history
@@ -23,6 +23,7 @@ from metastore.client.results import (
     TxnResult,
 )
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Operation
 
 PREFIX = b"key/"
@@ -199,8 +200,9 @@ class Worker(Agent):
         name: str,
         *,
         records: Records,
+        refusals: Collection[Reason],
     ) -> None:
-        super().__init__(simulation, network, endpoints, name)
+        super().__init__(simulation, network, endpoints, name, refusals)
         self._drawing = Drawing(self.rng, name)
         self._records = records
         self._is_stopping = False

@@ -9,8 +9,11 @@ from integration.simulator.clients.load import Load, LoadOptions
 from integration.simulator.simulation import Violation
 from integration.simulator.tests.single_nodes import SingleNodes
 from integration.support.store_contents import items_of
+from metastore.client.connections.request import PendingRequest
 from metastore.client.connections.routing import Router
+from metastore.client.errors import InvalidRequest, ReplicaCorrupt, RequestRefused
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.failures import Code, Reason
 from metastore.transport.protocol.operations import LeaseRevoke, Put
 
 SECONDS = 4.0  # of load, in simulated time
@@ -120,6 +123,37 @@ def test_a_duplicate_watch_event_is_detected(tmp_path: Path) -> None:
     node.publish = repeat
     with pytest.raises(Violation, match="twice"):
         play(nodes, load_of(nodes))
+
+
+@pytest.mark.parametrize("reason", [Reason.NO_SPACE, Reason.LEASE_NOT_FOUND, Reason.KEY_TOO_LONG])
+def test_a_refusal_without_a_cause_is_detected(tmp_path: Path, reason: Reason) -> None:
+    nodes = SingleNodes(tmp_path, 1)
+    apply = nodes.apply
+
+    def refuse_puts(data: bytes) -> Any:
+        (request,) = schema.decode_batch(data)
+        if request is not None and type(schema.decode_request(request)[-1]) is Put:
+            nodes.store.skip(nodes.store.last_applied + 1, 7, b"")
+            return schema.encode_results([reason.failure])
+        return apply(data)
+
+    nodes.apply = refuse_puts
+    with pytest.raises(Violation, match=f"no fault explains .*{reason.name}"):
+        play(nodes, load_of(nodes, lease_holders=0))
+
+
+@pytest.mark.parametrize(
+    "error", [InvalidRequest(""), ReplicaCorrupt(""), RequestRefused("", Code.RESOURCE_EXHAUSTED)]
+)
+def test_a_wrong_error_for_an_outage_is_detected(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: Any
+) -> None:
+    nodes = SingleNodes(tmp_path, 1)
+    nodes.act = lambda operations: "ignore" if nodes.simulation.now < SECONDS else ""
+    fail = PendingRequest.fail
+    monkeypatch.setattr(PendingRequest, "fail", lambda request, _: fail(request, error))
+    with pytest.raises(Violation, match=f"no fault explains {type(error).__name__}"):
+        play(nodes, load_of(nodes, watchers=0))
 
 
 def test_a_call_that_ends_after_its_deadline_is_detected(
