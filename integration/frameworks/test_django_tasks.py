@@ -115,9 +115,9 @@ class BackendTests(TestCase):
         store = metastore.Client()
         fail.enqueue("")
         with store.queue("tasks/default/default").take() as message:
-            record = message.json() | {"task": "os.mkdir", "args": ["called"]}
+            record = message.json() | {"task": "os.makedirs", "args": ["called"]}
         store.queue("tasks/default/default").put(json=record)
-        assert [str(one) for one in run()] == ["os.mkdir is not a task"]
+        assert [str(one) for one in run()] == ["os.makedirs is not a task"]
 
     def test_a_malformed_message_is_dead_at_once(self):
         queue = metastore.Client().queue("tasks/default/default")

@@ -14,7 +14,16 @@ from integration import ROOT
 from integration.mutations import session
 from integration.mutations.copies import Copy
 from integration.mutations.faults import Fault, Misfit, mutated, problems, read_catalog
-from integration.mutations.trying import Case, Outcome, Report, Result, Running, Verdict, try_fault
+from integration.mutations.trying import (
+    Case,
+    Outcome,
+    Report,
+    Result,
+    Running,
+    Verdict,
+    judge,
+    try_fault,
+)
 
 
 def test_every_fault_matches_the_source_code_and_an_existing_test() -> None:
@@ -121,6 +130,24 @@ def test_a_fault_is_caught_by_a_failure_of_its_own_test_only(tree: Path) -> None
         Verdict.BROKEN,
     ]
     assert (tree / "node" / "doubling.py").read_text() == CODE
+
+
+@pytest.mark.parametrize("result", [Result.FAILED, Result.TIMED_OUT])
+@pytest.mark.parametrize(
+    ("output", "verdict"),
+    [
+        ("E   AttributeError: 'Log' object has no attribute 'old'", Verdict.BROKEN),
+        ("--- node-1.log ---\nNameError: name 'old' is not defined", Verdict.BROKEN),
+        ("""E   Violation: raised NameError("name 'old' is not defined")""", Verdict.BROKEN),
+        ("E   AttributeError: 'NoneType' object has no attribute 'key'", Verdict.CAUGHT),
+        ("    except AttributeError:  # a line of the traceback", Verdict.CAUGHT),
+    ],
+)
+def test_a_fault_that_uses_an_unknown_name_is_not_caught(
+    result: Result, output: str, verdict: Verdict
+) -> None:
+    report = Report([Case(FAULT.caught_by, result)], 0.1, output)
+    assert judge(replace(FAULT, hangs=True), report)[0] is verdict
 
 
 def test_a_hanging_test_catches_a_fault_only_if_the_list_expects_a_hang(tree: Path) -> None:

@@ -5,6 +5,7 @@ proves nothing about the test. Neither does a fault that is not valid code.
 """
 
 import os
+import re
 import select
 import subprocess
 import sys
@@ -32,6 +33,11 @@ _NO_WORKING_CODE = (
     "IndentationError",
     "ImportError",
     "ModuleNotFoundError",
+)
+# After a rename, a fault can use a name that no longer exists. A thread or a node only logs that
+# error, and the test fails later. An attribute of None, however, is the effect of a removed check.
+_UNKNOWN_NAME = re.compile(
+    r"\b(NameError|UnboundLocalError|AttributeError)(: |\(\")(?!'NoneType')[\w'].*"
 )
 
 
@@ -94,6 +100,8 @@ def judge(fault: Fault, report: Report) -> tuple[Verdict, str]:
     cases = report.of(fault.caught_by)
     results = {case.result for case in cases}
     output = report.output[-_OUTPUT_CHARACTERS_SHOWN:]
+    if unknown_name := _UNKNOWN_NAME.search(report.output):
+        return Verdict.BROKEN, unknown_name[0]
     if Result.TIMED_OUT in results or not report.cases:
         if not fault.hangs:
             return Verdict.HUNG, output
