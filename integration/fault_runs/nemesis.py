@@ -25,6 +25,8 @@ POLL_INTERVAL_S = 0.05
 RECOVERY_S = 60.0
 ASK_S = 0.3
 FREE_BYTES_MAX = 30_000  # left on a disk that counts as full
+# A node can exit this long after a failed write, because another fault can pause it meanwhile.
+LATE_EXIT_S = 30.0
 
 Undo = Callable[[], object]
 
@@ -54,7 +56,7 @@ class Nemesis:
         self._stopping = stopping
         self._on_replaced = on_replaced
         self._ballast: Path | None = None
-        self._disk_was_full = False
+        self._freed_at: dict[int, float] = {}  # by pid: when the full disk of a process was freed
         self.counts: Counter[str] = Counter()
         self.skipped: Counter[str] = Counter()
         self.problems: list[str] = []
@@ -141,15 +143,19 @@ class Nemesis:
     def _look(self) -> None:
         """Collects nodes that have exited. Reports a problem unless a full disk explains the
         exit."""
-        for node_id in list(self._machines.pids):
+        for node_id, pid in list(self._machines.pids.items()):
             if not self._machines.has_ended(node_id):
                 continue
             code, words = self._machines.wait_gone(node_id), self._machines.last_words(node_id)
-            is_full = self._disk_was_full and node_id == self._machines.small
-            if is_full and code == DISK_FULL:
+            if code == DISK_FULL and self._has_met_full_disk(node_id, pid):
                 self.counts["nodes that stopped on a full disk"] += 1
             else:
                 self.problems.append(f"node {node_id} ended by itself, code {code}: {words}")
+
+    def _has_met_full_disk(self, node_id: int, pid: int) -> bool:
+        if self._ballast is not None and node_id == self._machines.small:
+            return True
+        return pid in self._freed_at and time.monotonic() < self._freed_at[pid] + LATE_EXIT_S
 
     def _launch_missing(self) -> list[int]:
         """Starts missing nodes without waiting until they are ready. Waiting would delay other
@@ -264,7 +270,6 @@ class Nemesis:
             return _nothing
         self._record(f"the disk of {self._machines.small} is full for {fault.seconds:.1f} s")
         self.counts["full disks"] += 1
-        self._disk_was_full = True
         self._ballast = disk.inside / "ballast"
         with suppress(OSError):  # the node has used up the rest itself
             disk.fill(int(fault.draw * FREE_BYTES_MAX))
@@ -274,6 +279,8 @@ class Nemesis:
         if self._ballast is not None:
             self._ballast.unlink(missing_ok=True)
             self._ballast = None
+            if pid := self._machines.pids.get(self._machines.small):
+                self._freed_at[pid] = time.monotonic()
 
     def _transfer(self, fault: Fault) -> Undo:
         self._record("a transfer of the leadership")
