@@ -12,6 +12,7 @@ from typing import Any
 from integration.support.node_processes import NodeProcesses, ask_status
 from metastore import Client
 from metastore.health.verdict import judge_node
+from metastore.testing.proxies import Proxy, proxies
 from metastore.testing.waiting import eventually
 from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol.detailed_status import DetailedStatus
@@ -66,6 +67,15 @@ def paused(cluster: NodeProcesses, node_id: int) -> Iterator[None]:
         yield
     finally:
         cluster.signal(node_id, signal.SIGCONT)
+
+
+@contextmanager
+def cuttable(cluster: NodeProcesses) -> Iterator[dict[tuple[int, int], Proxy]]:
+    """Yields a proxy for each pair of sender and receiver. Start the nodes inside the block."""
+    pairs = [(near, far) for near in cluster.node_ids for far in cluster.others(near)]
+    with proxies({(near, far): cluster.ports[far]["peer"] for near, far in pairs}) as network:
+        cluster.peer_port_seen_by = {pair: link.port for pair, link in network.items()}
+        yield network
 
 
 def write_past_the_log(

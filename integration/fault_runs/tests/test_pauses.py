@@ -9,15 +9,20 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from typing import Any
+
+import zmq
 
 from integration.support.node_processes import NodeProcesses
-from integration.support.replicas import at_node, paused, wait_for_same_hash
+from integration.support.replicas import at_node, cuttable, paused, wait_for_same_hash
 from integration.support.workloads.load import Written, start_writers, terms
-from metastore import Client, MetastoreError, OutcomeUnknown
-from metastore.testing.proxies import Proxy, proxies
+from metastore import Client, MetastoreError
 from metastore.testing.waiting import eventually
+from metastore.transport.protocol import envelope, schema
+from metastore.transport.protocol.envelope import ErrorCode
 
 SEED = 1
+ANSWER_MS = 30_000
 STARVED_S = 3.0
 # A few successful elections raise the term by at most this number. If every node starts a round of
 # votes each time it wakes, the term rises by a multiple of it.
@@ -46,41 +51,34 @@ def test_a_leader_paused_under_load_loses_no_write_and_answers_a_queued_request(
     cluster.start()
     leader = cluster.leader()
     others = cluster.others(leader)
-    with load(cluster) as written, at_node(cluster, leader, use_sessions=False) as queued:
+    put = schema.encode_request([schema.put(b"queued", b"at the old leader")])
+    # A Client would report its own timeout in the same way as some of the node's answers.
+    with load(cluster) as written, zmq.Context() as context, context.socket(zmq.DEALER) as queued:
+        queued.linger = 0
+        queued.connect(cluster.address(leader, "client"))
+        queued.send(envelope.Hello(1, 0).encode())
+        answer_to(queued, 1)
         with paused(cluster, leader):
-            outcomes: list[bool | None] = []
-            late = threading.Thread(target=put_late, args=(queued, outcomes), daemon=True)
-            late.start()
+            queued.send(envelope.Request(2, envelope.ReadLevel.LINEARIZABLE, put).encode())
             cluster.leader(others)
-        late.join(60)
+        answer = answer_to(queued, 2)
         cluster.leader()
     with cluster.client() as client:
         written.check(client, "after the pause")
-        # The former leader refuses the write or forwards it to the current leader.
-        if outcomes != [None]:
-            assert [client.get("queued") is not None] == outcomes
+        if isinstance(answer, envelope.Results):
+            assert client.get("queued") is not None
+        elif answer.code != ErrorCode.OUTCOME_UNKNOWN:
+            assert answer.code in (ErrorCode.NOT_LEADER, ErrorCode.UNAVAILABLE)
+            assert client.get("queued") is None
         wait_for_same_hash(cluster, client.put("last", "").revision)
 
 
-def put_late(client: Client, outcomes: list[bool | None]) -> None:
-    """Sends a write to the paused leader. Appends whether it was applied, or None if that is
-    unknown.
-    """
-    try:
-        client.put("queued", "at the old leader", timeout_s=30)
-        outcomes.append(True)
-    except OutcomeUnknown:
-        outcomes.append(None)
-    except MetastoreError:
-        outcomes.append(False)
-
-
-@contextmanager
-def cuttable(cluster: NodeProcesses) -> Iterator[dict[tuple[int, int], Proxy]]:
-    pairs = [(near, far) for near in cluster.node_ids for far in cluster.others(near)]
-    with proxies({(near, far): cluster.ports[far]["peer"] for near, far in pairs}) as network:
-        cluster.peer_port_seen_by = {pair: link.port for pair, link in network.items()}
-        yield network
+def answer_to(socket: "zmq.Socket[bytes]", request_id: int) -> Any:
+    while socket.poll(ANSWER_MS):
+        frame = envelope.decode_node_frame(socket.recv())
+        if frame.request_id == request_id:
+            return frame
+    raise AssertionError(f"the node did not answer request {request_id}")
 
 
 def read_at_a_leader_of_the_past(cluster: NodeProcesses) -> str:
