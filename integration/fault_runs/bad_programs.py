@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from integration.fault_runs.records import note, notes
-from metastore import Client, OperationalError, Tick
+from metastore import Client, OutcomeUnknown, Tick, Unavailable
 from metastore.activity.queues import queue_prefix
 from metastore.transport.protocol.queue_keys import BODIES, TAKEN
 
@@ -34,6 +34,7 @@ TTL_S = 2
 MESSAGE_ATTEMPTS, TICK_ATTEMPTS = 3, 3
 WEIGHTS = {"succeed": 94, "fail": 2, "hang": 2, "crash": 1, "block": 1}
 ADDED, BEGUN, DONE, TICK = "added", "begun", "done", "tick"
+UNCONSUMED_MAX = 100  # a shorter run can end before a program has finished a message
 STOP_S = 60.0
 
 
@@ -106,7 +107,7 @@ class BadPrograms(threading.Thread):
                         self.problems.append(f"a program ended by itself, code {ended.exitcode}")
                 programs += [self._start_program() for _ in range(PROGRAMS - len(programs))]
                 text = f"{_draw(rng)}/{number}"
-                with suppress(OperationalError):
+                with suppress(Unavailable, OutcomeUnknown):
                     delay_s = rng.choice((0, rng.uniform(0, 5)))
                     _queue_of(client).put(text, delay_s=delay_s, priority=rng.randint(-2, 2))
                     note(history / "producer.runs", [ADDED, text])
@@ -147,6 +148,9 @@ def check_runs(lines: Iterable[Sequence[str]], left: Collection[str]) -> list[st
     counts = Counter((kind, name) for kind, name in lines)
     limits = {BEGUN: MESSAGE_ATTEMPTS, TICK: TICK_ATTEMPTS}
     problems = []
+    kinds = Counter(kind for kind, _ in counts)
+    if kinds[ADDED] > UNCONSUMED_MAX and not kinds[DONE]:
+        problems.append(f"none of {kinds[ADDED]} messages was consumed")
     for (kind, name), count in sorted(counts.items()):
         if kind == ADDED and (DONE, name) not in counts and name not in left:
             problems.append(f"the consumed message {name} is lost")

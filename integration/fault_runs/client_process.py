@@ -21,6 +21,7 @@ from integration.fault_runs.recipe_users import (
     NumberTaker,
     Planner,
     QueueWorker,
+    wait_for_progress,
 )
 from integration.fault_runs.workers import (
     Plan,
@@ -86,6 +87,7 @@ def _wait_for(orders: Connection, order: str, act: Callable[[], None]) -> None:
 
 
 def _stop_load(shared: Shared, workers: list[Worker]) -> None:
+    shared.problems.extend(wait_for_progress(shared.counts))
     shared.stopping.set()
     for worker in workers:
         worker.join(JOIN_S)

@@ -22,10 +22,13 @@ from metastore.client.errors import (
     MachineStopped,
     MetastoreError,
     OutcomeUnknown,
+    RequestRefused,
     TimedOut,
     Unavailable,
 )
 from metastore.client.machines import follower
+from metastore.testing.waiting import eventually
+from metastore.transport.protocol.failures import Code
 
 PLANNER, MESSAGES, MACHINE = "planner", "messages", "machine"
 NUMBERS, REGISTRY = "numbers", "registry"
@@ -33,6 +36,18 @@ TTL_S = 4
 ATTEMPTS_MAX = 2  # so that some messages become dead letters
 RETURN_S = 20.0  # after the faults, until a mirror must show a worker
 ADDED, DONE, DOUBTFUL = "added", "done", "doubtful"
+# The errors that an outage or a pause can cause. Any other error ends its worker with a finding.
+FAULT_ERRORS = (Unavailable, OutcomeUnknown, LeaseLost)
+# The counts that must increase after the faults, within PROGRESS_S.
+SUCCESSES = (
+    "lease looks",
+    "guarded increments",
+    "leaderships",
+    "messages done",
+    "numbers",
+    "machine commands: ok",
+)
+PROGRESS_S = 40.0
 
 
 class GivenUp(Exception):
@@ -52,7 +67,7 @@ class Planner(Worker):
             self.shared.counts["leaderships"] += 1
         except TimedOut:
             return
-        except MetastoreError as error:
+        except FAULT_ERRORS as error:
             self.shared.counts[f"leadership: {type(error).__name__}"] += 1
 
     def _work(self, leadership: Leadership) -> None:
@@ -86,7 +101,7 @@ class QueueWorker(Worker):
                 self._do()
         except GivenUp:
             self.shared.counts["messages failed"] += 1
-        except MetastoreError as error:
+        except FAULT_ERRORS as error:
             self.shared.counts[f"message: {type(error).__name__}"] += 1
 
     def _add(self) -> None:
@@ -141,7 +156,7 @@ class Member(Worker):
 
     def step(self) -> None:
         self._count += 1
-        with suppress(Unavailable, OutcomeUnknown, LeaseLost):
+        with suppress(*FAULT_ERRORS):
             self._registration.set_value(str(self._count))
             self.shared.counts["registry values"] += 1
             self._mirror.update()
@@ -212,6 +227,19 @@ class MachineUser(Worker):
             outcome = Outcome.UNKNOWN
         self.shared.counts[f"machine {'commands' if command else 'reads'}: {outcome}"] += 1
         note(self._path, [command, outcome, place])
+
+
+def wait_for_progress(counts: Counter[str], timeout_s: float = PROGRESS_S) -> list[str]:
+    """Waits until each recipe has succeeded once more, and returns the problems. The faults must
+    have ended. The other checks would accept recipes that never succeed."""
+    before = {name: counts[name] for name in SUCCESSES}
+
+    def stalled() -> list[str]:
+        return [name for name in SUCCESSES if counts[name] == before[name]]
+
+    with suppress(TimeoutError):
+        eventually("all recipes succeed", lambda: not stalled(), timeout_s)
+    return [f"the count of {name!r} did not increase after the faults" for name in stalled()]
 
 
 def check_recipes(history: Path, client: Client) -> list[str]:
@@ -288,13 +316,18 @@ class Leases(Worker):
         keeps = self.rng.random() < 0.7
         try:
             lease = self.client.lease(self.rng.randint(3, 6), keep_alive=keeps, timeout_s=3)
-        except MetastoreError as error:
+        except FAULT_ERRORS as error:
             self._count_error("grant", error)
             return
         try:
             self.client.put(key, "here", lease=lease, timeout_s=3)
             self._look_at(lease, key)
-        except MetastoreError as error:
+        except FAULT_ERRORS as error:
+            self._count_error("put", error)
+        except RequestRefused as error:
+            has_expired = error.code == Code.NOT_FOUND and not lease.is_alive
+            if not has_expired:
+                raise
             self._count_error("put", error)
         finally:
             self._end(lease)
@@ -304,7 +337,7 @@ class Leases(Worker):
         while time.monotonic() < until and lease.is_alive and not self.shared.stopping.is_set():
             try:
                 found = self.client.get(key, timeout_s=2)
-            except MetastoreError:
+            except FAULT_ERRORS:
                 continue
             self.shared.counts["lease looks"] += 1
             # The lease is checked after the reply. If it is still valid, the key must have existed
@@ -321,7 +354,7 @@ class Leases(Worker):
             return
         try:
             lease.revoke(timeout_s=2)
-        except MetastoreError as error:
+        except FAULT_ERRORS as error:
             self._count_error("revoke", error)
 
     def _count_error(self, what: str, error: MetastoreError) -> None:
@@ -353,7 +386,7 @@ class LockHolder(Worker):
             self.shared.counts["locks lost"] += 1
         except StaleToken:
             self.shared.counts["locks fenced off"] += 1
-        except MetastoreError as error:
+        except FAULT_ERRORS as error:
             self.shared.counts[f"lock: {type(error).__name__}"] += 1
         finally:
             if lock is not None:
@@ -364,7 +397,7 @@ class LockHolder(Worker):
             lock.release()
         except ClientMisused:
             return  # the lock is already released
-        except MetastoreError as error:
+        except FAULT_ERRORS as error:
             self.shared.counts[f"unlock: {type(error).__name__}"] += 1
 
     def _work(self, lock: Acquisition) -> None:

@@ -356,5 +356,5 @@ class Auditor(threading.Thread):
         while True:
             try:
                 return call()
-            except MetastoreError:
+            except (Unavailable, OutcomeUnknown):
                 time.sleep(RETRY_S)

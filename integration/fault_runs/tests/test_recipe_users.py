@@ -1,5 +1,7 @@
 """The checks of the recipes find lost and doubled messages and commands."""
 
+from collections import Counter
+
 import pytest
 
 from integration.fault_runs.bad_programs import BEGUN, TICK, check_runs
@@ -7,10 +9,12 @@ from integration.fault_runs.recipe_users import (
     ADDED,
     DONE,
     DOUBTFUL,
+    SUCCESSES,
     Tally,
     check_commands,
     check_messages,
     check_numbers,
+    wait_for_progress,
 )
 from integration.histories.history import Outcome
 
@@ -77,3 +81,14 @@ def test_the_check_of_runs_finds_lost_messages_and_too_many_attempts() -> None:
         "the run of a/1 was begun 4 times",
         "the run of 06:00 was begun 4 times",
     ]
+
+
+def test_a_long_run_must_consume_a_message() -> None:
+    names = [f"a/{number}" for number in range(200)]
+    added = [[ADDED, name] for name in names]
+    assert check_runs(added, names) == ["none of 200 messages was consumed"]
+    assert not check_runs([*added, [DONE, "a/1"]], names)
+
+
+def test_successes_before_the_end_of_the_faults_are_no_progress() -> None:
+    assert len(wait_for_progress(Counter(SUCCESSES), timeout_s=0)) == len(SUCCESSES)
