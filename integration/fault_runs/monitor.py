@@ -1,7 +1,7 @@
 """Continuously samples the nodes and clients: terms, leaders, memory and descriptors.
 
 The monitor runs in its own thread. It detects a node whose term decreases, and two leaders in one
-term.
+term. It cannot detect a slow leak in a node, because nodes are killed several times a minute.
 """
 
 import re
