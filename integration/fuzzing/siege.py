@@ -23,6 +23,7 @@ from metastore.base.decoding import unpack
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.peers.peer_header import Header
 from metastore.transport.protocol import envelope, schema
+from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.results import Code
 
 WARM_UP = 0.3  # share of the time
@@ -30,6 +31,8 @@ GROWTH_MIB_MAX = 64.0  # of a node after its warm-up
 DESCRIPTORS_MORE_MAX = 8
 CHECK_EVERY_S = 0.05
 ANSWER_S_MAX = 20.0
+STATUS_LAG_S_MAX = 2.0  # a node can reply before it has published its new state
+ELECTION_ERRORS = (ErrorCode.NOT_LEADER, ErrorCode.UNAVAILABLE, ErrorCode.OUTCOME_UNKNOWN)
 START_S_MAX = 60.0  # until an attacker has done its first harm
 # Limits the size of the data and the log, because nodes apply the valid part of the traffic.
 NODE_OPTIONS = ("--auto-compact-revisions", "1000", "--snapshot-entries", "5000")
@@ -63,6 +66,7 @@ class _Asking:
         self._client = self._connected(zmq.DEALER, "client")
         self._exchange(envelope.Hello(1, target.cluster_id).encode())
         self._wait_for_leader()
+        self._led_term = self.status()["term"]
 
     def close(self) -> None:
         self._client.close(0)
@@ -78,13 +82,28 @@ class _Asking:
             self._number + 1, envelope.ReadLevel.LINEARIZABLE, request
         ).encode()
         answer = self._exchange(frame)
-        if not self._target.is_alone and isinstance(answer, envelope.Error):
-            return  # the node is not the leader at the moment
+        if isinstance(answer, envelope.Error) and self._is_caused_by_election(answer):
+            return
         if not isinstance(answer, envelope.Results):
             raise Finding(f"{self._target.name}: a good request was answered with {answer!r}")
         put, found = unpack(answer.results)
         if (put[0], found[0]) != (Code.OK, Code.OK) or found[2][0][1] != value:
             raise Finding(f"{self._target.name}: wrote {value!r} and read {found!r}")
+
+    def _is_caused_by_election(self, error: envelope.Error) -> bool:
+        """Returns whether the node has lost its leadership, as it can on a busy machine."""
+        if self._target.is_alone or error.code not in ELECTION_ERRORS:
+            return False
+        deadline = time.monotonic() + STATUS_LAG_S_MAX
+        while time.monotonic() < deadline:
+            status = self.status()
+            if status["state"] != "leader":
+                return True
+            if status["term"] != self._led_term:
+                self._led_term = status["term"]
+                return True
+            time.sleep(CHECK_EVERY_S)
+        return False
 
     def _wait_for_leader(self) -> None:
         frame = envelope.Request(
