@@ -6,7 +6,9 @@ hangs.
 
 import gc
 import os
+import re
 import signal
+import subprocess
 import sys
 import tracemalloc
 from collections.abc import Callable
@@ -17,6 +19,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from integration import ROOT
 from integration.fuzzing import decoding, dependent_requests, forged_keys, queue_model, session
 from integration.fuzzing.all_targets import all_targets
 from integration.fuzzing.decoding import Finding, input_of
@@ -193,6 +196,38 @@ def test_the_fuzzer_reports_a_value_that_changes_when_encoded_and_decoded_again(
         check(broken(lambda parts: parts[0], encode=lambda value: (value[:1],)), (b"xy",))
     with pytest.raises(Broken, match="accepted"):
         check(broken(lambda parts: parts[0], encode=lambda value: value.wrong), (b"x",))
+
+
+WASTEFUL_DECODER = """
+import itertools, time, types
+from integration.fuzzing import decoding, targets, worker
+kept = []
+def decode(parts):
+    {}
+# Each turn takes one second by this clock, so that the number of inputs is fixed.
+worker.time = types.SimpleNamespace(
+    monotonic=itertools.count().__next__, thread_time=time.thread_time
+)
+target = targets.Target("a decoder", ((b"x",),), decode, ())
+began = time.thread_time()
+worker.run([target], 4, 1, bytearray(decoding.STATE.size))
+"""
+
+
+@pytest.mark.parametrize(
+    ("waste", "finding"),
+    [
+        ("while time.thread_time() < began + 1.2: pass", r"took [\d.]+ s"),
+        ("b'x' * (128 << 20)", r"took \d+ MiB of memory"),
+        ("kept.append(b'x' * (1 << 20))", r"grew by \d+ MiB"),
+    ],
+    ids=["time", "memory", "leak"],
+)
+def test_the_fuzzer_reports_a_decoder_that_exceeds_a_limit(waste: str, finding: str) -> None:
+    """Uses a new process, because the peak memory of pytest would hide the decoder's."""
+    command = [sys.executable, "-c", WASTEFUL_DECODER.format(waste)]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert re.search(f"Broken: .*{finding}", done.stderr), done.stderr
 
 
 @pytest.fixture
