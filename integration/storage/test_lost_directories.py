@@ -4,13 +4,14 @@ The node must never vote without the entries that it has acknowledged.
 """
 
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from integration.support.lagging_followers import a_follower, write
 from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
-from integration.support.replicas import details, findings_of
+from integration.support.replicas import cuttable, details, findings_of
 from metastore.node.exit_codes import NodeExitCode
 from metastore.testing.waiting import eventually
 
@@ -30,11 +31,13 @@ def has_registered(cluster: NodeProcesses, node_id: int) -> bool:
 
 @pytest.mark.long
 def test_a_node_that_lost_acknowledged_entries_stops_when_the_leader_relies_on_them(
-    cluster: NodeProcesses, tmp_path: Path
+    make_cluster: Callable[..., NodeProcesses], tmp_path: Path
 ) -> None:
-    follower = a_follower(cluster)
-    eventually("the follower is known", lambda: has_registered(cluster, follower))
-    with cluster.client() as client:
+    cluster = make_cluster(3)
+    with cuttable(cluster) as network, cluster.client() as client:
+        cluster.start()
+        follower = a_follower(cluster)
+        eventually("the follower is known", lambda: has_registered(cluster, follower))
         write(client, "k", 10)
         cluster.kill(follower)
         older = shutil.copytree(cluster.data_dir(follower), tmp_path / "older")
@@ -43,20 +46,10 @@ def test_a_node_that_lost_acknowledged_entries_stops_when_the_leader_relies_on_t
         cluster.settle()
         cluster.kill(follower)
         replace_directory(cluster.data_dir(follower), older)
+        # A leader that hears of the restart first no longer relies on the entries.
+        for other in cluster.others(follower):
+            network[follower, other].cut()
         cluster.launch(follower)
-
-        def is_reported() -> bool:
-            leader = cluster.leader(cluster.others(follower))
-            return f"node {follower} has restarted without" in findings_of(cluster, leader)
-
-        eventually(
-            "the loss is detected",
-            lambda: cluster.has_ended(follower) or is_reported(),
-        )
-        if is_reported():
-            # The leader has noticed the restart before its next heartbeat. So it has compared the
-            # logs, sends the lost entries again, and reports the loss itself.
-            return
         assert cluster.wait_gone(follower) == NodeExitCode.IDENTITY
         last = cluster.log(follower).strip().splitlines()[-1]
         # An older copy has the recorded directory id, so only the leader's log reveals the loss.
