@@ -164,11 +164,9 @@ def test_an_empty_node_joins_under_write_load_and_catches_up(
     if not IS_LONG:
         options += ["--snapshot-entries", "100", "--snapshot-trailing-entries", "10"]
     options += ["--snapshot-bytes", str(64 * MIB if IS_LONG else MIB // 4)]
-    cluster = make_cluster(3, tuple(options))
+    cluster = make_cluster(2, tuple(options))
     cluster.start()
-    cluster.leader()
-    cluster.kill(3)
-    leader = cluster.leader([1, 2])
+    leader = cluster.leader()
     with cluster.client() as client:
         fill(client, count, SMALL_VALUE_BYTES)
     eventually(
@@ -181,7 +179,7 @@ def test_an_empty_node_joins_under_write_load_and_catches_up(
     with cluster.client() as client:
         writers = start_writers(client, "load", count=WRITERS, timeout_s=20)
         try:
-            cluster.start(3)
+            cluster.join(3)
             cluster.settle(LONG_S)
             watch.lap(f"{engine}: an empty node has caught up with {count} keys, under load")
         finally:
@@ -224,9 +222,4 @@ def all_hold_the_same(cluster: NodeProcesses) -> None:
         revision = client.put("last", "one").revision
     stores = [status["store"] for status in cluster.settle().values()]
     assert [store["revision"] for store in stores] == [revision] * len(cluster.node_ids)
-    # With so many keys, computing the hash takes longer than the time after which a client repeats
-    # its request.
-    if IS_LONG:
-        assert len({store["key_count"] for store in stores}) == 1
-    else:
-        wait_for_same_hash(cluster, revision)
+    wait_for_same_hash(cluster, revision, LONG_S)

@@ -48,12 +48,12 @@ def at_node(cluster: NodeProcesses, node_id: int, **options: Any) -> Client:
     return Client(address, is_pinned=True, context=cluster.context, **options)
 
 
-def wait_for_same_hash(cluster: NodeProcesses, revision: int) -> None:
+def wait_for_same_hash(cluster: NodeProcesses, revision: int, timeout_s: float = 60.0) -> None:
     """Settles the cluster, then checks that all nodes have the same data at the revision."""
     cluster.settle()
     hashes = []
     for node_id in cluster.node_ids:
-        with at_node(cluster, node_id, timeout_s=60) as client:
+        with at_node(cluster, node_id, timeout_s=timeout_s) as client:
             found = client.admin.hash(revision, level="local")
         hashes.append((found.hash_revision, found.hash, found.compact_revision))
     assert len(set(hashes)) == 1, f"at revision {revision}: {hashes}"
