@@ -150,7 +150,7 @@ def test_a_background_leader_hands_over_after_its_work_has_returned(
         leader = client.lead_in_background("cron", work, ttl_s=LONG_S)
         eventually("it works again", lambda: len(events) == 2)
         with other.lead_in_background("cron", lambda _: events.append("next")):
-            with other.lead_in_background("cron", pytest.fail):  # type: ignore[arg-type]
+            with other.lead_in_background("cron", lambda _: events.append("out of turn")):
                 eventually("both wait", lambda: len(held(other)) == 3)
             eventually("one has left", lambda: len(held(other)) == 2)
             assert leader.is_leader

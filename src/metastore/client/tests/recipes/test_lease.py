@@ -87,7 +87,7 @@ def test_a_callback_reports_once_that_a_lease_is_lost(
     client, lost_at = simulated.client(), []
     began_at = simulated.now
     lease = client.lease(6, on_lost=lambda: lost_at.append(simulated.now))
-    client.lease(6, on_lost=pytest.fail).revoke()  # its own end is no loss
+    client.lease(6, on_lost=lambda: lost_at.append(simulated.now)).revoke()  # this is no loss
     if "revoked" in reason:
         client.admin.revoke(lease)
     else:

@@ -128,7 +128,7 @@ def test_a_lock_and_a_leadership_end_when_the_lease_expires_by_the_clients_clock
     lock = client.lock("jobs", on_lost=lambda: reports.append("lock")).acquire()
     assert lock is not None
     chief = client.election("chief", on_lost=lambda: reports.append("election"))
-    with client.lock("released", on_lost=pytest.fail):
+    with client.lock("released", on_lost=lambda: reports.append("released")):
         assert chief.campaign()
     simulated.kill(1)
     simulated.run_for(9)
