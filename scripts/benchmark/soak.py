@@ -172,6 +172,8 @@ class Soak:
                     self._show_progress(self._line(now - started_at))
             for caller, _ in callers:
                 caller.measure_unanswered(now)
+            if unseen := self._workload.unseen_beats:  # or a stalled watch would never be slow
+                self.times[EVENT].add_unanswered(unseen[0], now)
         finally:
             for caller, _ in self._callers.values():
                 caller.close()
@@ -224,7 +226,9 @@ class Soak:
             frame = envelope.decode_node_frame(data)
             if isinstance(frame, envelope.Events):
                 for event in envelope.decode_event_list(frame.events):
-                    self.times[EVENT].add(float(event[0][1]), time.monotonic())
+                    sent_at = float(event[0][1])
+                    self.times[EVENT].add(sent_at, time.monotonic())
+                    self._workload.on_beat_seen(sent_at)
                 socket.send(envelope.Credit(1, 1).encode())
 
     def _line(self, seconds: float) -> str:

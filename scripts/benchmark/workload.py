@@ -6,6 +6,7 @@ Therefore each scan of them begins next to deleted keys.
 """
 
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
@@ -43,6 +44,7 @@ class Workload:
     leases: int = 0
     has_renewed_lease: bool = False
     numbers: dict[str, int] = field(default_factory=dict)
+    unseen_beats: deque[float] = field(default_factory=deque)  # their times, until the event
 
     def overwrite(self) -> Request:
         return (schema.put(b"soak/same/%06d" % self._next("same", KEYS), VALUE),)
@@ -104,7 +106,14 @@ class Workload:
 
     def beat(self) -> Request:
         """Writes the time of the request. A watch reads this time from the event."""
-        return (schema.put(BEAT_KEY, b"%r" % time.monotonic()),)
+        now = time.monotonic()
+        self.unseen_beats.append(now)
+        return (schema.put(BEAT_KEY, b"%r" % now),)
+
+    def on_beat_seen(self, sent_at: float) -> None:
+        """Also drops earlier beats, because the first ones can precede the watch."""
+        while self.unseen_beats and self.unseen_beats[0] <= sent_at:
+            self.unseen_beats.popleft()
 
     def _next(self, name: str, count: int) -> int:
         number = self.numbers[name] = (self.numbers.get(name, 0) + 7919) % count
