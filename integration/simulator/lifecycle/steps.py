@@ -17,7 +17,7 @@ MEMBERS_MAX = 6
 CHANGE_S_MAX = 6.0  # after this time, the next step begins although the change has not ended
 ELECTION_S = 4.0  # enough for a registration and an election
 DISK_OPERATIONS = ("write", "sync", "create", "rename", "rename", "remove")
-JOINING = (Moment.ENROLLED, Moment.REGISTERED, Moment.FIRST_SNAPSHOT, Moment.PROMOTED)
+JOINING = (Moment.ENROLLED, Moment.REGISTERED, Moment.FIRST_SNAPSHOT, Moment.FIRST_SNAPSHOT)
 
 
 class Step:
@@ -39,13 +39,13 @@ class Step:
         fleet, rng = self._fleet, self._rng
         self.maybe_arm(0.25)
         absent = self._absent()
-        missed_count = max(map(self._missed_count, absent), default=0)
+        is_aging = absent and not any(map(self._false_majority, absent))
         victim = self._victim()
         if len(fleet.membership.members) < 3 and rng.random() < 0.6:
             self._add()
         elif self._can_spare(victim) and rng.random() < (0.05 if absent else 0.7):
             self._leave_with_open_writes(victim)
-        elif rng.random() < (0.85 if absent and missed_count < 3 else 0.5):
+        elif rng.random() < (0.8 if is_aging else 0.4):
             self._change(rng.choice(self._options.changes))
         elif absent and rng.random() < 0.2:
             self._bring_back(rng.choice(absent))
@@ -151,7 +151,7 @@ class Step:
         known = [
             one for one in self._present() for stale in self._absent() if one.is_in(stale.known)
         ]
-        server = self._rng.choice(listed + 4 * known)
+        server = self._rng.choice(listed + 6 * known)
         if change is Change.MOVE:
             self._move(server)
         elif change is Change.REPLACE_DISK and self._can_spare(server):
@@ -242,8 +242,8 @@ class Step:
         unlisted = [server for server in self._usable() if server not in listed]
         missed_count = max(map(self._missed_count, self._absent()), default=0)
         weights = {
-            Fault.STALE_MAJORITY: 0.5 + 2 * missed_count,
-            Fault.BARE_MAJORITY: 0.5 + missed_count / 2,
+            Fault.STALE_MAJORITY: 8 if any(map(self._false_majority, self._usable())) else 0.01,
+            Fault.BARE_MAJORITY: 0.3 + missed_count / 2,
             Fault.OLD_DISK: 0.1 + 2 * bool(unlisted),
         }
         match self._rng.choices(faults, [weights.get(fault, 1) for fault in faults])[0]:
@@ -280,26 +280,24 @@ class Step:
         server.disk.cut_power_after(count, first)
 
     def _give_stale_majority(self, preferred: Server) -> None:
-        """Cuts off a node with an old list, together with a majority of the IDs in that list. Any
-        directory can stand for an ID."""
-        fleet, rng, usable = self._fleet, self._rng, self._usable()
-        candidates = [one for one in usable if one.known.index and self._missed_count(one)]
-        if not candidates:
-            return
-        listed = fleet.listed()
-        weights = [
-            (1 + self._missed_count(server)) * (10 if server.leads or server in listed else 1)
-            for server in candidates
-        ]
-        (stale,) = rng.choices(candidates, weights)
-        others = self._shuffled(usable)
-        if rng.random() < 0.85:
-            others.sort(key=lambda server: (server.is_in(stale.known), server is not preferred))
-        voter_ids, side = stale.known.voter_ids, {stale.member_id: stale}
-        for server in others:
-            if server.member_id in voter_ids and len(side) <= len(voter_ids) // 2:
+        """Cuts off a node with an old list together with the majority that it believes in."""
+        sides = [side for server in self._usable() if (side := self._false_majority(server))]
+        if sides:
+            weights = [1 + 10 * side[0].leads + 10 * (preferred in side) for side in sides]
+            self._isolate(self._rng.choices(sides, weights)[0])
+
+    def _false_majority(self, stale: Server) -> list[Server]:
+        """Returns a stale node and further ones, which have a majority of the IDs in its list, or
+        else nothing. The others are different directories than it expects, or stale themselves."""
+        voter_ids = stale.known.voter_ids
+        if stale.member_id not in voter_ids or not self._missed_count(stale):
+            return []
+        side = {stale.member_id: stale}
+        for server in reversed(self._usable()):
+            is_informed = server.is_in(stale.known) and server.known.index > stale.known.index
+            if server.member_id in voter_ids and not is_informed:
                 side.setdefault(server.member_id, server)
-        self._isolate(list(side.values()))
+        return list(side.values()) if len(side) > len(voter_ids) // 2 else []
 
     def _leave_bare_majority(self) -> None:
         fleet = self._fleet
@@ -316,7 +314,7 @@ class Step:
         fleet = self._fleet
         fleet.separate(servers, self._rng)
         for server in servers:
-            if server.is_awake and self._rng.random() < 0.3:
+            if server.is_awake and self._rng.random() < 0.4:
                 fleet.kill(server)  # a node registers at each start
             if server.is_asleep and self._rng.random() < 0.5:
                 # By then, the others have given up their leader.
