@@ -246,6 +246,10 @@ class PeerVerifier:
             return PeerRefusal.OTHER_BOOTSTRAP
         if header.to not in (0, self._node_id):
             return PeerRefusal.WRONG_NODE
+        # The message can rely on entries that only the other directory has acknowledged. This
+        # precedes the checks of the sender, whose refusals would keep the sender at this address.
+        if header.to and not names_directory(header.to_directory_id, self._directory_id):
+            return PeerRefusal.WRONG_DIRECTORY
         directory_id = self._directories.get(header.node_id)
         if directory_id is None:
             return PeerRefusal.UNKNOWN_NODE
@@ -253,9 +257,6 @@ class PeerVerifier:
         # node could vote a second time in one term.
         if not names_directory(directory_id, header.directory_id):
             return PeerRefusal.LOST_DATA
-        # The message can rely on entries that only the other directory has acknowledged.
-        if header.to and not names_directory(header.to_directory_id, self._directory_id):
-            return PeerRefusal.WRONG_DIRECTORY
         # Refuse an older process of the same node.
         newest = self._newest.get(header.node_id)
         if newest is not None and header.incarnation < newest[0].incarnation:

@@ -155,6 +155,11 @@ def test_a_record_without_a_directory_never_refers_to_a_disk_that_began_empty() 
     assert admission.verify(header(to=ME, to_directory=0)) is PeerRefusal.WRONG_DIRECTORY
 
 
+def test_an_empty_node_tells_the_sender_to_look_elsewhere_for_another_directory() -> None:
+    empty = PeerVerifier(CLUSTER, ME, OTHER_DIRECTORY, {})
+    assert empty.verify(header(to=ME)) is PeerRefusal.WRONG_DIRECTORY
+
+
 def test_a_record_without_a_directory_accepts_a_restored_one_and_resets_the_incarnation(
     admission: PeerVerifier,
 ) -> None:
