@@ -75,7 +75,13 @@ class AddressBook:
         """Records the list that the leader sent when this node registered, and its log index."""
         self.leader_members = tuple(members)
         self._leader_members_index = index
-        self._voters = {}  # a wrong claim must not last, and a true one is repeated
+        self.forget_voters()
+
+    def forget_voters(self) -> bool:
+        """Drops the claims of `note_voter`, and returns whether there were any. A wrong claim must
+        not last, and a true one is repeated."""
+        claims, self._voters = self._voters, {}
+        return bool(claims)
 
     def note_voter(self, join: JoinRequest) -> bool:
         """Records a node that is a voter in a newer member list. Returns whether this is news.
@@ -165,13 +171,14 @@ class AddressBook:
     def snapshot_address_or_none(self, node_id: int, peer_address: str) -> str | None:
         """Returns the snapshot address of the location at which the member gets its Raft messages.
 
-        `peer_address` is the address in use. If it is that of a proxy (`dial`), the member list
-        decides."""
-        member = self.own.applied.get(node_id)
+        `peer_address` is the address in use. A proxy (`dial`) is assumed to lead to the most likely
+        location."""
+        member = next((one for one in self._members if one.node_id == node_id), None)
         if member is None:
             return None
-        in_use = (location for location in self._locations(member) if location.peer == peer_address)
-        return next(in_use, member).snapshot
+        locations = list(self._locations(member))
+        in_use = (location for location in locations if location.peer == peer_address)
+        return next(in_use, locations[0]).snapshot
 
     def snapshot_addresses(self) -> dict[int, str]:
         """Returns the known snapshot addresses of the other members."""

@@ -35,6 +35,7 @@ from metastore.transport.protocol.member_ops import Enrollment, Role
 from metastore.transport.protocol.rules import FIRST_REVISION
 
 LEADERLESS_TIMEOUTS = 2  # election timeouts without a leader before a node registers again
+CLAIM_TIMEOUTS = 10  # election timeouts without a leader before it forgets the claims of voters
 
 
 def is_enrolling(identity: Identity, own: OwnMembership) -> bool:
@@ -102,7 +103,9 @@ class LeaderSearch:
         peers: PeerTransportInterface,
         store: Store,
         election_timeout_ticks: int,
+        forget_voters: Callable[[], None],
     ) -> None:
+        self._forget_voters = forget_voters
         self._core = core
         self._own = own
         self._registrar = registrar
@@ -150,13 +153,18 @@ class LeaderSearch:
             self._first_election_ticks -= 1
             self._core.campaign()
         self._leaderless_ticks = 0 if self._core.hears_leader else self._leaderless_ticks + 1
-        if self._leaderless_ticks >= LEADERLESS_TIMEOUTS * self._timeout_ticks:
-            self._leaderless_ticks = 0
+        if self._is_due(self._leaderless_ticks, LEADERLESS_TIMEOUTS):
             self._register()
+        if self._is_due(self._leaderless_ticks, CLAIM_TIMEOUTS):
+            # A node of an earlier restore may have taken the place of a voter, and stopped since.
+            self._forget_voters()
         self._ticks += 1
-        if self._ticks % (LEADERLESS_TIMEOUTS * self._timeout_ticks) == 0:
+        if self._is_due(self._ticks, LEADERLESS_TIMEOUTS):
             self._ask_refusing_members()
             self._ask_for_address_of_leader()
+
+    def _is_due(self, ticks: int, every_timeouts: int) -> bool:
+        return ticks > 0 and ticks % (every_timeouts * self._timeout_ticks) == 0
 
     def _ask_for_address_of_leader(self) -> None:
         """Registers again if this node hears a leader that its replies do not reach. The leader may

@@ -61,6 +61,11 @@ class MemberConnections:
         if book.note_voter(join) or has_moved:
             self._set_members()
 
+    def forget_voters(self) -> None:
+        """Returns to the listed members, until a newer voter registers with this node again."""
+        if self._address_book.forget_voters():
+            self._set_members()
+
     def _set_members(self) -> None:
         book = self._address_book
         bootstrap = book.own.log_bootstrap

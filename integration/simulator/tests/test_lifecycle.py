@@ -94,8 +94,11 @@ def held_refusals(patch: pytest.MonkeyPatch) -> None:
 
 
 def snapshot_to_a_moved_member(patch: pytest.MonkeyPatch) -> None:
-    find = AddressBook.snapshot_address_or_none
-    patch.setattr(AddressBook, "snapshot_address_or_none", lambda book, to, _: find(book, to, ""))
+    def listed_address(book: AddressBook, node_id: int, peer_address: str) -> str | None:
+        member = book.own.applied.get(node_id)
+        return None if member is None else member.snapshot
+
+    patch.setattr(AddressBook, "snapshot_address_or_none", listed_address)
 
 
 def sync_of_the_snapshot_folder(patch: pytest.MonkeyPatch) -> None:

@@ -46,9 +46,6 @@ class ClusterParts:
         self.registrar = make_registrar(
             resources, address_book, sockets, lambda: self.leader_search.asked_first
         )
-        self.leader_search: LeaderSearch = LeaderSearch(
-            core, self.own_membership, self.registrar, sockets.peers, store, timeout_ticks
-        )
         self.follower_reports = FollowerReports(
             core, store, has_watches, sockets.peers.send, timeout_ticks
         )
@@ -58,6 +55,15 @@ class ClusterParts:
             replication.fence,
             resources.status_board.show_members,
             is_isolated=lambda: self.split_brain_guard.may_be_copy,
+        )
+        self.leader_search: LeaderSearch = LeaderSearch(
+            core,
+            self.own_membership,
+            self.registrar,
+            sockets.peers,
+            store,
+            timeout_ticks,
+            self.connections.forget_voters,
         )
         self._held_refusals = HeldRefusals(core, replication.barrier, replies, replication.ticks)
         self.members = MembershipManager(

@@ -159,7 +159,12 @@ def test_a_reported_new_address_is_dialled_first_until_the_record_changes() -> N
 
 @pytest.mark.parametrize(
     ("in_use", "expected"),
-    [("reported", "reported"), ("here", "here"), ("configured", "configured"), ("proxy", "here")],
+    [
+        ("reported", "reported"),
+        ("here", "here"),
+        ("configured", "configured"),
+        ("proxy", "reported"),
+    ],
 )
 def test_a_snapshot_goes_where_the_raft_messages_go(in_use: str, expected: str) -> None:
     address_book = AddressBook(OwnMembership(1, THREE), [record(2, place="configured")], dial={})
@@ -167,6 +172,13 @@ def test_a_snapshot_goes_where_the_raft_messages_go(in_use: str, expected: str) 
     address_book.note_move(2, 77, reported.peer, reported.snapshot)
     found = address_book.snapshot_address_or_none(2, record(2, place=in_use).peer)
     assert found == record(2, place=expected).snapshot
+
+
+def test_a_snapshot_goes_to_a_location_that_only_the_list_of_the_last_leader_has() -> None:
+    address_book, moved = AddressBook(OwnMembership(1, THREE), [], dial={}), record(2, place="new")
+    newer = THREE.changed(THREE.configuration, put=[moved], index=2)
+    address_book.note_leader_members(newer.infos(), newer.index)
+    assert address_book.snapshot_address_or_none(2, moved.peer) == moved.snapshot
 
 
 def test_a_restored_member_can_move_before_the_list_has_its_directory() -> None:

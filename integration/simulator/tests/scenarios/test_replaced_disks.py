@@ -2,9 +2,9 @@
 
 from dataclasses import replace
 
-from integration.simulator.cluster import SimulatedNodes
+from integration.simulator.cluster import SimulatedNodes, member_of
 from integration.simulator.deployment import IMAGE, SPARE, Deployment
-from integration.simulator.disasters import Disasters
+from integration.simulator.disasters import Disasters, back_up, restore_on
 from integration.simulator.machine.node import SimulatedNode
 from integration.simulator.network import machine_of
 from integration.simulator.simulation import Simulation
@@ -107,6 +107,21 @@ def test_a_restored_member_that_starts_late_elects_a_new_disk() -> None:
     machines.simulation.run_for(3.0)
     machines.start(5)
     machines.wait("a write succeeds", lambda: bool(machines.write()))
+
+
+def test_the_claim_of_a_voter_from_an_earlier_restore_does_not_last() -> None:
+    machines = Deployment(simulation := Simulation(1), 2)
+    machines.run_alone(1)
+    backup = back_up(machines.machines[1])
+    for _ in range(2):
+        for number in machines.listed:
+            restore_on(machines.machines[number], number, [member_of(1), member_of(2)], backup)
+            machines.start(number)
+            simulation.run_for(6.0)
+        machines.forget_writes()
+        machines.wait("a write succeeds", lambda: bool(machines.write()))
+        machines.machines[1].kill()
+        simulation.run_for(3.0)
 
 
 def test_a_former_leader_does_not_stop_a_disk_that_is_newer_than_its_list() -> None:
