@@ -54,8 +54,12 @@ class LifecycleCheckers(StandingCheckers):
 
     def _check_promised_entries(self, server: Server) -> None:
         """Every sync mode keeps the membership changes, and `always` keeps all entries."""
-        entries, last_index = self.acknowledged[server], server.real.core.last_index
-        while entries and entries[-1].index > last_index:
+        entries, log = self.acknowledged[server], server.real.core.raft.log
+
+        def is_lost(entry: Entry) -> bool:
+            return entry.index >= log.first_index and log.term_or_zero(entry.index) < entry.term
+
+        while entries and is_lost(entries[-1]):
             lost = entries.pop()
             if server.settings.sync == "always" or lost.type is not EntryType.NORMAL:
                 raise Violation(f"node {server} has acknowledged entry {lost.index}, and lost it")

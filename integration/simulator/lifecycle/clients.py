@@ -22,10 +22,12 @@ _NOT_APPLIED = (ErrorCode.NOT_LEADER, ErrorCode.UNAVAILABLE)
 
 
 class Clients:
-    """`written` has the keys that were acknowledged or read, which must never disappear."""
+    """`written` has the keys that were acknowledged or read, which must never disappear.
+    `last_read` has the keys that each node has returned last."""
 
     def __init__(self, fleet: Fleet) -> None:
         self.written: set[bytes] = set()
+        self.last_read: dict[Server, set[bytes]] = {}
         self.counts: Counter[str] = Counter()
         self._fleet = fleet
         self._rng = fleet.simulation.rng("clients")
@@ -64,16 +66,17 @@ class Clients:
                 if not isinstance(result, RangeOk):
                     raise Violation(f"node {server} has failed a read: {result}")
                 self.counts["reads"] += 1
-                self.check(server, {row[0] for row in result.rows}, expected)
+                self._check(server, {row[0] for row in result.rows}, expected)
 
         self.send(server, ops.range(PREFIX, prefix=True, keys_only=True), on_reply)
 
-    def check(self, server: Server, found: set[bytes], expected: set[bytes]) -> None:
+    def _check(self, server: Server, found: set[bytes], expected: set[bytes]) -> None:
         if missing := expected - found:
             raise Violation(f"node {server} lacks acknowledged writes: {sorted(missing)[:3]}")
         if refused := found & self._refused:
             raise Violation(f"node {server} has refused writes: {sorted(refused)[:3]}")
         self.written |= found
+        self.last_read[server] = found
 
     def send(
         self,

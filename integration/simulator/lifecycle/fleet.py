@@ -163,14 +163,17 @@ class Fleet:
         server.settings = replace(server.settings, address=address, listen=address)
         self.start(server)
 
-    def update_members(self, server: Server) -> None:
-        """Restarts a node that has a log with the present addresses of all members."""
-        self.note(f"{server} gets the present addresses")
-        self._kill(server)
+    def update_addresses(self, server: Server) -> None:
+        """Restarts the node with the present addresses of all members, unless it has them. A node
+        without a log gets them as `join`, so that it cannot take part in a bootstrap."""
         own = server.settings.own_member
         members = [replace(member, role="voter") for member in self.current_list(own)]
-        server.settings = self._settings(own, members)
-        self.start(server)
+        settings = self._settings(own, members if server.known.index else ())
+        if settings != server.settings:
+            self.note(f"{server} gets the present addresses")
+            self._kill(server)
+            server.settings = settings
+            self.start(server)
 
     # Processes
 

@@ -78,9 +78,10 @@ class LifecycleOptions:
         late = " with a late member" if self.has_late_member else ""
         return (
             f"{self.origin}, size {self.size}{late}, {self.settings['engine']}, sync "
-            f"{self.settings['sync']}, {self.steps} steps; changes: {', '.join(self.changes)}; "
-            f"absences: {', '.join(self.absences)}; faults: {', '.join(self.faults)}; "
-            f"moments: {', '.join(self.moments)}"
+            f"{self.settings['sync']}, {self.steps} steps; "
+            f"changes: {', '.join(sorted(set(self.changes)))}; "
+            f"absences: {', '.join(sorted(set(self.absences)))}; "
+            f"faults: {', '.join(self.faults)}; moments: {', '.join(self.moments)}"
         )
 
 
@@ -114,6 +115,6 @@ def draw_lifecycle(seed: int | str) -> LifecycleOptions:
 
 
 def _subset(rng: random.Random, items: Iterable[T], share: float) -> tuple[T, ...]:
-    """Returns about this share of the items, and at least one."""
+    """Returns about this share of the items, and at least one. A repeated item is more likely."""
     items = list(items)
     return tuple(item for item in items if rng.random() < share) or (rng.choice(items),)

@@ -1,4 +1,4 @@
-"""Checks that a majority of the voters acknowledges a write whenever it runs and is connected."""
+"""Checks that a connected majority acknowledges writes, and that all members serve in the end."""
 
 from collections.abc import Sequence
 
@@ -8,8 +8,10 @@ from integration.simulator.lifecycle.fleet import Fleet
 from integration.simulator.lifecycle.server import Server
 from integration.simulator.network import address_of
 from integration.simulator.simulation import Violation
+from metastore.transport.protocol.member_ops import MemberState
 
 PROGRESS_S_MAX = 60.0  # since the last fault
+RETURN_S_MAX = 90.0
 PATIENCE_S = 8.0  # until a stall is compared with the documented limits
 POLL_S = 0.5
 
@@ -26,7 +28,6 @@ def demand_progress(fleet: Fleet, clients: Clients) -> bool:
     simulation = fleet.simulation
     began_s = simulation.now
     keys: set[bytes] = set()
-    updated: set[Server] = set()
     while majority := majority_or_none(fleet):
         keys.update(clients.write(server) for server in majority if server.leads)
         if simulation.run_until(lambda: not keys.isdisjoint(clients.written), POLL_S):
@@ -37,15 +38,62 @@ def demand_progress(fleet: Fleet, clients: Clients) -> bool:
         if _counts_earlier_voters(fleet, majority):
             return False
         for server in _with_outdated_settings(majority):
-            if server not in updated:
-                updated.add(server)
-                fleet.update_members(server)
+            fleet.update_addresses(server)
         if stalled_s > PROGRESS_S_MAX:
             raise Violation(
                 f"{majority}, a connected majority of {sorted(fleet.membership.voter_ids)}, "
-                f"acknowledged no write in {PROGRESS_S_MAX:.0f} s: {describe(majority)}"
+                f"acknowledged no write in {PROGRESS_S_MAX:.0f} s: {_describe(majority)}"
             )
     return False
+
+
+def demand_that_all_serve(fleet: Fleet, clients: Clients) -> None:
+    """Brings back all members. Each must reach its role, and answer a read with all writes."""
+    simulation = fleet.simulation
+    began_s = simulation.now
+    clients.last_read.clear()
+    while True:
+        members = _members_and_applicants(fleet)
+        for server in members:
+            fleet.reconnect(server)
+            fleet.start(server)
+        has_progressed = demand_progress(fleet, clients)
+        expected = set(clients.written)
+        for server in members:
+            clients.read(server)
+        simulation.run_for(2 * POLL_S)
+        waiting = [
+            server
+            for server in members
+            if not (_has_its_role(server) and expected <= clients.last_read.get(server, set()))
+        ]
+        if has_progressed and not waiting:
+            return
+        if simulation.now > began_s + RETURN_S_MAX:
+            raise Violation(
+                f"{waiting} did not serve in {RETURN_S_MAX:.0f} s: {_describe(members)}"
+            )
+        if simulation.now > max(began_s, fleet.disturbed_s) + PATIENCE_S:
+            serving = [server for server in members if server not in waiting]
+            for server in waiting:
+                if server.is_awake and not _can_find(server, serving):
+                    fleet.update_addresses(server)
+
+
+def _members_and_applicants(fleet: Fleet) -> list[Server]:
+    membership = fleet.membership
+    used_ids = {*membership.removed, *(member.node_id for member in membership.members)}
+    return fleet.listed() + [one for one in fleet.nodes.values() if one.member_id not in used_ids]
+
+
+def _has_its_role(server: Server) -> bool:
+    record = server.known.get(server.member_id)
+    return record is not None and server.known.state_of(record) is MemberState.MEMBER
+
+
+def _can_find(server: Server, serving: Sequence[Server]) -> bool:
+    """Members that have a leader do not search for others, so the node itself needs an address."""
+    return not _awaits_members(server) and any(_knows(server, other) for other in serving)
 
 
 def _counts_earlier_voters(fleet: Fleet, majority: Sequence[Server]) -> bool:
@@ -69,22 +117,26 @@ def _with_outdated_settings(majority: Sequence[Server]) -> list[Server]:
     return [
         server
         for server in majority
-        if "`members`" in server.real.cluster.split_brain_guard.waits_for
-        or not all(knows(server, other) or knows(other, server) for other in majority)
+        if _awaits_members(server)
+        or not all(_knows(server, other) or _knows(other, server) for other in majority)
     ]
 
 
-def knows(server: Server, other: Server) -> bool:
+def _awaits_members(server: Server) -> bool:
+    return "`members`" in server.real.cluster.split_brain_guard.waits_for
+
+
+def _knows(server: Server, other: Server) -> bool:
     """Returns whether a running node has the present address of another one."""
     known = (*server.settings.join, *server.real.cluster.address_book.client_addresses())
     return server is other or address_of(other.machine, "client") in known
 
 
-def describe(servers: Sequence[Server]) -> str:
-    return "; ".join(map(_describe, servers))
+def _describe(servers: Sequence[Server]) -> str:
+    return "; ".join(map(_state_of, servers))
 
 
-def _describe(server: Server) -> str:
+def _state_of(server: Server) -> str:
     if server.loop is None:
         return f"{server} is down"
     core = server.real.core

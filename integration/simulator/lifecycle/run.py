@@ -5,23 +5,20 @@ from collections.abc import Collection
 
 from integration.simulator.deployment import Deployment
 from integration.simulator.disasters import back_up, restore_on
-from integration.simulator.lifecycle.clients import PREFIX, Clients
+from integration.simulator.lifecycle.clients import Clients
 from integration.simulator.lifecycle.fleet import MAIN_SIDE, Fleet, listed_at, machines_of
 from integration.simulator.lifecycle.options import LifecycleOptions, Moment, Origin, draw_lifecycle
 from integration.simulator.lifecycle.progress import (
     demand_progress,
-    describe,
-    knows,
+    demand_that_all_serve,
     majority_or_none,
 )
 from integration.simulator.lifecycle.steps import Step
 from integration.simulator.lifecycle.triggers import Triggers
 from integration.simulator.run import START_S_MAX, RunResult, Trace
 from integration.simulator.simulation import Simulation, Violation
-from integration.support.store_contents import items_of
 
 REPLIES_S = 0.2  # later replies are checked during the next steps
-RETURN_S_MAX = 90.0
 
 
 class LifecycleRun:
@@ -85,7 +82,10 @@ class LifecycleRun:
                 self._step().repair()
             is_working = self._check_step()
         self._number += 1
-        self._end()
+        self._triggers.disarm()
+        for server in self.fleet.nodes.values():
+            server.disk.calm()
+        demand_that_all_serve(self.fleet, self.clients)
 
     def _step(self) -> Step:
         rng = self.simulation.rng(f"step {self._number}")
@@ -126,34 +126,6 @@ class LifecycleRun:
             fleet.write_back(fleet.running())
         majority = majority_or_none(fleet)
         return has_progressed and majority is not None and fleet.side_of(majority[0]) == MAIN_SIDE
-
-    def _end(self) -> None:
-        """Brings back all voters, each of which must get all acknowledged writes."""
-        fleet, simulation = self.fleet, self.simulation
-        self._triggers.disarm()
-        for server in fleet.nodes.values():
-            server.disk.calm()
-        end_s = simulation.now + RETURN_S_MAX
-        while simulation.now < end_s:
-            for server in fleet.listed():
-                fleet.reconnect(server)
-                fleet.start(server)
-            has_progressed = demand_progress(fleet, self.clients)
-            index, expected = fleet.checkers.last_committed, set(self.clients.written)
-            simulation.run_for(1.0)
-            voters = fleet.voters()
-            if not all(server.is_awake for server in voters):
-                continue
-            behind = [server for server in voters if server.real.store.last_applied < index]
-            for server in behind:
-                if not any(knows(server, other) for other in voters if other is not server):
-                    fleet.update_members(server)
-            if has_progressed and not behind:
-                for server in voters:
-                    keys = {key for key, _ in items_of(server.real.store) if key.startswith(PREFIX)}
-                    self.clients.check(server, keys, expected)
-                return
-        raise Violation(f"not all came back in {RETURN_S_MAX:.0f} s: {describe(fleet.listed())}")
 
     def _report(self, action: str) -> None:
         self._actions.append((self._number, self.simulation.now, action))
