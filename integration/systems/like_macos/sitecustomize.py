@@ -9,6 +9,7 @@ import fcntl
 import os
 import resource
 import select
+import selectors
 import signal
 import socket
 import stat
@@ -138,8 +139,10 @@ def install() -> None:
     socket.socket.getsockopt, socket.socket.setsockopt = get_option, set_option
     select.poll, select.PIPE_BUF = Poll, 512
     # The module selectors chooses at its import, and must neither take epoll nor this kqueue.
-    with_descriptor = sys.modules.pop("selectors").EpollSelector
-    __import__("selectors").KqueueSelector = with_descriptor  # only for those who ask for it
+    del sys.modules["selectors"]
+    __import__(
+        "selectors"
+    ).KqueueSelector = selectors.EpollSelector  # only for those who ask for it
     select.kqueue, select.KQ_FILTER_PROC, select.KQ_NOTE_EXIT = ProcessQueue, -5, 0x80000000
     select.kevent = lambda process_id, kind, fflags: (process_id, kind, fflags)
 
