@@ -58,12 +58,6 @@ class Contender(Servers):
 class Comparable(Contender):
     """A system for which more than the speed can be measured."""
 
-    def latencies_ms(
-        self, kind: str, clients: int, per_second: float, seconds: float
-    ) -> list[float]:
-        """Returns the latencies of requests that are sent at a fixed rate."""
-        raise NotImplementedError
-
     def _read(self) -> None:
         """Waits for a leader, and performs one linearizable read."""
         raise NotImplementedError
@@ -133,11 +127,6 @@ class MetaStore(Comparable):
         return load.run(
             self._endpoints, row.kind, row.clients, row.in_flight, seconds, row.value_bytes
         )
-
-    def latencies_ms(
-        self, kind: str, clients: int, per_second: float, seconds: float
-    ) -> list[float]:
-        return load.run_paced(self._endpoints, kind, clients, per_second, seconds)
 
     def fill(self, count: int, key: Callable[[int], bytes] = load.key_of) -> bool:
         load.fill(self._endpoints, count, key)
@@ -255,11 +244,6 @@ class Etcd(Comparable):
             return None  # h2load cannot read streams
         url = self.urls[self.leader()]
         return h2.run(url, row.kind, row.clients, row.in_flight, seconds, row.value_bytes)
-
-    def latencies_ms(
-        self, kind: str, clients: int, per_second: float, seconds: float
-    ) -> list[float]:
-        return h2.run_paced(self.urls[self.leader()], kind, clients, per_second, seconds)
 
     def fill(self, count: int, key: Callable[[int], bytes] = load.key_of) -> bool:
         # `leader` would wait for a follower that `catch_up` has killed.

@@ -7,7 +7,7 @@ import re
 import subprocess
 import tempfile
 import urllib.request
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from benchmark import load
 from benchmark.servers import Member
@@ -64,28 +64,9 @@ def run(
     seconds: float,
     value_bytes: int = load.VALUE_BYTES,
 ) -> float:
-    """Returns the operations per second of `clients` connections with `in_flight` streams each."""
+    """Returns the operations per second of `clients` connections with `in_flight` streams each.
+    Raises RuntimeError if a request failed."""
     options = ["-c", str(clients), "-m", str(in_flight), "-D", str(max(1, round(seconds)))]
-    return _h2load(endpoint, kind, options, value_bytes)
-
-
-def run_paced(
-    endpoint: str, kind: str, clients: int, per_second: float, seconds: float
-) -> list[float]:
-    """Sends requests at a fixed rate. Returns the latency of each request in milliseconds."""
-    rate = f"--rps={per_second / clients:.3f}"
-    duration = str(max(1, round(seconds)))
-    with tempfile.NamedTemporaryFile("r") as log:
-        options = ["-c", str(clients), "-m", "100", "-D", duration, rate, f"--log-file={log.name}"]
-        _h2load(endpoint, kind, options)
-        # Each line has the start in microseconds, the HTTP status and the duration likewise.
-        return [int(line.split("\t")[2]) / 1000 for line in log]
-
-
-def _h2load(
-    endpoint: str, kind: str, options: Sequence[str], value_bytes: int = load.VALUE_BYTES
-) -> float:
-    """Returns the operations per second. Raises RuntimeError if a request failed."""
     with tempfile.NamedTemporaryFile() as file:
         file.write(message(kind, value_bytes))
         file.flush()

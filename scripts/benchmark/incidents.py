@@ -1,7 +1,7 @@
-"""Measures what users notice apart from speed: latency at a given load, idle nodes, many keys, and
-the time that nodes need to start.
+"""Measures what users notice apart from speed: idle nodes, many keys, and the time that nodes need
+to start.
 
-Each cluster is measured alone, newly started. All systems get the same load, half of etcd's peak.
+Each cluster is measured alone, newly started.
 """
 
 import signal
@@ -13,33 +13,25 @@ from functools import partial
 
 import psutil
 from benchmark.comparison import Samples
-from benchmark.contenders import Comparable, Etcd, Gateways, MetaStore, Row, settle
+from benchmark.contenders import Comparable, Etcd, Gateways, MetaStore, Row
 
 CLIENTS = 64
 IDLE_S = 10.0
-REPEATS = 9  # of measurements that a slow moment of the machine can spoil; the median counts
 MANY_KEYS_ROUNDS = 21
 RESUMING_S = 0.5  # for a cluster that was paused
 BEHIND = 20_000  # keys that a follower has to catch up with
 PUTS = Row("puts", "put", CLIENTS, 1)
-GETS = Row("gets", "get", CLIENTS, 1)
-PERCENTILES = (50, 99, 99.9)
 
 Measured = dict[str, float]  # result by name
 
 
 def run(seconds: float, keys: int, engines: tuple[str, ...]) -> dict[str, Measured]:
     """Measures etcd and our engines. Returns the results of each system."""
-    with Etcd() as etcd:
-        peaks = {
-            row.kind: statistics.median(etcd.measure(row, seconds) for _ in range(REPEATS))
-            for row in (PUTS, GETS)
-        }
     makers: list[Callable[[], Comparable]] = [*(partial(MetaStore, name) for name in engines), Etcd]
     results = {}
     for make in makers:
         with make() as system:
-            found = results[system.name] = _measure(system, peaks, seconds)
+            found = results[system.name] = _measure_idle(system)
             found |= _measure_many_keys(system, make, seconds, keys)
         print(f"{system.name}: {found}", flush=True)
     results["gateway"] = _gateway()
@@ -61,7 +53,7 @@ def starts(system: str, rounds: int) -> Samples:
     return found
 
 
-def _measure(system: Comparable, peaks: dict[str, float], seconds: float) -> Measured:
+def _measure_idle(system: Comparable) -> Measured:
     found: Measured = {}
     time.sleep(IDLE_S / 2)  # the start is over
     before = system.cpu_seconds()
@@ -69,16 +61,6 @@ def _measure(system: Comparable, peaks: dict[str, float], seconds: float) -> Mea
     idle = (system.cpu_seconds() - before) / IDLE_S
     found["idle node, % of a core"] = idle * 100
     found["empty node, MB"] = system.resident_bytes() / 1e6
-    for kind, peak in peaks.items():
-        runs = []
-        for _ in range(REPEATS):
-            runs.append(sorted(system.latencies_ms(kind, CLIENTS, peak / 2, seconds)))
-            settle()
-        for percentile in PERCENTILES:
-            values = [run[min(len(run) - 1, int(len(run) * percentile / 100))] for run in runs]
-            found[f"{kind} at half of etcd's peak, {percentile:g} %, ms"] = statistics.median(
-                values
-            )
     return found
 
 
@@ -88,7 +70,8 @@ def _measure_many_keys(
     """The filled cluster and an empty one take turns, because the speed of a machine changes within
     minutes. The turns begin at once, so they include the snapshot that the filling has caused."""
     with make_empty() as empty:
-        empty.measure(PUTS, seconds)  # creates the keys of the load
+        for cluster in (system, empty):
+            cluster.measure(PUTS, seconds)  # creates the keys of the load
         system.fill(keys, b"bench/many/%09d".__mod__)
         ratios = [
             _puts(system, empty, seconds) / _puts(empty, system, seconds)

@@ -7,8 +7,6 @@ writes belong to no session, because etcd also has no sessions.
 
 import time
 from collections.abc import Callable, Sequence
-from itertools import chain
-from typing import cast
 
 import zmq
 
@@ -135,54 +133,6 @@ def run(
     finally:
         for connection in connections.values():
             connection.socket.close(0)
-        context.term()
-
-
-def run_paced(
-    endpoints: Sequence[str], kind: str, clients: int, per_second: float, seconds: float
-) -> list[float]:
-    """Sends requests at a fixed rate, also while replies are late. Returns the latency of each
-    request in milliseconds, counted from the time at which it was due. All connections are open
-    before, as with h2load."""
-    leader = wait_for_leader(endpoints, 10)
-    context: Context = zmq.Context()
-    sockets: list[PolledSocket] = []
-    latencies_ms: list[float] = []
-    count = round(per_second * seconds)
-    try:
-        for _ in range(clients):
-            socket = connect(context, leader)
-            sockets.append(PolledSocket(socket))
-            socket.send(
-                envelope.Request(
-                    0, envelope.ReadLevel.LINEARIZABLE, REQUESTS["get"](0, VALUE)
-                ).encode()
-            )
-        for polled in sockets:
-            polled.socket.recv_multipart()
-        poller = Poller(sockets)
-        started, sent = time.monotonic(), 0
-        while len(latencies_ms) < count:
-            now = time.monotonic()
-            while sent < count and started + sent / per_second <= now:
-                request = REQUESTS[kind](sent * 7919 % KEYS, VALUE)
-                frame = envelope.Request(sent, envelope.ReadLevel.LINEARIZABLE, request).encode()
-                sockets[sent % clients].send([frame])
-                sent += 1
-            due_s = started + sent / per_second - now if sent < count else 10.0
-            # The wait lasts whole milliseconds. A busy wait would take a processor from the nodes.
-            for polled in cast("list[PolledSocket]", poller.wait(due_s)):
-                now = time.monotonic()
-                for reply in chain.from_iterable(polled.receive_all(receive)):
-                    frame = envelope.decode_node_frame(reply)
-                    if isinstance(frame, envelope.Error):
-                        raise RuntimeError(f"the node refused: {frame.code}: {frame.message}")
-                    due_at = started + frame.request_id / per_second
-                    latencies_ms.append((now - due_at) * 1000)
-        return latencies_ms
-    finally:
-        for polled in sockets:
-            polled.socket.close(0)
         context.term()
 
 

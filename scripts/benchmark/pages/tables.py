@@ -119,14 +119,11 @@ per second. The systems take turns, and the ratios are medians of the rounds.
 
 {speed}
 
-## Latency and size
+## Size
 
 {size_context}
 
 {size}
-
-The latencies favour MetaStore. Its requests are evenly spaced, whereas h2load sends those for etcd
-in bursts of 64, one on each connection.
 
 The process of one gateway has {gateway_mb:.0f} MB.
 """
