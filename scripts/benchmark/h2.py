@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from benchmark import load
 from benchmark.servers import Member
+from prometheus_client.parser import text_string_to_metric_families
 
 VALUE = load.VALUE
 KEY = load.key_of(0)
@@ -67,6 +68,7 @@ def run(
     """Returns the operations per second of `clients` connections with `in_flight` streams each.
     Raises RuntimeError if a request failed."""
     options = ["-c", str(clients), "-m", str(in_flight), "-D", str(max(1, round(seconds)))]
+    ok_before = _count_ok_calls(endpoint)
     with tempfile.NamedTemporaryFile() as file:
         file.write(message(kind, value_bytes))
         file.flush()
@@ -76,10 +78,34 @@ def run(
         command += [f"{endpoint}/etcdserverpb.KV/{method}" for method in METHODS[kind]]
         output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     found = re.search(r"finished in [\d.]+\w+, ([\d.]+) req/s", output)
-    failed = re.search(r"(\d+) failed, (\d+) errored", output)
-    if found is None or failed is None or failed.groups() != ("0", "0"):
+    clean = re.search(r"(\d+) succeeded, 0 failed, 0 errored", output)
+    if found is None or clean is None:
         raise RuntimeError(f"h2load gave no clean result:\n{output}")
+
+    # h2load sees only the HTTP status, which is also 200 for a gRPC error. The server's count of
+    # errors is of no use, because it includes the calls that h2load abandons when the time is up.
+    responses = int(clean.group(1))
+    ok_count = _count_ok_calls(endpoint) - ok_before
+    if ok_count < responses:
+        raise RuntimeError(
+            f"only {ok_count} of {responses} responses from {endpoint} had the gRPC status OK; "
+            "send the request with etcdctl to see the error"
+        )
     return float(found.group(1))
+
+
+def _count_ok_calls(endpoint: str) -> int:
+    """Returns how many calls of the KV service the server has completed without an error."""
+    with urllib.request.urlopen(f"{endpoint}/metrics", timeout=30) as response:
+        families = text_string_to_metric_families(response.read().decode())
+    return sum(
+        int(sample.value)
+        for family in families
+        for sample in family.samples
+        if sample.name == "grpc_server_handled_total"
+        and sample.labels["grpc_service"] == "etcdserverpb.KV"
+        and sample.labels["grpc_code"] == "OK"
+    )
 
 
 def fill(endpoint: str, count: int, key: Callable[[int], bytes]) -> None:
