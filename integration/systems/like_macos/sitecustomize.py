@@ -13,6 +13,7 @@ import selectors
 import signal
 import socket
 import stat
+import subprocess
 import sys
 import time
 from typing import Any
@@ -31,6 +32,7 @@ HIDDEN = {
 FULL_SYNCS = "FULL_SYNCS_FILE"  # a variable; the file gets the path of each F_FULLFSYNC
 OPEN_MAX = 10_240
 LINUX = {name: value for module in HIDDEN for name, value in vars(module).items()}
+LINUX["run"] = subprocess.run
 
 
 def refuse_paths(event: str, arguments: tuple[Any, ...]) -> None:
@@ -83,6 +85,12 @@ def set_option(self: socket.socket, level: int, name: int, *value: Any) -> None:
     elif (level, name) == (socket.IPPROTO_TCP, 0x80):  # TCP_RXT_CONNDROPTIME, in seconds
         name, value = LINUX["TCP_USER_TIMEOUT"], (value[0] * 1000,)
     socket.SocketType.setsockopt(self, level, name, *value)
+
+
+def run_program(args: Any, **options: Any) -> "subprocess.CompletedProcess[Any]":
+    if args == ["/usr/sbin/sysctl", "-n", "kern.bootsessionuuid"]:
+        args = ["/bin/cat", "/proc/sys/kernel/random/boot_id"]
+    return LINUX["run"](args, **options)
 
 
 class Poll:
@@ -138,11 +146,11 @@ def install() -> None:
     set_limit(resource.RLIMIT_NOFILE, (256, resource.RLIM_INFINITY))
     socket.socket.getsockopt, socket.socket.setsockopt = get_option, set_option
     select.poll, select.PIPE_BUF = Poll, 512
-    # The module selectors chooses at its import, and must neither take epoll nor this kqueue.
-    del sys.modules["selectors"]
-    __import__(
-        "selectors"
-    ).KqueueSelector = selectors.EpollSelector  # only for those who ask for it
+    # The default selector of macOS is a kqueue, for which epoll stands in. Unlike poll, neither of
+    # them keeps a socket open that another thread has closed.
+    selectors.KqueueSelector = vars(selectors).pop("EpollSelector")
+    selectors.PollSelector._selector_cls = Poll
+    subprocess.run = run_program
     select.kqueue, select.KQ_FILTER_PROC, select.KQ_NOTE_EXIT = ProcessQueue, -5, 0x80000000
     select.kevent = lambda process_id, kind, fflags: (process_id, kind, fflags)
 
