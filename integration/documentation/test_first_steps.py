@@ -26,9 +26,12 @@ class Shell:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         path = f"{folder / 'venv' / 'bin'}:{os.environ['PATH']}"
-        self.environment = {"PATH": path, "HOME": str(folder)} | {
-            name: value for name, value in os.environ.items() if name.startswith(("PIP_", "SSL_"))
+        for_pip = {
+            name: value
+            for name, value in os.environ.items()
+            if name.startswith(("PIP_", "SSL_")) or name.upper().endswith(("_PROXY", "_CA_BUNDLE"))
         }
+        self.environment = {"PATH": path, "HOME": str(folder)} | for_pip
 
     def run(self, *command: str) -> str:
         done = subprocess.run(
