@@ -9,24 +9,12 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
+from integration.support.isolation import isolate_environment
 from metastore.base import system
 
 # Removed from the environment, because some tests start a pytest of their own.
 EXPECTED_SKIPS = os.environ.pop("METASTORE_EXPECTED_SKIPS", "")
 HAS_ROCKSDB = find_spec("rocksdict") is not None
-# Variables with these prefixes would lead tests to a real store or broker, which they would empty.
-TARGET_PREFIXES = (
-    "CELERY_",
-    "ETCDCTL_",
-    "METASTORE_ADDRESS",
-    "METASTORE_CONFIG",
-    "METASTORE_DATA_DIR",
-    "METASTORE_ENDPOINTS",
-    "METASTORE_JOIN",
-    "METASTORE_MEMBERS",
-    "METASTORE_SECRET_FILE",
-    "METASTORE_URL",
-)
 pytest_plugins = ["integration.support.failure_reports", "integration.support.stale_pids"]
 collect_ignore = [
     "src/metastore/engines",  # this and the next two are links to folders at the top
@@ -39,12 +27,7 @@ if not HAS_ROCKSDB:
 # hangs.
 settings.register_profile("metastore", deadline=None)
 settings.load_profile("metastore")
-for variable in [name for name in os.environ if name.startswith(TARGET_PREFIXES)]:
-    del os.environ[variable]
-# A proxy cannot reach the servers of a test, but pip may need it.
-UNPROXIED = os.environ.get("no_proxy") or os.environ.get("NO_PROXY", "")
-if UNPROXIED != "*":
-    os.environ["no_proxy"] = f"localhost,127.0.0.1,::1,[::1],{UNPROXIED}".rstrip(",")
+isolate_environment()
 # Tests fork to start nodes while threads of clients run. With fork support, gRPC would take its own
 # locks at each fork.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
