@@ -1,6 +1,7 @@
 """The metrics of running nodes and gateways, and the dashboard, rules and page that use them."""
 
 import json
+import os
 import re
 import socket
 import subprocess
@@ -66,6 +67,8 @@ def check_names(cluster: GatewayCluster, nodes: list[str]) -> None:
     of_nodes, of_queues, of_gateways, of_processes = (
         {one.name for one in group} for group in (OF_NODES, OF_QUEUES, OF_GATEWAYS, OF_PROCESSES)
     )
+    if not hasattr(os, "eventfd"):  # prometheus_client measures a process only on Linux
+        of_processes = set()
     # The free space of the disk is known after the first second.
     eventually("all metrics are served", lambda: "disk_free" in read(f"{nodes[0]}/metrics"))
     assert names(read(f"{nodes[0]}/metrics")) - of_queues == of_nodes | of_processes

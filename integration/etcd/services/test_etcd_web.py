@@ -130,7 +130,6 @@ def test_the_metrics_include_the_names_that_etcd_dashboards_use(
         b"etcd_network_client_grpc_received_bytes_total",
         b"grpc_server_handled_total",
         b"grpc_server_started_total",
-        b"process_resident_memory_bytes",
     } <= ours & etcd
 
 

@@ -1,5 +1,6 @@
 """/metrics: values of the node with the names of etcd, and counted calls."""
 
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from metastore.etcd.calls import ApiError, Status
@@ -57,6 +58,11 @@ async def test_the_metrics_of_the_node_have_the_names_of_etcd(one: Served) -> No
         assert named(found, f"{fsync}_bucket", le=bound) == count
     assert named(found, f"{fsync}_count") == 7
     assert named(found, f"{fsync}_sum") == 0.007
+
+
+@pytest.mark.linux  # prometheus_client reads these metrics from /proc
+async def test_the_metrics_describe_the_process(one: Served) -> None:
+    found = await samples(one)
     assert named(found, "process_resident_memory_bytes") > 0
 
 
