@@ -51,7 +51,7 @@ def seeds(
     )
 
 
-def default_tests() -> Step:
+def default_tests(*arguments: str) -> Step:
     """Runs the tests of the default tier; conftest.py defines the tiers.
 
     Files without such a test are not even collected, because they may import packages that the
@@ -61,7 +61,19 @@ def default_tests() -> Step:
         path for name in ("integration", "scripts") for path in (ROOT / name).rglob("test_*.py")
     )
     smoke = [path.relative_to(ROOT) for path in others if "mark.smoke" in path.read_text("utf-8")]
-    return tests("not extended and not long", *PACKAGES, *sorted(map(str, smoke)))
+    return tests("not extended and not long", *PACKAGES, *sorted(map(str, smoke)), *arguments)
+
+
+def default_tests_like_macos(*arguments: str) -> Step:
+    """Runs the tests of the default tier with the calls of Linux hidden."""
+    step = default_tests(*arguments)
+    folders = (str(ROOT / "integration/systems/like_macos"), os.environ.get("PYTHONPATH"))
+    environment = {
+        **step.environment,
+        "PYTHONPATH": os.pathsep.join(filter(None, folders)),
+        "METASTORE_EXPECTED_SKIPS": "",  # that list forbids skipping the tests marked `linux`
+    }
+    return replace(step, name="tests like macOS", environment=environment)
 
 
 def is_within_default_tier(arguments: Sequence[str]) -> bool:
@@ -90,6 +102,7 @@ def long_tier(arguments: Sequence[str]) -> Sequence[Step]:
         *static(),
         *seeds("1-2000", "1-2000", workers=2),
         tests("not long", "--cov", "--cov-report=term:skip-covered", *arguments),
+        default_tests_like_macos(*arguments),
         replace(tests("long and not alone", *arguments), name="long tests"),
         replace(tests("alone", "-n", "0", *arguments), name="long tests alone"),
         Step("mutations", (sys.executable, "scripts/mutate")),
