@@ -229,6 +229,7 @@ def test_take_without_a_limit_waits_through_an_outage(simulated: SimulatedCluste
     for node_id in simulated.node_ids:
         simulated.stop(node_id)
         simulated.at(100, lambda node_id=node_id: simulated.start(node_id))  # type: ignore[misc]
+    simulated.run_for(5)  # a claim that is sent to a stopping node has an unknown outcome
     with pytest.raises(Unavailable):
         queue.take(timeout_s=1)
     message = queue.take()
