@@ -27,7 +27,10 @@ def speaker(cluster: NodeProcesses, node_id: int, directory_id: int) -> Iterator
     with closing(PeerTransport(cluster_id, node_id, directory_id, 99, bind, context)) as transport:
         running = list(cluster.pids)
         places = {other: [cluster.address(other, "peer")] for other in running if other != node_id}
-        transport.set_members(places, dict.fromkeys(places, 0), ())
+        # With the right receivers, only the checks of the sender can refuse the messages.
+        members = details(cluster, cluster.leader())["members"]
+        directories = {member["node_id"]: member["directory_id"] for member in members}
+        transport.set_members(places, directories, ())
         transport.set_bootstrap(bootstrap_of(cluster, next(iter(places))))
         yield transport
 
