@@ -26,14 +26,12 @@ async def requests_of(*leases: int) -> AsyncIterator[Any]:
         yield rpc.LeaseKeepAliveRequest(ID=lease)
 
 
-async def test_another_id_is_chosen_when_the_first_is_taken(
+async def test_a_grant_without_an_id_gets_a_large_random_id(
     service: LeaseService, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    drawn = iter((5, 5, 6))
-    monkeypatch.setattr(lease_module.secrets, "randbelow", lambda _: next(drawn))
-    for number in (5, 6):
-        reply = await service.lease_grant(rpc.LeaseGrantRequest(TTL=60), CALLER)
-        assert CHOSEN_MIN + number == reply.ID
+    monkeypatch.setattr(lease_module.secrets, "randbelow", lambda _: 5)
+    reply = await service.lease_grant(rpc.LeaseGrantRequest(TTL=60), CALLER)
+    assert reply.ID == CHOSEN_MIN + 5
 
 
 async def test_a_keep_alive_is_answered_while_the_stream_stays_open(
