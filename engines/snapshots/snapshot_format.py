@@ -33,7 +33,7 @@ from typing import Annotated, Any, BinaryIO, Self, TypeAlias, TypeVar
 from msgspec import Meta, Struct
 from msgspec.msgpack import Decoder
 
-from metastore.base.decoding import DECODE_ERRORS, describe, pack, unpack
+from metastore.base.decoding import DECODE_ERRORS, describe, pack
 from metastore.base.trusted_paths import open_to_read
 from metastore.engines.contract import FromLaterRelease, SnapshotMeta, StorageDamaged, check_format
 from metastore.engines.files import Files
@@ -54,14 +54,17 @@ BLOCK_ITEMS_MAX = 256
 BLOCK_BYTES = 128 * 1024  # a block is closed once it reaches this size
 
 _HEADER, _VERSIONS, _ORDER, _META, _FOOTER = 1, 2, 3, 4, 5
-_HEADER_TYPES = (int, int, bytes, int, int)
-_FOOTER_TYPES = (int, int, int)
 
 # These decoders check the types while they decode, and the length before they allocate the list.
 _BLOCK_LENGTH = Meta(min_length=1, max_length=BLOCK_ITEMS_MAX)
 _Record: TypeAlias = tuple[bytes, bytes, int, int, int, Annotated[int, Meta(le=2**63 - 1)]]
 _RECORDS: Decoder[list[KeyValue]] = Decoder(Annotated[list[_Record], _BLOCK_LENGTH])
 _ROWS: Decoder[list[MetaRow]] = Decoder(Annotated[list[MetaRow], _BLOCK_LENGTH])
+# msgspec has no type for a revision that is followed by keys, so `order` checks the positions.
+_OrderPart: TypeAlias = Annotated[list[int | bytes], Meta(max_length=1 + BLOCK_ITEMS_MAX)]
+_ORDER_PARTS: Decoder[list[list[Any]]] = Decoder(Annotated[list[_OrderPart], _BLOCK_LENGTH])
+_HEADER_FIELDS = Decoder(tuple[int, int, bytes, int, int])
+_FOOTER_FIELDS = Decoder(tuple[int, int, int])
 
 T = TypeVar("T")
 
@@ -127,21 +130,12 @@ class BlockReader:
         except DECODE_ERRORS as error:
             raise self.damaged(f"invalid {item}: {describe(error)}") from None
 
-    def array(self, payload: bytes) -> tuple[Any, ...]:
-        """Returns the content of a block, without checking the types of its items."""
-        content = unpack(payload, self.damaged)
-        if type(content) is not tuple:
-            raise self.damaged("block is not an array")
-        return content
-
-    def one(self, kind: int, types: Sequence[type]) -> Sequence[Any]:
+    def one(self, kind: int, decoder: Decoder[T]) -> T:
         """Returns the content of the next block. Raises StorageDamaged unless the block has this
-        kind, and its content is an array with these types."""
+        kind, and the decoder accepts its content."""
         if self._next is None or self._next[0] != kind:
             raise self.damaged(f"expected a block of kind {kind}")
-        content = self.array(self._next[1])
-        if tuple(map(type, content)) != tuple(types):
-            raise self.damaged(f"block of kind {kind} has unexpected fields")
+        content = self.decoded(self._next[1], decoder, f"block of kind {kind}")
         self._next = None if kind == _FOOTER else self._block()
         if kind == _FOOTER and self._stream.read(1):
             raise self.damaged("unexpected data after the footer")
@@ -265,7 +259,7 @@ class SnapshotReader:
         self.footer = SnapshotFooter()
         try:
             self._blocks.start()
-            index, term, members, *revisions = self._blocks.one(_HEADER, _HEADER_TYPES)
+            index, term, members, *revisions = self._blocks.one(_HEADER, _HEADER_FIELDS)
         except BaseException:
             self._blocks.close()
             raise
@@ -305,12 +299,9 @@ class SnapshotReader:
         revision = 0
         keys: list[bytes] = []
         for payload in self._blocks.of_kind(_ORDER):
-            content = self._blocks.array(payload)
-            if set(map(type, content)) != {tuple} or not all(content):
-                raise self._blocks.damaged("the order of changes is not a list of arrays")
-            for part in content:
+            for part in self._blocks.decoded(payload, _ORDER_PARTS, "order of changes"):
                 # A long list of keys is split into several items with the same revision.
-                if type(part[0]) is not int or set(map(type, part[1:])) != {bytes}:
+                if set(map(type, part[1:])) != {bytes} or type(part[0]) is not int:
                     raise self._blocks.damaged("invalid key list for a revision")
                 if part[0] < revision:
                     raise self._blocks.damaged("revisions are not in order")
@@ -338,7 +329,7 @@ class SnapshotReader:
                     raise self._blocks.damaged("unexpected meta row for a leased key")
                 last = name
             yield rows
-        promised = SnapshotFooter(*self._blocks.one(_FOOTER, _FOOTER_TYPES))
+        promised = SnapshotFooter(*self._blocks.one(_FOOTER, _FOOTER_FIELDS))
         found = self.footer
         if (promised.key_count, promised.version_count) != (found.key_count, found.version_count):
             raise self._blocks.damaged(
