@@ -12,6 +12,7 @@ from typing import Any
 from weakref import WeakSet
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from metastore.engines.contract import FromLaterRelease, LeaseChange, StorageDamaged
 from metastore.engines.key_listing import KeyListing
@@ -268,11 +269,8 @@ class Leases:
         kept = self._leases[lease]
         if kept.epoch == self._epoch:
             return kept
-        self._leases[lease] = copy = StoredLease(
-            kept.ttl_s, kept.renewed_at, kept.remaining_s, kept.is_implicit, kept.owner
-        )
-        copy.keys = self._keys.copy(kept.keys)
-        copy.epoch, copy.stamp = self._epoch, kept.stamp
+        copy = replace(kept, keys=self._keys.copy(kept.keys), epoch=self._epoch)
+        self._leases[lease] = copy
         return copy
 
     def take_changes(self) -> list[LeaseChange]:
