@@ -14,13 +14,10 @@ from metastore.client.target import URL_VARIABLE
 from metastore.embedded import files, permissions
 
 POLL_INTERVAL_S = 0.02
-_RUN_NODES = ("local", "serve", "gateway", "etcd")
 
 
 def use_folder(ctx: click.Context, folder: Path) -> None:
     """Makes the folder's files the defaults for commands that take such files."""
-    if (name := ctx.invoked_subcommand) in _RUN_NODES:
-        ctx.fail(f"`{name}` does not work on a metastore.open folder; omit --dir")
     data = {"data_dir": folder / files.DATA}
     # secret.py overrides this default if the node uses a different secret file.
     secret = {"file": folder / files.SECRET}

@@ -110,6 +110,7 @@ def test_a_common_option_after_the_command_gets_a_hint(command: list[str]) -> No
     ("line", "words"),
     [
         ("--endpoints other ready", "`ready` does not take --endpoints"),
+        ("--dir . serve --help", "`serve` does not take --dir"),
         ("--cluster . local --help", "`local` does not take --cluster"),
         ("--secret-file a local --help", "`local` does not take --secret-file"),
         ("--secret-file a serve --secret-file b", "given twice"),
