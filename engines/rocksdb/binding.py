@@ -101,13 +101,10 @@ class Binding(Protocol):
         end: bytes | None,
         on_tombstones: OnTombstones | None = None,
         limit: int = 0,
-    ) -> tuple[list[Row], bytes | None]:
+    ) -> list[Row]:
         """Returns the rows of `iterate` at once, at most `limit`; 0 means no limit. May be faster
-        than `iterate`. Raises StorageDamaged if a block is damaged.
-
-        Also returns the key from which the next call must read, or None if the end was reached."""
-        found = list(islice(self.iterate(family, start, end), limit or None))
-        return found, found[-1][0] + b"\0" if 0 < limit == len(found) else None
+        than `iterate`. Raises StorageDamaged if a block is damaged."""
+        return list(islice(self.iterate(family, start, end), limit or None))
 
     def last(self, family: str, start: bytes, end: bytes) -> Row | None:
         """Returns the last row with start <= key < end, or None if there is none. Deleted rows

@@ -90,7 +90,7 @@ class OverlaidFamily:
         found: list[Row] = []
         for piece in self._tombstones.pieces(start, end):
             left = limit - len(found) if limit else 0
-            rows, _ = self._binding.read(self.name, *piece, self._on_tombstones, left)
+            rows = self._binding.read(self.name, *piece, self._on_tombstones, left)
             found += rows
             if 0 < limit == len(found):
                 break

@@ -122,9 +122,9 @@ class RocksdictBinding(FailStop):
         end: bytes | None,
         on_tombstones: OnTombstones | None = None,
         limit: int = 0,
-    ) -> tuple[list[Row], bytes | None]:
+    ) -> list[Row]:
         if end is not None and end <= start:
-            return [], None
+            return []
         found: list[Row] = []
         position: bytes | None = start
         try:
@@ -134,7 +134,7 @@ class RocksdictBinding(FailStop):
                 found += rows
         except Exception as error:
             raise self._not_read(family, error) from error
-        return found, position
+        return found
 
     def last(self, family: str, start: bytes, end: bytes) -> Row | None:
         if end <= start:

@@ -63,7 +63,7 @@ class CutBinding:
         self.iterated.append(family)
         return self.inner.iterate(family, start, end, on_tombstones)
 
-    def read(self, family: str, *arguments: Any) -> tuple[list[Row], bytes | None]:
+    def read(self, family: str, *arguments: Any) -> list[Row]:
         self.iterated.append(family)
         return self.inner.read(family, *arguments)
 

@@ -49,11 +49,9 @@ def test_ranges_include_their_start_and_exclude_their_end(
     assert list(binding.iterate(LOG, start, end)) == wanted
     if end is not None:
         assert binding.last(LOG, start, end) == (wanted[-1] if wanted else None)
-    assert binding.read(LOG, start, end) == (wanted, None)
+    assert binding.read(LOG, start, end) == wanted
     for limit in range(1, len(ROWS) + 1):
-        rows, place = binding.read(LOG, start, end, limit=limit)
-        assert rows == wanted[:limit]
-        assert place is None or binding.read(LOG, place, end) == (wanted[limit:], None)
+        assert binding.read(LOG, start, end, limit=limit) == wanted[:limit]
 
 
 def test_a_scan_does_not_return_changes_made_after_its_creation(binding: Binding) -> None:

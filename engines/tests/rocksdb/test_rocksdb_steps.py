@@ -205,10 +205,10 @@ def test_a_range_that_is_read_in_pages_is_counted_once(monkeypatch: pytest.Monke
         counted: list[int] = []
         count = records.binding.read
 
-        def counting(*arguments: Any) -> tuple[list[Row], bytes | None]:
-            found, place = count(*arguments)
+        def counting(*arguments: Any) -> list[Row]:
+            found = count(*arguments)
             counted.append(len(found))
-            return found, place
+            return found
 
         monkeypatch.setattr(records.binding, "read", counting)
         for first in range(0, 1_000, 10):
