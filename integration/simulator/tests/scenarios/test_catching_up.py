@@ -4,7 +4,8 @@ from integration.simulator.simulated import SimulatedCluster
 from metastore.node.raft.messages import AppendEntries
 from metastore.node.raft.model import total_bytes
 from metastore.node.raft.replication import maybe_send_append
-from metastore.node.runtime.parts.replication import APPEND_BYTES_MAX, INFLIGHT_BYTES_MAX
+from metastore.node.runtime.parts.replication import INFLIGHT_BYTES_MAX
+from metastore.transport.limits import APPEND_BYTES_MAX
 
 MIB = 1 << 20
 
