@@ -68,10 +68,11 @@ class SnapshotTransfers:
         meta = to_meta(snapshot)
         if to in self._sending:
             return
+        # Recorded even without an address, because that report must not end a later transfer.
+        self._sending[to] = meta.index
         if address is None:
             self._report(Sent(to, False, "no snapshot address"))
             return
-        self._sending[to] = meta.index
         metadata = {
             "message_term": message.term,
             "index": meta.index,

@@ -35,13 +35,12 @@ from metastore.transport.snapshots.snapshot_frames import (
 from metastore.transport.sockets import Context, Socket, open_dealer
 
 STOPPED = "stopped"
-BUSY = "a snapshot is already being sent to this peer"
 _POLL_MS = 50
 _WINDOW_BYTES = limits.SNAPSHOT_CHUNK_BYTES * limits.SNAPSHOT_WINDOW_CHUNKS
 
 
 class SnapshotSender:
-    """Runs at most one transfer per peer at a time. Only the loop thread may call the methods."""
+    """Runs the transfers to all peers. Only the loop thread may call the methods."""
 
     def __init__(
         self,
@@ -59,7 +58,6 @@ class SnapshotSender:
         self._curve = curve
         self._stopping = threading.Event()
         self._active: dict[int, threading.Thread] = {}
-        self._busy_peers: set[int] = set()
         self._idle: dict[int, PeerConnection] = {}
 
     def set_bootstrap(self, bootstrap: BootstrapId) -> None:
@@ -105,11 +103,8 @@ class SnapshotSender:
 
         `on_done(ok, reason)` is called once, usually from the transfer's thread. `ok` is True when
         the receiver has synced and prepared the whole file. Otherwise `reason` describes the
-        failure.
+        failure. Until that call, the caller must not start another transfer to the same peer.
         """
-        if peer_id in self._busy_peers:
-            on_done(False, BUSY)
-            return
         if self._stopping.is_set():
             on_done(False, STOPPED)
             return
@@ -124,13 +119,10 @@ class SnapshotSender:
                 reason = STOPPED
             except Exception as error:  # the node's loop must learn that the transfer has failed
                 reason = f"{type(error).__name__}: {error}"
-            # Must precede `on_done`, which may trigger the next transfer at once.
-            self._busy_peers.discard(peer_id)
             on_done(not reason, reason)
 
         thread = threading.Thread(target=run, name=f"snapshot-to-{peer_id}", daemon=True)
         self._active[peer_id] = thread
-        self._busy_peers.add(peer_id)
         thread.start()
 
     def _transfer(self, header: bytes, address: str, meta: dict[str, Any], path: Path) -> str:

@@ -289,7 +289,17 @@ def test_a_snapshot_to_a_node_without_an_address_is_reported_as_failed(node: Nod
     sender = Sender()
     node.transfers.send(message_for(9, node.save_now()), None, sender)
     assert node.reports.get_nowait() == Sent(9, False, "no snapshot address")
-    assert (sender.started, node.transfers._sending) == ([], {})
+    assert sender.started == []
+
+
+def test_the_next_transfer_waits_for_the_report_of_a_missing_address(node: Node) -> None:
+    sender, message = Sender(), message_for(9, node.save_now())
+    node.transfers.send(message, None, sender)
+    node.transfers.send(message, ADDRESS, sender)
+    assert sender.started == []
+    node.transfers.on_sent(9, False)
+    node.transfers.send(message, ADDRESS, sender)
+    assert len(sender.started) == 1
 
 
 def test_each_peer_gets_one_transfer_at_a_time(node: Node) -> None:

@@ -93,12 +93,10 @@ def test_a_transfer_waits_for_a_receiver_that_is_not_there_yet(
     assert present.arrived.get(timeout=WAIT_S)[2].read_bytes() == CONTENT
 
 
-def test_a_second_transfer_to_the_same_peer_is_refused_while_one_runs(
+def test_closing_stops_the_running_transfer_and_refuses_later_ones(
     sender: SnapshotSender, source: Path
 ) -> None:
     first = send(sender, "tcp://127.0.0.1:1", source)
-    second = send(sender, "tcp://127.0.0.1:1", source)
-    assert second.get(timeout=WAIT_S) == (False, snapshot_sender.BUSY)
     sender.close()
     assert first.get(timeout=WAIT_S) == (False, "stopped")
     assert send(sender, "tcp://127.0.0.1:1", source).get(timeout=WAIT_S) == (False, "stopped")
