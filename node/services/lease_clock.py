@@ -21,7 +21,7 @@ from msgspec import Struct
 from metastore.engines.store import Store
 from metastore.node.raft.model import ProposalDropped, RaftRole
 from metastore.node.raft.node import RaftCore
-from metastore.node.services.protected_leases import ProtectedLeases, is_sole_voter
+from metastore.node.services.protected_leases import ProtectedLeases
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import UserHeader
 from metastore.transport.protocol.operations import (
@@ -226,14 +226,10 @@ class Downtime:
         # With the entry at this index, the stop is counted. None until the old log is applied.
         self._counted_at: int | None = None
 
-    @property
-    def _is_alone(self) -> bool:
-        return is_sole_voter(self._core)
-
     def is_lease_recovery_pending(self) -> bool:
         """Returns whether reads must wait, because the state may contain overdue keys."""
         if self._counted_at is None:
-            return self._is_alone
+            return self._core.is_sole_voter
         return self._store.last_applied < self._counted_at
 
     def on_applied(self, *, has_leases: bool) -> None:
@@ -243,13 +239,17 @@ class Downtime:
         if self._counted_at is not None or not core.leader_id:
             return
         if self._store.applied.term == core.term:
-            is_proposed = has_leases and self._is_alone and self._propose_resume()
+            is_proposed = has_leases and core.is_sole_voter and self._propose_resume()
             self._counted_at = core.last_index if is_proposed else 0
 
     def on_write(self, operations: Sequence[Operation]) -> None:
         """Must be called for each write that will be proposed."""
         # A UserHeader marks a request of the etcd API, whose leases are not counted.
-        if not self._must_stamp and self._is_alone and not isinstance(operations[0], UserHeader):
+        if (
+            not self._must_stamp
+            and self._core.is_sole_voter
+            and not isinstance(operations[0], UserHeader)
+        ):
             self._must_stamp = _starts_lease(operations)
 
     def on_proposed(self) -> None:

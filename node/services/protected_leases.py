@@ -21,11 +21,6 @@ DELAY_S = 1.0  # how long a protected lease's expiry is postponed each time it i
 DELAYS_MAX = 3600  # maximum postponements without a renewal; about one hour in total
 
 
-def is_sole_voter(core: RaftCore) -> bool:
-    voters = core.configuration.all_voters
-    return len(voters) == 1 and core.id in voters
-
-
 class Silence(Struct):
     """A protected lease that has been due since its renewal at the index `renewed_at`.
 
@@ -101,7 +96,7 @@ class ProtectedLeases:
         )
 
     def _current_marks(self) -> RecordLocksInterface | None:
-        if self._marks is None or not is_sole_voter(self._core):
+        if self._marks is None or not self._core.is_sole_voter:
             return None
         self._marks.follow_path()
         return self._marks
