@@ -37,6 +37,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from metastore.client.exception_groups import leaves_of
 from metastore.transport.protocol.operations import Operation
 
 
@@ -152,22 +153,15 @@ class BatchError(ExceptionGroup[MetastoreError], MetastoreError):
     ) -> "BatchError":
         """Returns a group with only these errors and their failures, for `except*`."""
         # The error of a failed batch is a group, of which `errors` may contain only a part.
-        parts = {id(leaf): error for error in errors for leaf in _leaves(error)}
+        parts = {id(leaf): error for error in errors for leaf in leaves_of(error)}
         failures = []
         for failure in self.failures:
-            found = [parts[id(leaf)] for leaf in _leaves(failure.error) if id(leaf) in parts]
+            found = [parts[id(leaf)] for leaf in leaves_of(failure.error) if id(leaf) in parts]
             if found:
                 failures.append(replace(failure, error=found[0]))
         if len(failures) == len(self.failures):
             return BatchError(self.args[0], failures)
         return BatchError(f"{len(failures)} of {len(self.failures)} failures", failures)
-
-
-def _leaves(error: Exception) -> list[Exception]:
-    """Returns the errors of a group and of the groups in it, or the error itself."""
-    if not isinstance(error, BatchError):
-        return [error]
-    return [leaf for inner in error.exceptions for leaf in _leaves(inner)]
 
 
 class TimedOut(OperationalError, TimeoutError):
