@@ -19,14 +19,14 @@ from metastore.client.jobs.calls import Call
 from metastore.client.jobs.dispatcher import LOG, RETRY_S
 from metastore.client.jobs.execution import run_here, start_call
 from metastore.client.jobs.function import Function
-from metastore.client.jobs.record import Election, StoredRecord, result_of, wall_ms
+from metastore.client.jobs.record import Election, StoredRecord, result_of
 from metastore.client.jobs.schedule import to_datetime
 from metastore.client.jobs.threads import Threads
 from metastore.client.jobs.tick import make_tick
 from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.process_bound import check_process
-from metastore.client.recipes.backend import HasBackend
+from metastore.client.recipes.backend import HasBackend, wall_ms
 from metastore.client.recipes.leader import start_task, wait_despite_cancellation
 from metastore.client.recipes.waiter import REQUEST_S_MIN
 

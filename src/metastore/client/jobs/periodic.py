@@ -21,13 +21,13 @@ from metastore.client.jobs.calls import Call
 from metastore.client.jobs.dispatcher import LOG, RETRY_S, Dispatcher
 from metastore.client.jobs.function import Function
 from metastore.client.jobs.handles import AsyncHandle, BaseHandle, Handle
-from metastore.client.jobs.record import Election, StoredRecord, result_of, wall_ms
+from metastore.client.jobs.record import Election, StoredRecord, result_of
 from metastore.client.jobs.runner import RunnerWatch
 from metastore.client.jobs.schedule import Schedule, to_datetime, to_schedule
 from metastore.client.jobs.servers import declare_again
 from metastore.client.jobs.tick import make_tick
 from metastore.client.leases.lease_state import LeasedKey
-from metastore.client.recipes.backend import Backend, HasBackend
+from metastore.client.recipes.backend import Backend, HasBackend, wall_ms
 
 ATTEMPTS_MAX = 3  # a run that keeps being interrupted fails after this many attempts
 REPEAT_DELAY_S = 1.0  # delay before the second attempt; doubles for each further attempt

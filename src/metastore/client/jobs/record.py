@@ -34,7 +34,7 @@ from metastore.client.errors import MetastoreError, RequestRefused
 from metastore.client.jobs.calls import Call
 from metastore.client.jobs.tracebacks import reason_of, traceback_of
 from metastore.client.leases.lease_state import LeasedKey
-from metastore.client.recipes.backend import Backend, HasBackend
+from metastore.client.recipes.backend import Backend, HasBackend, wall_ms
 from metastore.client.recipes.contender import Contender
 from metastore.client.recipes.lock_queue import QueueView
 from metastore.client.recipes.waiter import Waiter
@@ -171,10 +171,6 @@ def _decode(value: bytes) -> Record:
         if any(isinstance(one, int) and not 0 <= one <= INT64_MAX for one in astuple(part)):
             raise ValueError("a number is out of range")
     return record
-
-
-def wall_ms(backend: Backend) -> int:
-    return max(0, int(backend.renewer.environment.wall_time() * 1000))
 
 
 def result_of(run: Run, call: Call, failure: BaseException | None) -> Run:

@@ -104,3 +104,8 @@ class HasBackend(Protocol):
     """A client on which recipes can run."""
 
     def _make_backend(self) -> Backend: ...
+
+
+def wall_ms(backend: Backend) -> int:
+    """Returns the client's Unix time in milliseconds, for the records that it stores."""
+    return max(0, int(backend.renewer.environment.wall_time() * 1000))
