@@ -31,7 +31,6 @@ class Holder(ProcessBound):
     _protects_work = True  # True if an early release could make two processes do the same work
     # Whether a folder's node keeps the lease alive while the key is held (leases/protection.py).
     _survives_stall = False
-    _is_pinned = True  # whether the key stays held after the application drops the object
 
     def __init__(self, backend: Backend, on_lost: Callable[[], object] | None = None) -> None:
         self._backend = backend
@@ -116,8 +115,8 @@ class Holder(ProcessBound):
                     # The key is no longer waiting, so a folder's node must not evict it.
                     leased.unprotect()
                 await leased.outlast_doubt(self._backend.sleep)
-                if self._is_pinned:
-                    self._renewer.pin(leased)
+                # The key stays held even if the application drops this object.
+                self._renewer.pin(leased)
                 # Before the checks, because the renewer does the same in the other order.
                 leased.hold()
                 self._renewer.check_open()
