@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import Self, TypeVar
 
 import zmq
 
@@ -32,9 +32,6 @@ from metastore.transport.protocol.detailed_status import (
     parse_statuses,
     without_errors,
 )
-
-if TYPE_CHECKING:
-    from metastore import aio
 
 REPLY_S_MAX = 0.5
 _HTTP_S_MAX = 2.0
