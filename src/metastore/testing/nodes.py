@@ -9,7 +9,7 @@ import os
 import shutil
 import signal
 import tempfile
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal, TypeAlias, get_args
@@ -137,15 +137,6 @@ def checked_settings(settings: Mapping[str, object]) -> dict[str, object]:
         name: Path(str(value)).absolute() if value and name.endswith("_file") else value
         for name, value in settings.items()
     }
-
-
-def check_node_ids(node_ids: Sequence[int], known: Iterable[int]) -> None:
-    """Raises ValueError if a node id does not exist in the cluster."""
-    existing = sorted(known)
-    for node_id in node_ids:
-        if node_id not in existing:
-            numbers = ", ".join(map(str, existing))
-            raise ValueError(f"there is no node {node_id!r}; this cluster has {numbers}")
 
 
 NODES_MAX = 9
@@ -389,7 +380,12 @@ class Nodes:
         self._ports.pop(node_id).held.close()
 
     def _check(self, node_ids: Sequence[int]) -> None:
-        check_node_ids(node_ids, self._ports)
+        """Raises ValueError if a node id does not exist in the cluster."""
+        existing = sorted(self._ports)
+        for node_id in node_ids:
+            if node_id not in existing:
+                numbers = ", ".join(map(str, existing))
+                raise ValueError(f"there is no node {node_id!r}; this cluster has {numbers}")
 
     def _end_of(self, node_id: int) -> str:
         return self._processes[node_id].exit_text
