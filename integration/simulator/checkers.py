@@ -11,9 +11,9 @@ from typing import Any
 
 from integration.simulator.machine.node import SimulatedNode
 from integration.simulator.simulation import Violation as Violation
+from integration.support.raft_invariants import check_invariants
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.node.member_record import Membership
-from metastore.node.raft.invariants import check_invariants
 from metastore.node.raft.messages import StorageAppend
 from metastore.node.raft.model import Entry, LogLost, RaftFailed, RaftRole
 from metastore.node.storage.disk import Append

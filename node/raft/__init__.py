@@ -13,7 +13,7 @@
     node                      the interface for the runtime: takes messages, returns a Ready
 
 config.py and events.py define the settings and the log events of the core. Tests check the
-conditions in invariants.py after each step.
+conditions in integration/support/raft_invariants.py after each step.
 
 The core follows the design of etcd-io/raft (https://github.com/etcd-io/raft), and passes its
 scenario files, for which integration/conformance renders our events in its words. These names

@@ -18,9 +18,9 @@ from contextlib import suppress
 from enum import Enum
 from typing import Any, Protocol
 
+from integration.support.raft_invariants import check_invariants
 from metastore.node.raft.changes import ChangeRefused
 from metastore.node.raft.config import RaftConfig
-from metastore.node.raft.invariants import check_invariants
 from metastore.node.raft.messages import (
     AppendEntries,
     AppendEntriesReply,

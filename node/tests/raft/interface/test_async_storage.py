@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from integration.support.raft_invariants import check_invariants
 from metastore.node.raft.events import EventKind
-from metastore.node.raft.invariants import check_invariants
 from metastore.node.raft.messages import (
     AppendEntries,
     AppendEntriesReply,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from metastore.node.raft.invariants import check_invariants
+from integration.support.raft_invariants import check_invariants
 from metastore.node.raft.messages import AppendEntriesReply, InstallSnapshot
 from metastore.node.raft.model import (
     ConfigurationState,

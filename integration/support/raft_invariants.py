@@ -1,4 +1,4 @@
-"""Conditions that hold for every server between two messages.
+"""Conditions that hold for every Raft server between two messages.
 
 The simulator and the tests check these conditions after each step.
 The checks only read the state, and raise RaftFailed if a condition is violated.
