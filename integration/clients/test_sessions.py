@@ -11,10 +11,11 @@ from contextlib import contextmanager
 import pytest
 
 from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
+from integration.support.proxies import proxies
 from integration.support.replicas import wait_for_same_hash, write_past_the_log
 from metastore import Client, aio, ops, version
 from metastore.client.results import KeyValue
-from metastore.testing.proxies import Proxy, proxies
+from metastore.testing.proxies import Proxy
 from metastore.testing.waiting import eventually
 
 

@@ -13,10 +13,11 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
+from integration.support.proxies import proxies
 from integration.support.replicas import at_node, details, paused, wait_for_same_hash
 from integration.support.workloads.watch_readers import KEYS, KEYS_END, Reader, Written
 from metastore import Client, Compacted
-from metastore.testing.proxies import Proxy, proxies
+from metastore.testing.proxies import Proxy
 from metastore.testing.waiting import eventually
 
 WRITES = int(os.environ.get("METASTORE_WATCH_WRITES", "400"))

@@ -13,9 +13,9 @@ import pytest
 import zmq
 
 from integration.support.node_processes import NodeProcesses
+from integration.support.proxies import proxies
 from integration.support.service_notifications import notifications
 from metastore import RaftStatus
-from metastore.testing.proxies import proxies
 from metastore.testing.waiting import eventually
 
 START_S_MAX = 60.0

@@ -10,9 +10,10 @@ from contextlib import contextmanager
 from typing import Any
 
 from integration.support.node_processes import NodeProcesses, ask_status
+from integration.support.proxies import proxies
 from metastore import Client
 from metastore.health.verdict import judge_node
-from metastore.testing.proxies import Proxy, proxies
+from metastore.testing.proxies import Proxy
 from metastore.testing.waiting import eventually
 from metastore.transport.peers.peer_header import BootstrapId
 from metastore.transport.protocol.detailed_status import DetailedStatus

@@ -13,7 +13,7 @@ import contextlib
 import selectors
 import socket
 import threading
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from metastore.testing.ports import LOOPBACK
 
@@ -205,19 +205,6 @@ def end_of_first_message(data: bytes) -> int | None:
             return end
         start = end
     return None
-
-
-@contextlib.contextmanager
-def proxies(targets: Mapping[tuple[int, int], int]) -> Iterator[dict[tuple[int, int], Proxy]]:
-    """Creates a proxy to each target port, by pair (from, to). Closes all proxies at the end."""
-    created: dict[tuple[int, int], Proxy] = {}
-    try:
-        for pair, port in targets.items():
-            created[pair] = Proxy(port)
-        yield created
-    finally:
-        for proxy in created.values():
-            proxy.close()
 
 
 Direction = tuple[int, int]
