@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import pytest
 
-from integration.support.opened_folders import Programs, control_line, node_of
+from integration.support.opened_folders import Programs, control_line, messages_of, node_of
 from metastore.embedded import control_socket, files
 from metastore.embedded.messages import Attach, Failed, Outdated, Replace, Start, encode
 from metastore.health.releases import own_release
@@ -29,7 +29,7 @@ def test_an_attach_message_cannot_name_a_program(programs: Programs) -> None:
     with connect(programs) as connection:
         start = {"settings": {"python": str(program)}, "version": "999", "known": {}} | names
         connection.sendall(control_line("attach", start=start))
-        assert next(control_socket.messages_of(connection)) == Outdated(False, own_release())
+        assert next(messages_of(connection)) == Outdated(False, own_release())
     store.put("key", "value")
     assert node_of(programs.folder) == node
     assert not proof.exists()

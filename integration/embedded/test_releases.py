@@ -14,6 +14,7 @@ from integration.support.opened_folders import (
     Programs,
     control_line,
     free_address,
+    messages_of,
     next_release,
     node_of,
 )
@@ -56,11 +57,11 @@ def test_a_node_ignores_unknown_kinds_and_reports_a_later_protocol(programs: Pro
         connection.sendall(control_line("later kind"))
         start = {"settings": {}, "version": "", "known": {}, "later_field": 1}
         connection.sendall(control_line("attach", start=start))
-        assert isinstance(next(control_socket.messages_of(connection)), messages.Ready)
+        assert isinstance(next(messages_of(connection)), messages.Ready)
         control_socket.send(
             connection, messages.Stop(protocol=messages.CONTROL_PROTOCOL_VERSION + 1)
         )
-        (failure,) = control_socket.messages_of(connection)
+        (failure,) = messages_of(connection)
     assert "later release" in failure.text
     assert programs.open().put("key", "value")
     assert node_of(programs.folder) == node

@@ -4,10 +4,11 @@ import json
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import textwrap
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,8 @@ import psutil
 
 import metastore
 from integration.support.node_changes import PutOfNextRelease
-from metastore.embedded.messages import CONTROL_PROTOCOL_VERSION
+from metastore.embedded.control_socket import Reader
+from metastore.embedded.messages import CONTROL_PROTOCOL_VERSION, Message
 from metastore.embedded.spawning import LAUNCHER
 from metastore.testing.ports import free_ports
 from metastore.testing.waiting import eventually
@@ -97,6 +99,13 @@ def control_line(kind: str, **fields: object) -> bytes:
     """Returns a control message that this release need not be able to create."""
     message = {"protocol": CONTROL_PROTOCOL_VERSION, "kind": kind, **fields}
     return json.dumps(message).encode() + b"\n"
+
+
+def messages_of(connection: socket.socket) -> Iterator[Message]:
+    """Yields the control messages until the connection ends. Raises the errors of `Reader`."""
+    reader = Reader(connection)
+    while (messages := reader.read_or_none()) is not None:
+        yield from messages
 
 
 def free_address() -> str:

@@ -6,7 +6,7 @@ The first byte of a connection says whether it carries control messages or reque
 
 import os
 import socket
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -102,10 +102,3 @@ class Reader:
         if len(self._rest) > MESSAGE_BYTES_MAX:
             raise ValueError("control message too long")
         return list(filter(None, map(decode_or_none, lines))) if data else None
-
-
-def messages_of(connection: socket.socket) -> Iterator[Message]:
-    """Yields the messages until the connection ends. Raises the errors of `Reader`."""
-    reader = Reader(connection)
-    while (messages := reader.read_or_none()) is not None:
-        yield from messages
