@@ -1,11 +1,8 @@
 """The output and exit codes of the commands with three real nodes."""
 
-import signal
 import subprocess
 import sys
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 
 import pytest
 
@@ -34,23 +31,6 @@ def shell(cluster: NodeProcesses) -> Shell:
         )
 
     return run
-
-
-@contextmanager
-def running(cluster: NodeProcesses, *arguments: str) -> Iterator["subprocess.Popen[str]"]:
-    """Runs a command during the block, and interrupts it at the end."""
-    with subprocess.Popen(
-        command(cluster, *arguments), stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
-    ) as process:
-        watchdog = threading.Timer(WAIT_S, process.kill)
-        watchdog.start()
-        try:
-            yield process
-            process.send_signal(signal.SIGINT)
-            process.wait()
-        finally:
-            watchdog.cancel()
-            process.kill()
 
 
 def revision_of(done: "subprocess.CompletedProcess[str]") -> int:
