@@ -29,7 +29,14 @@ from integration.support.opened_folders import (
 )
 from metastore.base import file_locks
 from metastore.cli.stop import stop_node
-from metastore.embedded import attachment, control, control_socket, files, messages, spawning
+from metastore.embedded import (
+    attachment,
+    control_socket,
+    files,
+    messages,
+    spawning,
+    upkeep,
+)
 from metastore.testing.waiting import eventually
 
 AT_ONCE = """
@@ -397,7 +404,7 @@ def test_a_dropped_client_no_longer_uses_the_folder(programs: Programs) -> None:
 
 def test_the_log_is_rotated(programs: Programs) -> None:
     programs.folder.mkdir()
-    (programs.folder / files.LOG).write_text("old\n" * control.LOG_BYTES_MAX)
+    (programs.folder / files.LOG).write_text("old\n" * upkeep.LOG_BYTES_MAX)
     programs.open()
     eventually("the log is short", lambda: (programs.folder / files.LOG).stat().st_size < 10_000)
     assert (programs.folder / files.OLD_LOG).read_text().count("old\n") > 1000

@@ -19,6 +19,7 @@ launcher        the entry point; drives the NodeStateMachine until it has the lo
 settings        combines the user's settings with the folder's, and checks them
 node_runner     runs the node, and records its start or its refusal in the folder
 control         the thread that drives a running node's NodeStateMachine, and monitors the users
+upkeep          corrects the modes of the files, replaces lost sockets, and rotates the log
 
 In both:
 

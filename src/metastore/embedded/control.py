@@ -1,8 +1,8 @@
 """Accepts connections on a folder's socket, in a thread of the node process.
 
 The thread hands request connections to the node's loop. On control connections, it greets users and
-revokes the leases of users that have died. It also stops a node that is no longer needed, maintains
-file permissions, and rotates the log. The NodeStateMachine decides on replies and stops.
+revokes the leases of users that have died. It also stops a node that is no longer needed, and runs
+the folder's upkeep (upkeep.py). The NodeStateMachine decides on replies and stops.
 
 A closed connection proves nothing, because its process may still be working under a lock. Leases
 are therefore revoked only when the kernel reports that the process has exited, and only the kernel
@@ -27,7 +27,6 @@ from pathlib import Path
 
 import zmq
 
-from metastore.base.private_files import share_new_files
 from metastore.base.system import peer_process_id, receive_first_byte, version_of, watch_peer_end
 from metastore.client.client import Client
 from metastore.client.connections.client_keys import read_security
@@ -35,7 +34,7 @@ from metastore.client.errors import MetastoreError, RequestRefused
 from metastore.client.target import Target
 from metastore.embedded import control_socket, files, messages
 from metastore.embedded.node_machine import Event, NodeStateMachine, State
-from metastore.embedded.permissions import Access
+from metastore.embedded.upkeep import FolderUpkeep
 from metastore.engines.store import Store
 from metastore.health.releases import own_release
 from metastore.node.monitoring.status_board import StatusBoard
@@ -47,7 +46,6 @@ from metastore.transport.local_socket import REQUESTS, LocalClients
 from metastore.transport.status_socket import StatusServer
 
 LOG = logging.getLogger("metastore.folder")
-LOG_BYTES_MAX = 5 << 20
 POLL_INTERVAL_S = 1.0  # how often the folder's files are checked
 # Lets a running `chown -R` or `shutil.rmtree` finish, which would fail if a socket vanished.
 EXIT_DELAY_S = 0.5
@@ -121,10 +119,7 @@ class Control:
         self._local = local
         self._differs = differs
         self._finish_snapshot = finish_snapshot
-        self._access = Access.of(Path())
-        share_new_files(self._access.mode)
-        # The folder can have changed since the launcher or a former node created the socket.
-        self._is_outdated = not self._access.fits_socket(files.SOCKET)
+        self._upkeep = FolderUpkeep(self._replace_listener, self._serve_status)
         # Connections that have sent nothing yet, with their deadlines, oldest first.
         self._silent: dict[socket.socket, float] = {}
         self._selector = selectors.DefaultSelector()
@@ -150,11 +145,11 @@ class Control:
             identity = Path(files.DATA, IDENTITY_FILE)
             self._identity_file = WatchedFile(identity)
             # On a volume that ignores permissions, the node itself keeps changing the file's ctime.
-            self._repeats_chmod = not self._access.fits(identity.stat())
+            self._repeats_chmod = not self._upkeep.access.fits(identity.stat())
             self._client = Client(
                 Target([folder_endpoint(Path())], read_security(started.secret_file))
             )
-            self._listen_for_status()
+            self._upkeep.listen_for_status()
             self._register_listener()
             self._machine.handle(Event.LOADED)
             threading.Thread(target=self._run, name="control", daemon=True).start()
@@ -235,34 +230,14 @@ class Control:
             self._stop(f"{self._folder} was replaced by another store")
         # Repair the folder only if it is not being deleted.
         elif os.path.exists(f"{files.DATA}/{IDENTITY_FILE}"):
-            with suppress(OSError):
-                self._repair_files()
-            with suppress(OSError):
-                _rotate_log(self._access)
+            self._upkeep.maintain()
 
-    def _repair_files(self) -> None:
-        """Follows a change of the folder's permissions, and replaces deleted or linked sockets."""
-        access = Access.of(Path())
-        if access != self._access:
-            LOG.info("the folder's permissions have changed")
-            self._access, self._is_outdated = access, True
-            share_new_files(access.mode)
-        # RocksDB creates files that only their owner can write, so a shared folder needs this at
-        # every check.
-        if self._is_outdated or access.is_shared:
-            files.correct_modes(Path())
-        if self._is_outdated or not control_socket.has_one_name(Path(files.SOCKET)):
-            with control_socket.listen(files.SOCKET, access) as new:
-                self._selector.unregister(self._listener)
-                os.dup2(new.fileno(), self._listener.fileno(), inheritable=False)
-                self._register_listener()
-        if self._is_outdated or not control_socket.has_one_name(Path(files.STATUS)):
-            self._listen_for_status()
-        self._is_outdated = False
-        files.create_alive(Path())
+    def _replace_listener(self, new: socket.socket) -> None:
+        self._selector.unregister(self._listener)
+        os.dup2(new.fileno(), self._listener.fileno(), inheritable=False)
+        self._register_listener()
 
-    def _listen_for_status(self) -> None:
-        listener = control_socket.listen(files.STATUS, self._access)
+    def _serve_status(self, listener: socket.socket) -> None:
         if self._status is not None:
             self._status.close()
         self._status = StatusServer(
@@ -436,14 +411,3 @@ def _revoke(client: Client, process: AttachedProcess) -> None:
         except MetastoreError as error:
             LOG.warning("could not revoke the leases of %s, so they will expire: %s", name, error)
             return
-
-
-def _rotate_log(access: Access) -> None:
-    """Copies the log instead of renaming it, because the etcd gateway writes to the same file. Uses
-    the standard error, because the name of the log can lead to another file by now."""
-    if (size_bytes := os.fstat(2).st_size) > LOG_BYTES_MAX:
-        try:
-            start = max(0, size_bytes - 2 * LOG_BYTES_MAX)
-            access.write(Path(files.OLD_LOG), os.pread(2, 3 * LOG_BYTES_MAX, start))
-        finally:
-            os.ftruncate(2, 0)
