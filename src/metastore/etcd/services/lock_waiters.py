@@ -2,9 +2,20 @@
 
 A queue key is named after its lease, so a client that retries a call uses the same key again, here
 or at another gateway. The cleanup after the earlier call must not delete the key of the later call.
-Within a gateway, `_Calls` prevents that. Between gateways, every call writes the key, and a gateway
-deletes the key only at the mod_revision of its own last write. The earlier call can write last, so
-a call that finds another gateway's write at the front of the queue writes the key again.
+
+The invariant is that no cleanup deletes a key with which a call has acquired the lock. A call that
+gives up therefore deletes its key only if all of these conditions hold:
+
+* No other call at this gateway still uses the key, or has acquired the lock with the same entry
+  (`_Calls.should_delete`).
+* The key was new or had a predecessor at some revision, and only this gateway has written it since
+  (`_Calls.has_waited`). Otherwise, its lease may already hold the lock.
+* The key still has the mod_revision of the abandoned write. The deleting transaction checks this.
+
+The last two conditions protect a call at another gateway, because every call writes the key when it
+enters. The abandoned call can write last, so a call that finds another gateway's write at the front
+of the queue writes the key again before it reports the lock. In doubt, the key stays until its
+lease ends.
 """
 
 import asyncio
