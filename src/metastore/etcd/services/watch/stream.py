@@ -5,6 +5,23 @@ That uses up the watches' credit on the node, which provides backpressure, and B
 the memory of all watchers together. Requests get their responses in order. A watch's events come
 after its `created` response and never after its `canceled` response. A watch needs no task or timer
 of its own.
+
+Three collections can hold a watcher:
+
+* `_queued` holds it from its creation until its `created` response or refusal, even if it is
+  canceled meanwhile. While it waits for a node, it delays later responses, but no events.
+* `_ready` holds it only while it is ANNOUNCED and has a batch or an error to send. A watcher is
+  therefore never in both `_queued` and `_ready`.
+* `_suspensions` holds it from the closing of its watch on the node until the end of its turn to
+  resume. It can also be in `_queued`, or in `_ready` with the first batch of a turn. It is reopened
+  only when it has nothing left to send.
+
+`_end` removes a watcher from `_ready` and `_suspensions`.
+
+A progress request starts when it leaves `_queued`, so it covers all watches requested before it. It
+is answered once the announced watchers, including suspended ones, have reached its revision
+(progress.py). `_pop_from` adds a batch to `_pieces` before it reports the watcher's new position,
+and the progress response joins the same queue, so it never overtakes the events that it covers.
 """
 
 import asyncio
