@@ -3,18 +3,17 @@
 import random
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
-from metastore.base.decoding import unpack
 from metastore.engines.meter import DELETE_PACE, SEARCH_PACE, Meter
 from metastore.engines.reading import local
 from metastore.engines.reading.preview import Preview
-from metastore.engines.records import OldPage
+from metastore.engines.records import KEY, OldPage
 from metastore.engines.rocksdb.overlay import OverlaidFamily
 from metastore.engines.rocksdb.records import OLD_PAGE_BYTES
-from metastore.engines.tests.engines_under_test import ALL, OPEN, install, read, run, run_each
+from metastore.engines.tests.engines_under_test import ALL, OPEN, apply_data, install, run, run_each
 from metastore.engines.tests.key_spaces import empty_keys
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.auth_ops import ListUsers, UserAdd
@@ -28,7 +27,9 @@ from metastore.transport.protocol.operations import (
 )
 from metastore.transport.protocol.schema import (
     compare,
+    decode_results,
     delete_range,
+    encode_batch,
     encode_request,
     put,
     range_,
@@ -42,6 +43,21 @@ def filled(store: Any) -> Any:
     """Returns the store with three keys, two of them attached to a lease."""
     run_each(store, GRANT, put(b"a", b""), put(b"b", b"", lease=7), put(b"c", b"", lease=7))
     return store
+
+
+def result_of(operation: Operation, reply: bytes) -> Any:
+    """Returns the only result of a reply, with named fields."""
+    (result,) = decode_results([operation], reply)
+    return result
+
+
+def read_locally(store: Any, operation: Operation, meter: Meter | None = None) -> Any:
+    return result_of(operation, store.read(encode_request([operation]), meter))
+
+
+def read_in_log(store: Any, operation: Operation) -> Any:
+    (reply,) = apply_data(store, encode_batch([encode_request([operation])]))
+    return result_of(operation, reply)
 
 
 def is_refused(store: Any, *operations: Operation) -> bool:
@@ -72,7 +88,7 @@ def test_a_preview_leaves_out_exactly_the_deleted_keys() -> None:
             preview.add_delete(*span)
         start, end = rng.choice(names), rng.choice([*names, b"\0"])
         left = [one for one in names if start <= one and (end == b"\0" or one < end)]
-        read = [one[0] for page in preview.pages(start, end) for one in page]
+        read = [one[KEY] for page in preview.pages(start, end) for one in page]
         assert read == [one for one in left if one not in deleted], spans
 
 
@@ -110,11 +126,15 @@ def test_a_write_request_lists_no_keys_of_a_lease_once_its_work_is_used_up(
     assert Reason.READS_TOO_MUCH.name in str(listed)
 
 
+class SlicedRead(NamedTuple):
+    result: Any  # None if the read was abandoned
+    slices_count: int
+
+
 def read_in_slices(
     store: Any, operation: Operation, meanwhile: Callable[[int], None] = lambda _: None
-) -> tuple[Any, int]:
-    """Reads with the shortest slices, and calls `meanwhile` in each pause. Returns the result, or
-    None if the read was abandoned, and the number of slices."""
+) -> SlicedRead:
+    """Reads with the shortest slices, and calls `meanwhile` in each pause."""
     slices, calls = store.begin_read([operation], Meter(slice_keys=0)), 1
     try:
         while True:
@@ -122,7 +142,7 @@ def read_in_slices(
             meanwhile(calls)
             calls += 1
     except StopIteration as end:
-        return end.value and unpack(end.value)[0], calls
+        return SlicedRead(end.value and result_of(operation, end.value), calls)
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -145,12 +165,12 @@ def test_a_paused_read_shows_the_state_at_its_start(store: Any, seed: int) -> No
     ]
     exists = compare(0, 1, b"0", 0, b"3")
     operation = txn([exists], [*reads, *(range_(key()) for _ in range(20))])
-    expected = read(store, operation)
+    expected = read_locally(store, operation)
     result, calls = read_in_slices(store, operation, write)
     assert (result, calls > 20) == (expected, True)
     # The log reads old revisions in another way.
-    past = range_(b"0", b"3", revision=expected[1], limit=150)
-    assert run(store, past)[0] == read(store, past)
+    past = range_(b"0", b"3", revision=expected.revision, limit=150)
+    assert read_in_log(store, past) == read_locally(store, past)
 
 
 @pytest.mark.parametrize("prefix", [b"k", b"other"], ids=["ahead of the read", "elsewhere"])
@@ -160,24 +180,24 @@ def test_writers_cannot_keep_a_paused_read_from_ending(
     monkeypatch.setattr(local, "VISITED_AT_ONCE", 20)
     run(store, *[put(b"k%03d" % number, b"") for number in range(150)], put(b"kz", b""))
     operation = range_(b"k", b"l", keys_only=True)
-    expected = read(store, operation)
+    expected = read_locally(store, operation)
 
     def write(pause: int) -> None:
         assert pause < 30
         run(store, *[put(prefix + b"new%02d-%03d" % (pause, n), b"") for n in range(150)])
 
-    assert read_in_slices(store, operation, write)[0] == expected
+    assert read_in_slices(store, operation, write).result == expected
 
 
 def test_a_paused_read_is_abandoned_only_if_its_revision_is_compacted(store: Any) -> None:
     everything = range_(*ALL, keys_only=True)
     filled(store)
-    assert read_in_slices(store, everything, lambda _: run(store, Compact(4, True)))[0]
+    assert read_in_slices(store, everything, lambda _: run(store, Compact(4, True))).result
 
     def compact(_: int) -> None:
         run(store, put(b"a", b""), Compact(store.revision + 1, True))
 
-    assert read_in_slices(store, everything, compact)[0] is None
+    assert read_in_slices(store, everything, compact).result is None
 
 
 def test_writes_during_a_pause_do_not_count_against_the_budget_of_a_read(store: Any) -> None:
@@ -198,7 +218,7 @@ def test_an_old_range_in_the_log_costs_the_same_before_and_after_a_compaction(st
     run(store, put(b"x", b""), Compact(store.revision + 1, False), delete_range(b"195"))
     old, works = range_(*ALL, revision=store.revision - 1, limit=2), []
     for _ in range(2):
-        assert run(store, old)[0][4] == 11
+        assert read_in_log(store, old).count == 11
         works.append(store._state.keys.meter.work_left)
         store.compact_step(1_000)
     assert works[0] == works[1]
@@ -229,11 +249,11 @@ def test_a_large_range_is_counted_in_slices_while_clients_write(
         run(store, *[range_(b"%02d" % first, b"2", limit=1) for first in range(17)])
 
     result, calls = read_in_slices(store, range_(b"0", b"2", revision=old, limit=1), write)
-    assert result[4] == 200
+    assert result.count == 200
     assert calls >= 100 // 20
     assert max(most) <= 20
-    count = len(read(store, range_(b"0", b"3"))[2])
-    assert read_in_slices(store, range_(b"0", b"3", limit=1), write)[0][4] == count
+    count = len(read_locally(store, range_(b"0", b"3")).rows)
+    assert read_in_slices(store, range_(b"0", b"3", limit=1), write).result.count == count
 
 
 def test_a_page_of_an_old_revision_is_read_in_slices_if_most_keys_are_newer(
@@ -248,9 +268,9 @@ def test_a_page_of_an_old_revision_is_read_in_slices_if_most_keys_are_newer(
     pages = [range_(b"0", b"9", revision=old, limit=limit) for limit in (0, 2)]
     result, calls = read_in_slices(store, txn((), pages, ()))
     assert calls >= 250 // 20
-    for (_, _, found, has_more, count), expected in zip(result[3], (3, 2), strict=True):
-        assert [record[0] for record in found] == [b"100", b"200", b"300"][:expected]
-        assert (has_more, count) == (expected == 2, 3)
+    for page, expected in zip(result.results, (3, 2), strict=True):
+        assert [row[KEY] for row in page.rows] == [b"100", b"200", b"300"][:expected]
+        assert (page.more, page.count) == (expected == 2, 3)
 
 
 @pytest.mark.parametrize("few", [(0, 0), (0, 1_000), (1_000, 0)])
@@ -267,9 +287,9 @@ def test_a_page_of_an_old_revision_has_the_count_of_that_revision(
         run_each(store, put(b"%d" % number, b""), put(b"%d" % (number // 2), b"again"))
         run_each(store, delete_range(b"%d" % (number - 2)))
     for revision in range(1, store.revision + 1):
-        whole = read(store, range_(b"1", b"5", revision=revision))
+        whole = read_locally(store, range_(b"1", b"5", revision=revision))
         page, _ = read_in_slices(store, range_(b"1", b"5", revision=revision, limit=1))
-        assert page[4] == len(whole[2])
+        assert page.count == len(whole.rows)
 
 
 def test_a_range_that_is_read_in_pages_at_an_old_revision_is_read_once(
@@ -290,8 +310,8 @@ def test_a_range_that_is_read_in_pages_at_an_old_revision_is_read_once(
     for first in range(0, 200, 10):
         page = range_(b"%03d" % first, b"z", limit=10, revision=revision)
         budget = Meter(1 << 20, 1_000)
-        (result,) = unpack(store.read(encode_request([page]), budget))
-        assert (len(result[2]), result[4]) == (10, 200 - first)
+        result = read_locally(store, page, budget)
+        assert (len(result.rows), result.count) == (10, 200 - first)
         revision = revision or store.revision
         run_each(store, *[put(b"new", b"")] * 6, *[delete_range(b"%03d" % first)] * 6)
     assert len(selected) <= 2 * 200 + 20
@@ -358,11 +378,16 @@ def test_a_new_key_after_a_delete_needs_no_search_in_the_past(store: Any, monkey
 LARGE = 1 << 20
 
 
-def work_of(store: Any, operation: Operation) -> tuple[float, int]:
+class Cost(NamedTuple):
+    work: float
+    pauses_count: int
+
+
+def cost_of(store: Any, operation: Operation) -> Cost:
     """Returns the work of a read-only request, and the number of its pauses."""
     meter = Meter(work_max=1 << 40, slice_keys=0)
     pauses = len(list(store.begin_read([operation], meter)))
-    return (1 << 40) - meter.work_left, pauses
+    return Cost((1 << 40) - meter.work_left, pauses)
 
 
 @pytest.mark.parametrize("later", [[], [b""]], ids=["newest version", "past version"])
@@ -374,14 +399,14 @@ def test_an_old_range_is_charged_for_the_values_that_it_skips(
     old = range_(*ALL, revision=store.revision)
     for value in (bytes(LARGE), *later):
         run_each(store, *[put(b"k%02d" % number, value) for number in range(20)])
-    work, pauses = work_of(store, old)
+    work, pauses = cost_of(store, old)
     assert 20 * LARGE < work < 21 * LARGE
     assert pauses > 20 * LARGE // OLD_PAGE_BYTES
 
 
 def test_an_old_version_of_a_key_is_charged_for_the_newest_one(store: Any) -> None:
     run(store, put(b"a", b""), put(b"a", bytes(LARGE)))
-    assert work_of(store, range_(b"a", revision=store.revision - 1))[0] > LARGE
+    assert cost_of(store, range_(b"a", revision=store.revision - 1)).work > LARGE
 
 
 def test_a_missing_key_at_an_old_revision_costs_as_much_as_a_search(store: Any) -> None:
@@ -391,7 +416,7 @@ def test_a_missing_key_at_an_old_revision_costs_as_much_as_a_search(store: Any) 
     slice_left = meter.slice_left
     list(store.begin_read([old], meter))
     assert slice_left - meter.slice_left >= SEARCH_PACE
-    assert work_of(store, old)[0] >= rules.SEARCH_WORK
+    assert cost_of(store, old).work >= rules.SEARCH_WORK
 
 
 @pytest.mark.rocksdb
@@ -408,5 +433,5 @@ def test_an_old_count_is_charged_for_the_values_that_it_loads_after_a_snapshot(
     assert records.added_keys(b"a", None, (3, 0), store.revision, 1_000) == (1, (4, 0))
     monkeypatch.setattr(local, "FEW_KEYS", 0)
     count = range_(b"a", b"z", revision=2, count_only=True)
-    assert work_of(store, count)[0] > 8 * LARGE
-    assert read(store, count)[4] == 1
+    assert cost_of(store, count).work > 8 * LARGE
+    assert read_locally(store, count).count == 1
