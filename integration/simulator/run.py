@@ -19,7 +19,7 @@ from integration.simulator.lifecycle.options import LifecycleOptions
 from integration.simulator.machine.node import SimulatedNode
 from integration.simulator.nemesis import Nemesis
 from integration.simulator.options import Options, draw
-from integration.simulator.recipes.user import Programs
+from integration.simulator.recipes.programs import Programs
 from integration.simulator.recovery import Recovery
 from integration.simulator.simulation import Simulation
 from integration.support.store_contents import records_of

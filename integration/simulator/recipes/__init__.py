@@ -1,6 +1,10 @@
 """Processes that use the real recipes of the asyncio client, with simulated time.
 
-user     the processes, with a task for each recipe, and the checks that they proceed
-ledger   checks what the recipes return to the processes
-backend  an event loop for the tasks, and the backend of the recipes over a client of clients/
+programs      all processes of a run, and the check that they proceed
+user          one process, with a task for each recipe
+workload      what a task does in one round
+faults        cancels tasks, and crashes or cuts off a process
+ledger        checks what the recipes return to the processes
+final_checks  checks what the processes have left in the store
+backend       an event loop for the tasks, and the backend of the recipes over a client of clients/
 """

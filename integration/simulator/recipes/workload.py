@@ -1,0 +1,238 @@
+"""What a process does in one round of each recipe. The ledger checks what the recipes return.
+
+No wait has a time limit, so a waiter that misses its event stays where it is.
+"""
+
+import asyncio
+import math
+from collections import Counter
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from random import Random
+
+from integration.simulator.recipes.backend import SimulatedBackend
+from integration.simulator.recipes.faults import ProcessFaults
+from integration.simulator.recipes.ledger import Attempt, Commands, Ledger
+from integration.simulator.simulation import Violation
+from metastore.activity.queues import queue_prefix
+from metastore.client.errors import (
+    TimedOut,
+)
+from metastore.client.machines.replicated import AsyncReplicatedMachine
+from metastore.client.queues.queue import AsyncQueue
+from metastore.client.recipes.barrier import AsyncBarrier
+from metastore.client.recipes.counter import AsyncCounter
+from metastore.client.recipes.leader import AsyncCampaign, AsyncLeadership
+from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
+from metastore.client.recipes.registry import AsyncRegistration, AsyncRegistry
+from metastore.transport.protocol.queue_keys import (
+    PAUSED,
+)
+
+PROCESSES = 3
+ATTEMPTS_MAX = 3
+SAVE_COMMANDS = 4  # so that a short run saves states
+LOCK_TIMEOUTS_S = (0, 0, 0.005, 0.05, None, None)
+CANCELLED_SHARE = 0.3  # of the messages
+PAUSING_SHARE = 0.3  # of the rounds of an operator
+LONG_WORK_SHARE = 0.3  # of the holders of a lock or a leadership
+LONG_WORK_TTLS = 1.3
+
+
+def priority_of(message: str) -> int:
+    return int(message) % 3 - 1
+
+
+class Workload:
+    """Outlives the crashes of its process. Each new process calls `open`."""
+
+    def __init__(
+        self,
+        name: str,
+        number: int,
+        recipes: Sequence[str],
+        ttl_s: int,
+        queue_limit: int | None,
+        ledger: Ledger,
+        faults: ProcessFaults,
+        rng: Random,
+    ) -> None:
+        self.name = name
+        self.ttl_s = ttl_s
+        self._queue_limit = queue_limit
+        self._ledger = ledger
+        self._faults = faults
+        self._rng = rng
+        self._ids = count(number, PROCESSES)  # unique in the run
+        self.rounds = Counter(dict.fromkeys(recipes, 0))  # the completed rounds of each recipe
+        self.goals: dict[str, int] = {}  # the rounds that are demanded at the end
+
+    def open(self, backend: SimulatedBackend) -> None:
+        self.backend = backend
+        delay_s = self._rng.choice((0, 2))
+        self._messages = AsyncQueue(
+            backend,
+            "queue",
+            ttl_s=self.ttl_s,
+            max_attempts=ATTEMPTS_MAX,
+            retry_delay_s=delay_s,
+            limit=self._queue_limit,
+        )
+        self._meeting = AsyncBarrier(backend, "barrier", PROCESSES, self.ttl_s)
+        self._workers = AsyncRegistry(backend, "registry")
+        self._mirror = self._workers.mirror()
+        self._copy = AsyncReplicatedMachine(backend, "machine", Commands())
+        self._copy._follower.save_commands = SAVE_COMMANDS
+        self._registration: AsyncRegistration | None = None
+
+    async def close_watches(self) -> None:
+        await self._mirror.close()
+        await self._copy.close()
+
+    async def unregister(self) -> None:
+        if self._registration is not None:
+            await self._registration.close()
+
+    async def play_round(self, name: str) -> None:
+        by_name = {
+            "lock": self._lock,
+            "semaphore": self._semaphore,
+            "lead": self._lead,
+            "producer": self._producer,
+            "queue": self._queue,
+            "operator": self._operator,
+            "counter": self._counter,
+            "barrier": self._barrier,
+            "registry": self._registry,
+            "replica": self._replica,
+        }
+        await by_name[name]()
+
+    async def _pause(self, longest_s: float) -> None:
+        await asyncio.sleep(self._rng.uniform(0.0, longest_s))
+
+    async def _work(self, usual_s_max: float) -> None:
+        """Passes the time of a holder. Some holders work for longer than their TTL, and are often
+        cut off meanwhile, because only they can meet a successor after an early expiry."""
+        if self._faults.is_calm or self._rng.random() >= LONG_WORK_SHARE:
+            await self._pause(usual_s_max)
+            return
+        await self._pause(self.ttl_s / 2)  # so that some cuts follow a renewal
+        self._faults.on_long_work()
+        await asyncio.sleep(LONG_WORK_TTLS * self.ttl_s)
+
+    # The rounds
+
+    async def _lock(self) -> None:
+        lock = partial(AsyncLock, self.backend, "lock", ttl_s=self.ttl_s)
+        await self._hold("the lock", lock, 1)
+
+    async def _semaphore(self) -> None:
+        lock = partial(AsyncSemaphore, self.backend, "semaphore", 2, ttl_s=self.ttl_s)
+        await self._hold("the semaphore", lock, 2)
+
+    async def _hold(self, name: str, make: Callable[..., AsyncLock], limit: int) -> None:
+        """Retries after a timeout, so that a round counts only if it has held the lock."""
+        while True:
+            with suppress(TimedOut):
+                async with make(timeout_s=self._rng.choice(LOCK_TIMEOUTS_S)) as lock:
+                    self._ledger.on_held(name, lock.fencing_token, lambda: lock.is_held, limit)
+                    await self._work(0.5 * limit)
+                return
+            await self._pause(0.1)
+
+    async def _lead(self) -> None:
+        async def work(leadership: AsyncLeadership) -> None:
+            def leads() -> bool:  # the campaign can win again with another token
+                return one.is_leader and one.fencing_token == leadership.fencing_token
+
+            self._ledger.on_held("the election", leadership.fencing_token, leads)
+            await self._work(0.5)
+
+        one = AsyncCampaign(self.backend, "election", work, ttl_s=self.ttl_s)
+        await one.lead()
+
+    async def _producer(self) -> None:
+        await self._pause(1.0)  # so that workers often wait
+        name = str(next(self._ids))
+        delay_s = self._rng.choice((0, 0, 0.05, 1.5))
+        message_id = await self._messages.put(name, delay_s=delay_s, priority=priority_of(name))
+        self._ledger.added_messages.add(name)
+        if self._rng.random() < CANCELLED_SHARE:
+            await self._pause(self._rng.choice((0.0, 0.1, 1.0)))  # so that it races with claims
+            self._ledger.cancellations[name] = "unknown"
+            self._ledger.on_cancel(name, await self._messages.cancel(message_id))
+
+    async def _queue(self) -> None:
+        if self._queue_limit and self.rounds["queue"] >= self.goals.get("queue", math.inf):
+            # Slots are not shared fairly, so this worker could otherwise starve the others.
+            await asyncio.get_running_loop().create_future()
+        message = await self._messages.take()
+        if message is None:
+            raise Violation("`take` without a time limit has returned no message")
+        attempt = Attempt(message.fencing_token, message.attempts)
+        self._ledger.attempts[message.text].append(attempt)
+        async with message:
+            self._ledger.on_held(
+                f"the message {message.text}", message.fencing_token, lambda: message.is_held
+            )
+            if limit := self._queue_limit:
+                token = message.fencing_token
+                self._ledger.on_held("the queue", token, lambda: message.is_held, limit)
+            await self._pause(0.5)
+            attempt.ending = self._rng.choice(("done", "done", "done", "fail", "release"))
+            match attempt.ending:
+                case "done":
+                    await message.done()
+                case "fail":
+                    await message.fail()
+                case "release":
+                    await message.release()
+            attempt.is_confirmed = True
+
+    async def _operator(self) -> None:
+        """Pauses the queue, and ends its backoffs. After the faults, it only resumes the queue, so
+        that a worker that has missed the end of a pause stays stuck."""
+        if not self._faults.is_calm and self._rng.random() < PAUSING_SHARE:
+            await self._messages.pause()
+            await self._pause(1.0)
+        found = await self.backend.range(queue_prefix(b"", b"queue") + PAUSED, b"")
+        if found.items:
+            self._ledger.pauses.append(range(found[0].create_revision, found.revision + 1))
+            await self._messages.resume()
+            await self._messages.retry_all_now()
+
+    async def _counter(self) -> None:
+        ledger = self._ledger
+        ledger.adds_count += 1
+        highest = max(ledger.numbers, default=0)
+        ledger.on_number(await AsyncCounter(self.backend, "counter").add(), highest)
+
+    async def _barrier(self) -> None:
+        await self._meeting.wait()
+
+    async def register(self) -> AsyncRegistration:
+        if self._registration is None:
+            self._registration = await self._workers.register(self.name, ttl_s=self.ttl_s)
+        return self._registration
+
+    async def _registry(self) -> None:
+        """Waits until the mirror shows a new value of this worker."""
+        registration, value = await self.register(), str(next(self._ids))
+        await self._mirror.update()
+        changes = self._mirror.changes()
+        await registration.set_value(value)
+        async for event in changes:
+            if event.item.text == value:
+                break
+        await changes.aclose()
+
+    async def _replica(self) -> None:
+        ledger = self._ledger
+        if self._rng.random() < 0.6:
+            command = next(self._ids)
+            ledger.places[command] = await self._copy.apply(command)
+        acknowledged = dict(ledger.places)
+        ledger.on_state(await self._copy.read(lambda one: list(one.applied)), acknowledged)
