@@ -42,7 +42,6 @@ from metastore.health.releases import judge_release
 from metastore.health.verdict import Health, Verdict, evaluate
 from metastore.transport.addresses import FOLDER_STATUS, IPC, NodeAddress, address_for_client
 from metastore.transport.protocol.detailed_status import (
-    DetailedStatus,
     MemberStatus,
     StatusError,
     StatusOrError,
@@ -282,7 +281,7 @@ def _table(view: ClusterView) -> "Table":
     rows = []
     statuses = view.statuses()
     running = without_errors(statuses)
-    members = _members(running.values())
+    members = {member.node_id: member for member in newest_members(running.values())}
     # The engines differ during a conversion. Otherwise, their column would only widen the table.
     engines = {node_id: status.engine for node_id, status in running.items() if status.engine}
     shows_engines = len(set(engines.values())) > 1
@@ -312,10 +311,3 @@ def _raft_cells(node_id: int, status: StatusOrError) -> tuple[object, ...]:
         status.applied,
         status.commit,
     )
-
-
-def _members(statuses: Iterable[DetailedStatus]) -> dict[int, MemberStatus]:
-    """Returns the members by node id, including those that do not reply. If the lists differ, the
-    node with the highest applied index decides."""
-    ordered = sorted(statuses, key=lambda status: status.applied)
-    return {member.node_id: member for status in ordered for member in status.members}
