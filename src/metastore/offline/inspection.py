@@ -47,33 +47,23 @@ from metastore.transport.protocol.operations import (
     Compare,
     CompareResult,
     CompareTarget,
-    ComputeDigest,
     DeleteRange,
     Enqueue,
     ExtendedPut,
     Flag,
     Hash,
     Hit,
-    LeaseCheckpoint,
-    LeaseEvict,
-    LeaseExpire,
     LeaseGrant,
     LeaseKeepAlive,
-    LeaseResume,
     LeaseRevoke,
-    LeaseStamp,
     LeaseTimeToLive,
-    NewTimeline,
     Operation,
     Put,
-    QuarantineChange,
     Range,
     SessionClose,
     SessionHeader,
     SessionOpen,
-    SessionTrim,
     Settle,
-    Stamp,
     Txn,
     Unquarantine,
 )
@@ -396,16 +386,6 @@ def _of_leases(operation: Operation) -> str:
             return f"keep lease {lease:x} alive"
         case LeaseTimeToLive(lease=lease):
             return f"time to live of lease {lease:x}"
-        case LeaseExpire(lease=lease, renewed_at=renewed_at):
-            return f"let lease {lease:x} expire if it was last renewed at {renewed_at}"
-        case LeaseEvict(lease=lease, renewed_at=renewed_at):
-            return f"delete a waiter of lease {lease:x} if it was last renewed at {renewed_at}"
-        case LeaseCheckpoint(lease=lease, remaining_s=remaining_s):
-            return f"lease {lease:x} has {remaining_s} s left"
-        case LeaseStamp():
-            return f"new and renewed leases count from {_moment(operation.stamp)}"
-        case LeaseResume():
-            return f"count the time of leases until {_moment(operation.stamp)}"
     return ""
 
 
@@ -417,28 +397,22 @@ def _other(operation: Operation, shown: Formatter) -> str:
             return f"open session {session:x}"
         case SessionClose(session=session):
             return f"close session {session:x}"
-        case SessionTrim(session=session):
-            return f"evict the replies of session {session:x}"
         case UserHeader(user=user, auth_revision=revision):
             return f"as user {user!r} of auth revision {revision}"
         case TokenHeader(key=key):
             return f"as the token with the public key {key}"
-        case NewTimeline(wall_ms=wall_ms):
-            return f"start a new timeline at {wall_ms} ms since 1970"
         case AlarmChange(alarm=alarm, is_on=is_on):
             return f"{'raise' if is_on else 'clear'} the alarm {Alarm(alarm).name}"
-        case QuarantineChange(node_id=node_id, directory_id=directory_id, is_on=is_on):
-            verb = "quarantine" if is_on else "unquarantine"
-            return f"{verb} node {node_id} with directory {directory_id}"
         case Unquarantine(node_id=node_id):
             return f"unquarantine node {node_id}"
-        case ComputeDigest():
-            return "compare the replicas at this index"
-    fields = [
-        f"{name}={shown(value) if isinstance(value, bytes) else value}"
-        for name, value in asdict(operation).items()
-    ]
+    fields = [_field(name, value, shown) for name, value in asdict(operation).items()]
     return " ".join([_name_of(operation), *fields])
+
+
+def _field(name: str, value: Any, shown: Formatter) -> str:
+    if name in ("lease", "session"):  # as in all other entries, so that one search finds an ID
+        return f"{name}={value:x}"
+    return f"{name}={shown(value) if isinstance(value, bytes) else value}"
 
 
 def _name_of(operation: Operation) -> str:
@@ -482,11 +456,6 @@ def _compare(compare: Compare, shown: Formatter) -> str:
     return (
         f"{CompareTarget(compare.target).name.lower()} of {keys} {_SIGNS[compare.result]} {value}"
     )
-
-
-def _moment(stamp: Stamp) -> str:
-    since_boot = f"{stamp.uptime_ms / 1000:.3f} s after boot {stamp.boot_id:x}"
-    return f"{stamp.wall_ms / 1000:.3f} s after 1970 ({since_boot})"
 
 
 def _auth(operation: AuthRead | AuthChange, shown: Formatter) -> str:

@@ -213,10 +213,9 @@ class AppendText(Operation, frozen=True):
         (LeaderAlarm(1, True), "raise the alarm NOSPACE"),
         (LeaderAlarm(2, False), "clear the alarm CORRUPT"),
         (AlarmChange(1, False), "clear the alarm NOSPACE"),
-        (QuarantineChange(3, 33, True), "quarantine node 3 with directory 33"),
-        (QuarantineChange(3, 33, False), "unquarantine node 3 with directory 33"),
+        (QuarantineChange(3, 33, True), "quarantine change node_id=3 directory_id=33 is_on=True"),
         (Unquarantine(3), "unquarantine node 3"),
-        (ComputeDigest(), "compare the replicas at this index"),
+        (ComputeDigest(), "compute digest"),
         (UserHeader("u", 3, 0), "as user 'u' of auth revision 3"),
         (UserAdd("u", b"hash"), "auth: user add 'u'"),
         (AuthEnable(b"s" * 32), "auth: enable"),
@@ -255,8 +254,8 @@ def test_a_long_value_is_truncated_and_shown_with_its_length() -> None:
         (LogRecord(1, 2, 0, b"\xc1"), ["bytes that are not a batch"]),
         (LogRecord(1, 2, 0, schema.encode_batch([b"\xc1"])), ["an invalid request"]),
         (
-            LogRecord(3, 2, 0, schema.encode_internal(3, [LeaseExpire(4, 1)])),
-            ["the leader of term 3: let lease 4 expire if it was last renewed at 1"],
+            LogRecord(3, 2, 0, schema.encode_internal(3, [LeaseExpire(255, 1)])),
+            ["the leader of term 3: lease expire lease=ff renewed_at=1"],
         ),
         (
             LogRecord(1, 2, 2, ConfigurationChange((Change(ChangeType.ADD_LEARNER, 4),)).encode()),
