@@ -83,7 +83,7 @@ def test_only_leases_with_keep_alive_survive_while_leaders_are_killed(
                 granted_at = time.monotonic()
                 leader = cluster.leader()
                 cluster.kill(leader)
-                cluster.leader(cluster.others(leader))
+                cluster.leader(among=cluster.others(leader))
                 bound_s = TTL_S + ELECTION_S + EXTENSION_S - (time.monotonic() - granted_at)
                 eventually(
                     f"{name} is gone in time",

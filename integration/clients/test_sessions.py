@@ -82,7 +82,7 @@ def test_a_write_whose_reply_is_lost_is_repeated_at_the_next_leader_and_applied_
             cluster, leader, by_node[leader], lambda: done.append(increment(client, 1))
         )
         cluster.kill(leader)
-        cluster.leader(cluster.others(leader))
+        cluster.leader(among=cluster.others(leader))
         writer.join(60)
         assert done == [True], "the retry must return the result of the original write"
         assert counter(client).version == 2
@@ -121,7 +121,7 @@ def test_a_session_survives_an_installed_snapshot_and_a_restart_of_all_nodes(
         cluster.start(behind)
         eventually(
             "a snapshot was installed",
-            lambda: "snapshot received" in cluster.log(behind),
+            lambda: "snapshot received" in cluster.logs(behind, of_this_start=True),
         )
         # The next leader has the session from a snapshot, either its own or an installed one.
         cluster.kill(*cluster.node_ids)

@@ -51,7 +51,7 @@ def write_past_the_log(cluster: NodeProcesses, written: Written, client: Client,
     """Writes until the leader's log no longer contains the entries that the isolated node `of`
     needs.
     """
-    leader = cluster.leader(cluster.others(of))
+    leader = cluster.leader(among=cluster.others(of))
     last = details(cluster, leader)["log"]["last_index"]
 
     def is_gone() -> bool:
@@ -109,7 +109,10 @@ def test_every_watch_receives_each_revision_once_and_in_order_during_node_failur
         write_past_the_log(cluster, written, client, cut_off)
         for proxy in around:
             proxy.heal()
-        eventually("it got a snapshot", lambda: "snapshot received" in cluster.log(cut_off))
+        eventually(
+            "it got a snapshot",
+            lambda: "snapshot received" in cluster.logs(cut_off, of_this_start=True),
+        )
         written.write(client, WRITES // 4)
         written.touch_everything(client)
         for reader in readers:

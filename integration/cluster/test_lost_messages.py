@@ -68,7 +68,7 @@ def test_a_returning_peer_receives_no_messages_of_earlier_terms(
         assert progress(cluster, old, away) == "probe"  # no message counted as delivered
         new = next(node_id for node_id in rest if node_id != old)
         cluster.move_leader(client, new)
-        assert cluster.leader(rest) == new
+        assert cluster.leader(among=rest) == new
     term = int(cluster.status(new)["term"])
     heard: list[int] = []
     with returned(cluster, away) as transport:

@@ -23,7 +23,7 @@ def wait_until_gone(cluster: NodeProcesses, node_id: int) -> int:
     """Waits until a removed node exits, and returns its exit code. The node gets no place in the
     cluster again.
     """
-    code = cluster.wait_gone(node_id)
+    code = cluster.wait_until_gone(node_id)
     del cluster.ports[node_id]
     return code
 
@@ -69,20 +69,20 @@ def test_a_removed_member_stays_removed(cluster: NodeProcesses) -> None:
         victim = cluster.others(leader)[0]
         wait_registered(client, *cluster.node_ids)
         client.admin.member_remove(victim)
-        assert cluster.wait_gone(victim) == REMOVED
-        assert "was removed from the cluster" in cluster.log(victim)
+        assert cluster.wait_until_gone(victim) == REMOVED
+        assert "was removed from the cluster" in cluster.logs(victim, of_this_start=True)
         cluster.launch(victim)
-        assert cluster.wait_gone(victim) == REMOVED
+        assert cluster.wait_until_gone(victim) == REMOVED
         # An empty disk does not help, because the node id itself is used up.
         shutil.rmtree(cluster.data_dir(victim))
         cluster.start(victim)
-        assert cluster.wait_gone(victim) == REMOVED
+        assert cluster.wait_until_gone(victim) == REMOVED
         rest = cluster.others(victim)
         # All remaining nodes restart, some with settings that still contain the removed node. The
         # log has precedence.
         cluster.kill(*rest)
         cluster.start(*rest)
-        cluster.leader(rest)
+        cluster.leader(among=rest)
         assert victim not in {m.node_id for m in client.admin.members()}
         assert client.put("still", "here").revision
         with pytest.raises(MetastoreError, match="removed"):
@@ -136,7 +136,7 @@ def test_a_voter_with_a_low_priority_keeps_the_quorum_and_gives_up_the_leadershi
         client.put("written", "without 2")
         cluster.kill(1)
         cluster.start(2)  # lacks the write, so only node 3 can win the election
-        eventually("node 2 leads", lambda: cluster.leader([2, 3]) == 2)
+        eventually("node 2 leads", lambda: cluster.leader(among=[2, 3]) == 2)
         item = client.get("written")
         assert item is not None
         assert item.value == b"without 2"

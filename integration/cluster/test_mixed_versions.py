@@ -34,8 +34,8 @@ def install(cluster: NodeProcesses, release: Release, *node_ids: int) -> None:
 
 
 def restart_as(cluster: NodeProcesses, release: Release, node_id: int) -> None:
-    cluster.signal(node_id, signal.SIGTERM)
-    assert cluster.wait_gone(node_id) == NodeExitCode.OK
+    cluster.signal(signal.SIGTERM, node_id)
+    assert cluster.wait_until_gone(node_id) == NodeExitCode.OK
     install(cluster, release, node_id)
     cluster.start(node_id)
 
@@ -71,8 +71,8 @@ def put_as_next_release(client: Client, key: bytes, value: bytes, timeout_s: flo
 
 
 def check_it_stops(cluster: NodeProcesses, node_id: int) -> None:
-    assert cluster.wait_gone(node_id) == NodeExitCode.STORAGE
-    last = cluster.log(node_id).splitlines()[-1]
+    assert cluster.wait_until_gone(node_id) == NodeExitCode.STORAGE
+    last = cluster.logs(node_id, of_this_start=True).splitlines()[-1]
     assert "was written by a later release" in last
     assert f"unknown operation {code_of(PutOfNextRelease)}" in last
     assert "upgrade MetaStore" in last

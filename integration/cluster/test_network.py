@@ -68,7 +68,7 @@ def test_writes_succeed_and_none_is_lost_while_the_links_of_the_leader_are_cut(
     # The leader receives all messages but cannot send to other nodes.
     for follower in followers:
         hosts.cut(leader, follower)
-    successor = spread.leader(followers)
+    successor = spread.leader(among=followers)
     writes_go_on(written, spread, "leader cannot send")
     hosts.heal()
     spread.leader()
@@ -83,7 +83,7 @@ def test_writes_succeed_and_none_is_lost_while_the_links_of_the_leader_are_cut(
 
     leader = spread.leader()
     hosts.isolate(leader)
-    successor = spread.leader(spread.others(leader))
+    successor = spread.leader(among=spread.others(leader))
     assert successor != leader
     writes_go_on(written, spread, "leader isolated")
     hosts.heal()

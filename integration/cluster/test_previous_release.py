@@ -87,11 +87,11 @@ def roll(cluster: NodeProcesses, client: Client, release: Release, order: Sequen
     release, and then becomes the leader, so that each release also follows the other."""
     for node_id in order:
         is_first, others = node_id == order[0], cluster.others(node_id)
-        cluster.signal(node_id, signal.SIGTERM)
-        assert cluster.wait_gone(node_id) == NodeExitCode.OK
+        cluster.signal(signal.SIGTERM, node_id)
+        assert cluster.wait_until_gone(node_id) == NodeExitCode.OK
         if is_first:
             client.put("stopped", str(node_id))  # commits every entry that the node may have
-            last_index = cluster.status(cluster.leader(others))["commit"]
+            last_index = cluster.status(cluster.leader(among=others))["commit"]
             write_past_the_log(cluster, client, last_index, others)
         cluster.around[node_id] = release.prefix
         cluster.start(node_id)

@@ -28,16 +28,16 @@ def test_traffic_resumes_within_an_election_timeout_after_every_restart(
     cluster = make_cluster(3, (*PATIENT, "--log-level", "debug"))
     cluster.start()
     leader = cluster.leader()
-    assert CAMPAIGN in cluster.log(leader)
+    assert CAMPAIGN in cluster.logs(leader, of_this_start=True)
     term = cluster.status(leader)["term"]
     followers = cluster.others(leader)
     with cluster.client(timeout_s=20) as client:
         for number in range(RESTARTS):
             node_id = followers[number % 2]
-            cluster.signal(node_id, signal.SIGKILL)
-            cluster.wait_gone(node_id)
+            cluster.signal(signal.SIGKILL, node_id)
+            cluster.wait_until_gone(node_id)
             # A start begins a new log. The first log can contain the first election.
-            assert number < 2 or CAMPAIGN not in cluster.log(node_id)
+            assert number < 2 or CAMPAIGN not in cluster.logs(node_id, of_this_start=True)
             cluster.start(node_id)
             # The leader receives its messages: without the other follower, the leader needs this
             # node to commit ...
@@ -50,4 +50,4 @@ def test_traffic_resumes_within_an_election_timeout_after_every_restart(
     assert cluster.leader() == leader
     assert cluster.status(leader)["term"] == term
     for node_id in followers:
-        assert CAMPAIGN not in cluster.log(node_id)
+        assert CAMPAIGN not in cluster.logs(node_id, of_this_start=True)

@@ -21,13 +21,13 @@ pytestmark = BOTH_ENGINES
 
 def pause_until_left_behind(cluster: NodeProcesses, follower: int) -> None:
     reached = cluster.status(follower)["applied"]
-    cluster.signal(follower, signal.SIGSTOP)
-    leader = cluster.leader(cluster.others(follower))
+    cluster.signal(signal.SIGSTOP, follower)
+    leader = cluster.leader(among=cluster.others(follower))
     eventually(
         "the leader's log has gone on without the paused follower",
         lambda: log_of(cluster, leader).get("first_index", 0) > reached + MORE_THAN_IN_FLIGHT,
     )
-    cluster.signal(follower, signal.SIGCONT)
+    cluster.signal(signal.SIGCONT, follower)
 
 
 @pytest.mark.long
@@ -54,5 +54,5 @@ def test_a_follower_behind_a_compacted_log_catches_up_under_load_without_an_elec
             written.stop(writers)
         written.check(client, "at the end")
     assert (cluster.leader(), terms(cluster)) == (leader, before)
-    assert "snapshot sent" in cluster.log(leader)
+    assert "snapshot sent" in cluster.logs(leader, of_this_start=True)
     all_hold_the_same(cluster)

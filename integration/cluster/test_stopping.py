@@ -19,7 +19,7 @@ def test_a_leader_with_failed_peers_and_waiting_writes_stops_within_two_seconds(
 ) -> None:
     leader = cluster.leader()
     dead, sleeping = cluster.others(leader)
-    cluster.signal(sleeping, signal.SIGSTOP)
+    cluster.signal(signal.SIGSTOP, sleeping)
     cluster.kill(dead)
     client = cluster.client(timeout_s=30)
     writers = [
@@ -32,14 +32,14 @@ def test_a_leader_with_failed_peers_and_waiting_writes_stops_within_two_seconds(
         "writes wait for a majority that there is not",
         lambda: details(cluster, leader)["counters"]["proposals.pending"] > 0,
     )
-    cluster.signal(leader, signal.SIGTERM)
-    assert cluster.wait_gone(leader, STOP_DEADLINE_S) == 0
-    assert "node stopped" in cluster.log(leader)
+    cluster.signal(signal.SIGTERM, leader)
+    assert cluster.wait_until_gone(leader, STOP_DEADLINE_S) == 0
+    assert "node stopped" in cluster.logs(leader, of_this_start=True)
     client.close()
     for writer in writers:
         writer.join(10)
         assert not writer.is_alive()
-    cluster.signal(sleeping, signal.SIGCONT)
+    cluster.signal(signal.SIGCONT, sleeping)
 
 
 def put_in_vain(client: Client, number: int) -> None:

@@ -89,7 +89,7 @@ def candidates(cluster: NodeProcesses) -> Iterator[tuple[Candidate, Candidate]]:
 
 def crash(cluster: NodeProcesses) -> None:
     if cluster.has_ended(VOTER):
-        cluster.wait_gone(VOTER)
+        cluster.wait_until_gone(VOTER)
     else:
         cluster.kill(VOTER)
     lose_power(cluster.data_dir(VOTER), cluster.engine)

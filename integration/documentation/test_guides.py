@@ -154,7 +154,7 @@ def test_the_doctor_finds_what_the_monitoring_guide_shows(
 ) -> None:
     environment = command_environment(cluster, tmp_path)
     cluster.kill(2)
-    cluster.leader([1, 3])
+    cluster.leader(among=[1, 3])
     ((_, text),) = blocks("../operations/monitoring.md", "console")
     ((command, wanted),) = transcript(text)
 

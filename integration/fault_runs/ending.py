@@ -141,7 +141,7 @@ def check_guarded(found: int, counts: Mapping[str, int]) -> list[str]:
 
 def check_logs(machines: Machines) -> Iterator[str]:
     for node_id in machines.node_ids:
-        for number, line in enumerate(machines.log(node_id).splitlines(), 1):
+        for number, line in enumerate(machines.logs(node_id).splitlines(), 1):
             if BAD_WORDS.search(line):
                 yield f"{machines.log_path(node_id)}:{number}: {line}"
 

@@ -117,19 +117,17 @@ class Machines(NodeProcesses):
             }
         return own
 
-    def log(self, node_id: int) -> str:
-        """Returns the log of all starts of the node."""
-        return self.processes[node_id].log() if node_id in self.processes else ""
-
-    def log_of_this_start(self, node_id: int) -> str:
-        return self.processes[node_id].log(of_this_start=True)
+    def logs(self, node_id: int, *, of_this_start: bool = False) -> str:
+        if node_id not in self.processes:  # it has never started
+            return ""
+        return super().logs(node_id, of_this_start=of_this_start)
 
     def launch(self, node_id: int) -> None:
         super().launch(node_id)
         self.started_count += 1
 
     def last_words(self, node_id: int) -> str:
-        lines = self.log_of_this_start(node_id).strip().splitlines()
+        lines = self.logs(node_id, of_this_start=True).strip().splitlines()
         return lines[-1] if lines else "and said nothing"
 
     def refusal(self, node_id: int) -> tuple[int, str]:
@@ -138,11 +136,11 @@ class Machines(NodeProcesses):
         """
         self.launch(node_id)
         eventually(f"node {node_id} refuses to start", lambda: self.has_ended(node_id), START_S)
-        return self.wait_gone(node_id), self.last_words(node_id)
+        return self.wait_until_gone(node_id), self.last_words(node_id)
 
-    def wait_gone(self, node_id: int, deadline_s: float = START_S) -> int:
+    def wait_until_gone(self, node_id: int, timeout_s: float = START_S) -> int:
         pid = self.pids[node_id]
-        code = super().wait_gone(node_id, deadline_s)
+        code = super().wait_until_gone(node_id, timeout_s)
         for left in SHARED_MEMORY.glob(f"*faketime_s*_{pid}"):
             left.unlink(missing_ok=True)  # libfaketime removes it only at a regular exit
         return code

@@ -175,7 +175,7 @@ def check_terms(monitor: Monitor, machines: Machines, faults: int) -> tuple[list
     """Returns the problems and the number of won elections, from the statuses and all logs."""
     leaders = {term: set(nodes) for term, nodes in monitor.leaders.items()}
     for node_id in machines.node_ids:
-        for leader, term in NEW_LEADER.findall(machines.log(node_id)):
+        for leader, term in NEW_LEADER.findall(machines.logs(node_id)):
             leaders.setdefault(int(term), set()).add(int(leader))
     problems = [
         f"two leaders in term {term}: {sorted(nodes)}"

@@ -146,7 +146,10 @@ class Nemesis:
         for node_id, pid in list(self._machines.pids.items()):
             if not self._machines.has_ended(node_id):
                 continue
-            code, words = self._machines.wait_gone(node_id), self._machines.last_words(node_id)
+            code, words = (
+                self._machines.wait_until_gone(node_id),
+                self._machines.last_words(node_id),
+            )
             if code == DISK_FULL and self._has_met_full_disk(node_id, pid):
                 self.counts["nodes that stopped on a full disk"] += 1
             else:
@@ -294,8 +297,8 @@ class Nemesis:
         self.counts["rolling restarts"] += 1
         for node_id in self._machines.node_ids:
             self.wait_until_working()
-            self._machines.signal(node_id, signal.SIGTERM)
-            code = self._machines.wait_gone(node_id)
+            self._machines.signal(signal.SIGTERM, node_id)
+            code = self._machines.wait_until_gone(node_id)
             if code != 0:
                 self.problems.append(f"node {node_id} was asked to stop, and ended with {code}")
             self._start_missing()

@@ -100,7 +100,7 @@ def dead(lab: Lab, victims: Sequence[int]) -> None:
 
 def paused(lab: Lab, victims: Sequence[int]) -> None:
     for n in victims:
-        lab.signal(n, signal.SIGSTOP)
+        lab.signal(signal.SIGSTOP, n)
 
 
 def hanging_disk(lab: Lab, victims: Sequence[int]) -> None:

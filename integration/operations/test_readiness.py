@@ -48,7 +48,7 @@ def test_a_node_that_the_leader_does_not_hear_is_not_ready(tmp_path: Path) -> No
             cluster.start(1, 2, 3)
             eventually("node 3 is ready", lambda: ready(cluster, 3).returncode == 0)
             cluster.kill(3)
-            cluster.leader([1, 2])
+            cluster.leader(among=[1, 2])
             with cluster.client() as client:
                 client.put("missed", "by node 3")
             for link in from_node_3.values():

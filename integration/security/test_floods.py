@@ -55,7 +55,9 @@ def test_idle_clients_leave_descriptors_for_storage_and_the_other_sockets(
         eventually("the node closes connections", lambda: 32 <= count_open(idle) < 128)
         for _ in range(5):
             client.put("key", bytes(1_000_000))
-        eventually("a snapshot is saved", lambda: "snapshot saved" in cluster.log(1))
+        eventually(
+            "a snapshot is saved", lambda: "snapshot saved" in cluster.logs(1, of_this_start=True)
+        )
         assert cluster.status(1)["state"] == "leader"
 
 
@@ -74,7 +76,9 @@ def test_every_socket_limits_its_unfinished_handshakes(
             ]:
                 with suppress(ConnectionError):
                     connection.recv(1)  # the node has accepted it
-            return f"{name} socket from {LOOPBACK}: too many connections" in cluster.log(1)
+            return f"{name} socket from {LOOPBACK}: too many connections" in cluster.logs(
+                1, of_this_start=True
+            )
 
     for name in SOCKETS:
         eventually(f"the {name} socket closes connections", partial(is_limited, name))

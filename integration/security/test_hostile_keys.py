@@ -65,7 +65,7 @@ def test_strangers_are_refused_and_counted_on_every_socket(ring: Keyring, contex
     admin = ring.dial(context, "client", ring.secret.client.keys)
     assert isinstance(decode_node_frame(ask(admin, Hello(1, 0).encode())), Welcome)
     # Each refusal is logged once, even if the client reconnects repeatedly.
-    assert ring.cluster.log(1).count(NOT_A_NODE) == 2
+    assert ring.cluster.logs(1, of_this_start=True).count(NOT_A_NODE) == 2
 
 
 def test_the_public_key_of_the_cluster_gives_neither_the_members_nor_the_status(
@@ -98,7 +98,7 @@ def test_logs_status_command_lines_and_environments_contain_no_secret_keys(ring:
     secrets = ring.secrets()
     assert len(secrets) > 2
     for node_id in ring.cluster.node_ids:
-        seen = ring.cluster.log(node_id) + repr(details(ring.cluster, node_id))
+        seen = ring.cluster.logs(node_id, of_this_start=True) + repr(details(ring.cluster, node_id))
         process = psutil.Process(ring.cluster.pids[node_id])
         seen += repr((process.cmdline(), process.environ()))
         assert not any(secret in seen for secret in secrets)

@@ -79,7 +79,10 @@ def test_a_rotation_needs_no_order_and_no_spare_node_and_ends_the_old_secret(
         pytest.raises(Unavailable, match="rotation"),
     ):
         thief.get("early", level="local", timeout_s=1)
-    assert all("secret replaced" in cluster.log(node_id) for node_id in cluster.node_ids)
+    assert all(
+        "secret replaced" in cluster.logs(node_id, of_this_start=True)
+        for node_id in cluster.node_ids
+    )
 
 
 def test_a_url_of_the_rotation_works_at_once_and_an_older_one_until_the_end(
@@ -107,8 +110,10 @@ def test_a_url_of_the_rotation_works_at_once_and_an_older_one_until_the_end(
         run("secret", "finish", own_copy)
         shutil.copy(own_copy, ring.file)
         eventually("it has finished", lambda: len(details(cluster, 1).get("secrets", ())) == 1)
-        eventually("it has logged this", lambda: "secret replaced" in cluster.log(1))
-        assert "secret file reloaded" in cluster.log(1)
+        eventually(
+            "it has logged this", lambda: "secret replaced" in cluster.logs(1, of_this_start=True)
+        )
+        assert "secret file reloaded" in cluster.logs(1, of_this_start=True)
         new.put("jobs/1", "after the rotation")
         with pytest.raises(Unavailable, match="has a different secret"):
             old.get("jobs/1", timeout_s=1)

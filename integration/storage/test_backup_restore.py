@@ -165,7 +165,7 @@ def test_an_empty_node_in_a_restored_cluster_gets_the_data_from_the_others(
     restore_everywhere(new, tmp_path / "file", "memory")
     shutil.rmtree(new.data_dir(3))
     new.start(1, 2)
-    new.leader([1, 2])
+    new.leader(among=[1, 2])
     new.start(3)
     eventually("it has the data", lambda: details(new, 3).get("waits_for") == "")
     assert contents(new.endpoint(3), is_pinned=True) == expected

@@ -31,8 +31,8 @@ def test_three_nodes_are_converted_one_by_one_under_load(
         try:
             for node_id in (leader, *cluster.others(leader)):
                 write_more()
-                cluster.signal(node_id, SIGKILL if node_id == leader else SIGTERM)
-                cluster.wait_gone(node_id)
+                cluster.signal(SIGKILL if node_id == leader else SIGTERM, node_id)
+                cluster.wait_until_gone(node_id)
                 cluster.start(node_id)
             write_more()
         finally:

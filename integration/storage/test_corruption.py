@@ -123,7 +123,7 @@ def check_the_quarantine(cluster: NodeProcesses, victim: int) -> None:
             roaming.put("quarantine", "seen")
             assert next(iter(watch)).item.value == b"seen"
     assert f"node {victim} is quarantined" in findings_of(cluster, victim)
-    assert "this replica is quarantined" in cluster.log(victim)
+    assert "this replica is quarantined" in cluster.logs(victim, of_this_start=True)
 
 
 def replace(cluster: NodeProcesses, client: Client, victim: int) -> None:

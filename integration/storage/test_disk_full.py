@@ -75,9 +75,9 @@ def test_a_node_with_a_full_disk_stops_and_can_restart_when_space_is_free(
     cluster.leader()
     ballast = disk.fill(LEFT_BYTES)
     write_until_gone(cluster)
-    assert cluster.wait_gone(FULL) == NodeExitCode.DISK_FULL
-    assert_reports_a_full_disk(cluster.log(FULL))
-    cluster.leader(cluster.others(FULL))
+    assert cluster.wait_until_gone(FULL) == NodeExitCode.DISK_FULL
+    assert_reports_a_full_disk(cluster.logs(FULL, of_this_start=True))
+    cluster.leader(among=cluster.others(FULL))
     with cluster.client() as client:
         client.put("k/meanwhile", "served")
     ballast.unlink()
@@ -122,13 +122,13 @@ def test_a_node_can_restart_after_its_disk_was_full_at_a_chosen_operation(
                 write(client, number)
     in_snapshot = step in ("checkpoint:1", "rename:1")
     text = "snapshot failed" if in_snapshot else "metastore node stopped"
-    eventually("the fault shows", lambda: text in cluster.log(FULL))
-    assert "No space left on device" in cluster.log(FULL)
+    eventually("the fault shows", lambda: text in cluster.logs(FULL, of_this_start=True))
+    assert "No space left on device" in cluster.logs(FULL, of_this_start=True)
     if in_snapshot:
         cluster.kill(FULL)
     else:
-        assert cluster.wait_gone(FULL) == NodeExitCode.DISK_FULL
-        assert_reports_a_full_disk(cluster.log(FULL))
+        assert cluster.wait_until_gone(FULL) == NodeExitCode.DISK_FULL
+        assert_reports_a_full_disk(cluster.logs(FULL, of_this_start=True))
     del cluster.faults[FULL]
     cluster.start(FULL)
     cluster.leader()

@@ -48,7 +48,7 @@ def start_until_gone_or_level(cluster: NodeProcesses, follower: int) -> bool:
     """Starts the follower. Returns whether it was killed before it caught up with the other
     nodes."""
     cluster.start(follower)
-    target = cluster.status(cluster.leader(cluster.others(follower)))["commit"]
+    target = cluster.status(cluster.leader(among=cluster.others(follower)))["commit"]
 
     def outcome() -> list[bool]:
         if cluster.has_ended(follower):
@@ -58,7 +58,7 @@ def start_until_gone_or_level(cluster: NodeProcesses, follower: int) -> bool:
 
     died = eventually("the follower has died or caught up", outcome)[0]
     if died:
-        assert cluster.wait_gone(follower) == -signal.SIGKILL
+        assert cluster.wait_until_gone(follower) == -signal.SIGKILL
     return died
 
 
@@ -66,7 +66,7 @@ def fall_behind(cluster: NodeProcesses, follower: int) -> None:
     """Writes until the other nodes have deleted the next log entry that the stopped follower
     needs."""
     others = cluster.others(follower)
-    reached = cluster.status(cluster.leader(others))["commit"]
+    reached = cluster.status(cluster.leader(among=others))["commit"]
     write_until_compacted_past(cluster, reached, others)
 
 
@@ -118,7 +118,7 @@ def test_a_follower_that_restarts_during_a_snapshot_transfer_gets_the_snapshot_a
     compacting.start(follower)
     compacting.leader()
     all_hold_the_same(compacting)
-    assert "snapshot received" in compacting.log(follower)
+    assert "snapshot received" in compacting.logs(follower, of_this_start=True)
 
 
 @pytest.mark.long
@@ -126,11 +126,11 @@ def test_a_new_leader_takes_over_the_snapshot_transfer_of_a_killed_leader(
     compacting: NodeProcesses,
 ) -> None:
     follower = pause_in_transfer(compacting)
-    first = compacting.leader(compacting.others(follower))
+    first = compacting.leader(among=compacting.others(follower))
     compacting.kill(first)
-    compacting.signal(follower, signal.SIGCONT)
-    second = compacting.leader(compacting.others(first))
+    compacting.signal(signal.SIGCONT, follower)
+    second = compacting.leader(among=compacting.others(first))
     assert second not in (first, follower)
     compacting.start(first)
     all_hold_the_same(compacting)
-    assert "snapshot received" in compacting.log(follower)
+    assert "snapshot received" in compacting.logs(follower, of_this_start=True)

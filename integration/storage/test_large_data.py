@@ -187,7 +187,7 @@ def test_an_empty_node_joins_under_write_load_and_catches_up(
     print_figures(f"{engine}: lag {lag_ms(cluster, [1, 2, 3])} ms")
     assert all(writer.acknowledged and not writer.failures for writer in writers)
     assert (cluster.leader(), cluster.status(leader)["term"]) == (leader, term)
-    assert "snapshot received" in cluster.log(3)
+    assert "snapshot received" in cluster.logs(3, of_this_start=True)
     all_hold_the_same(cluster)
 
 

@@ -75,12 +75,14 @@ def test_large_values_are_written_watched_backed_up_and_sent_to_a_new_member(
         assert [next(events).kv.value for _ in values] == values
 
         metastore("--endpoints", cluster.endpoint(3), "backup", tmp_path / "backup")
-        eventually("the log is compacted", lambda: "snapshot saved" in cluster.log(1))
+        eventually(
+            "the log is compacted", lambda: "snapshot saved" in cluster.logs(1, of_this_start=True)
+        )
         cluster.join(4)
         wait_for_state(client, 4, "member")
         cluster.settle()
         assert local_value(cluster, 4, "large") == values[2]
-        assert "snapshot received" in cluster.log(4)
+        assert "snapshot received" in cluster.logs(4, of_this_start=True)
         assert {cluster.status(node_id)["term"] for node_id in cluster.node_ids} == {term}
 
         cluster.move_leader(client, 3)

@@ -50,8 +50,8 @@ def test_a_node_that_lost_acknowledged_entries_stops_when_the_leader_relies_on_t
         for other in cluster.others(follower):
             network[follower, other].cut()
         cluster.launch(follower)
-        assert cluster.wait_gone(follower) == NodeExitCode.IDENTITY
-        last = cluster.log(follower).strip().splitlines()[-1]
+        assert cluster.wait_until_gone(follower) == NodeExitCode.IDENTITY
+        last = cluster.logs(follower, of_this_start=True).strip().splitlines()[-1]
         # An older copy has the recorded directory id, so only the leader's log reveals the loss.
         assert "lost entries that it had acknowledged" in last
         client.put("k/after", "the others go on")
@@ -73,7 +73,8 @@ def test_two_nodes_with_empty_directories_do_not_replace_the_last_node_with_data
     cluster.start(*emptied)
     for node_id in emptied:
         eventually(
-            "it says why it waits", lambda n=node_id: "waiting to register" in cluster.log(n)
+            "it says why it waits",
+            lambda n=node_id: "waiting to register" in cluster.logs(n, of_this_start=True),
         )
         assert not details(cluster, node_id)["bootstrap"]
         assert "it has no data" in findings_of(cluster, node_id)

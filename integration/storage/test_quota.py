@@ -76,7 +76,7 @@ def test_a_full_store_refuses_writes_on_every_replica_until_data_is_deleted(
 
         # The alarm is in the log, so it also applies at the next leader and after a restart.
         cluster.kill(leader)
-        cluster.leader(cluster.others(leader))
+        cluster.leader(among=cluster.others(leader))
         check_refusals(client)
         cluster.start(leader)
         status = cluster.settle()[leader]

@@ -42,7 +42,7 @@ def test_a_cluster_can_be_recovered_from_one_of_three_nodes_with_all_acknowledge
             client.put(key, value)
     cluster.settle()
     cluster.kill(1)
-    cluster.leader([2, 3])
+    cluster.leader(among=[2, 3])
     refused = recover(cluster, 1)
     assert refused.returncode == 1
     assert "has a leader" in refused.stdout, (
@@ -59,8 +59,8 @@ def test_a_cluster_can_be_recovered_from_one_of_three_nodes_with_all_acknowledge
         assert contents(client) == wanted
         client.put("after", b"yes")
     cluster.start(3)  # its disk still exists, but the node was removed
-    assert cluster.wait_gone(3) == NodeExitCode.REMOVED
-    assert "Keep it" in cluster.log(3)
+    assert cluster.wait_until_gone(3) == NodeExitCode.REMOVED
+    assert "Keep it" in cluster.logs(3, of_this_start=True)
 
     for node_id in (4, 5):
         cluster.join(node_id)
@@ -86,8 +86,8 @@ def test_a_node_that_has_the_only_copy_of_a_write_says_so_when_it_is_refused(
     eventually("both have registered", lambda: all(is_ready(cluster, n) for n in (2, 3)))
     cluster.start(1)
     for node_id in (2, 3):
-        assert cluster.wait_gone(node_id) == NodeExitCode.REMOVED
-        last = cluster.log(node_id).splitlines()[-1]
+        assert cluster.wait_until_gone(node_id) == NodeExitCode.REMOVED
+        last = cluster.logs(node_id, of_this_start=True).splitlines()[-1]
         assert "contains committed entries that the cluster lacks" in last
         assert "Keep it" in last
     eventually("the recovered node continues", partial(is_ready, cluster, 1))
@@ -102,12 +102,12 @@ def test_a_removed_node_that_reaches_nobody_runs_only_after_a_forced_recovery(
     cluster.kill(1, 2, 3)
     assert recover(cluster, 1).returncode == 0
     cluster.start(1, 3)
-    assert cluster.wait_gone(3) == NodeExitCode.REMOVED
-    last_line = cluster.log(3).splitlines()[-1]
+    assert cluster.wait_until_gone(3) == NodeExitCode.REMOVED
+    last_line = cluster.logs(3, of_this_start=True).splitlines()[-1]
     cluster.kill(1)
     cluster.launch(3)
-    assert cluster.wait_gone(3) == NodeExitCode.REMOVED
-    assert cluster.log(3).splitlines()[-1] == last_line
+    assert cluster.wait_until_gone(3) == NodeExitCode.REMOVED
+    assert cluster.logs(3, of_this_start=True).splitlines()[-1] == last_line
     assert "was removed" in recover(cluster, 3).stderr
     assert recover(cluster, 3, "--force").returncode == 0
     cluster.start(3)

@@ -30,7 +30,7 @@ def test_a_follower_behind_the_compacted_log_catches_up_through_a_snapshot(
     compacting.start(follower)
     leader = compacting.leader()
     all_hold_the_same(compacting)
-    assert "snapshot sent" in compacting.log(leader)
+    assert "snapshot sent" in compacting.logs(leader, of_this_start=True)
     log = compacting.settle()[follower]["log"]
     assert log["first_index"] > 100, "the follower's log must begin after the snapshot"
-    assert "snapshot received" in compacting.log(follower)
+    assert "snapshot received" in compacting.logs(follower, of_this_start=True)

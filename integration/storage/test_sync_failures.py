@@ -27,12 +27,12 @@ def write_until_stopped(alone: NodeProcesses, reason: str) -> list[str]:
             with suppress(MetastoreError):
                 client.put(f"k/{number}", "x" * 1000)
                 acknowledged.append(f"k/{number}")
-    assert alone.wait_gone(1) == NodeExitCode.STORAGE
+    assert alone.wait_until_gone(1) == NodeExitCode.STORAGE
     assert acknowledged
-    last = alone.log(1).strip().splitlines()[-1]
+    last = alone.logs(1, of_this_start=True).strip().splitlines()[-1]
     assert last.startswith("metastore node stopped, exit code 3 (storage)")
     assert reason in last
-    assert "Traceback" not in alone.log(1)
+    assert "Traceback" not in alone.logs(1, of_this_start=True)
     return acknowledged
 
 

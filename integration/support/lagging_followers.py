@@ -27,7 +27,7 @@ def write_until_compacted_past(cluster: NodeProcesses, index: int, among: list[i
 
         def is_compacted() -> bool:
             write(client, "more", 10)
-            return log_of(cluster, cluster.leader(among)).get("first_index", 0) > index + 1
+            return log_of(cluster, cluster.leader(among=among)).get("first_index", 0) > index + 1
 
         eventually("the leader's log no longer holds what the follower needs", is_compacted)
 

@@ -213,7 +213,7 @@ class NodeProcesses:
             if "node started" in process.log(of_this_start=True):
                 return True
             if not runs:
-                self.wait_gone(node_id)
+                self.wait_until_gone(node_id)
                 raise NodeFailed(f"node {node_id} did not start: it {process.describe()}")
             return False
 
@@ -222,22 +222,22 @@ class NodeProcesses:
         except TimeoutError as late:
             raise NodeFailed(str(late)) from None
 
-    def signal(self, node_id: int, number: int) -> None:
-        os.kill(self.pids[node_id], number)
+    def signal(self, number: int, *node_ids: int) -> None:
+        for node_id in node_ids:
+            os.kill(self.pids[node_id], number)
 
     def kill(self, *node_ids: int) -> None:
         """Sends SIGKILL to all given nodes, then waits until they have exited."""
+        self.signal(signal.SIGKILL, *node_ids)
         for node_id in node_ids:
-            self.signal(node_id, signal.SIGKILL)
-        for node_id in node_ids:
-            self.wait_gone(node_id)
+            self.wait_until_gone(node_id)
 
-    def wait_gone(self, node_id: int, deadline_s: float = DEADLINE_S) -> int:
+    def wait_until_gone(self, node_id: int, timeout_s: float = DEADLINE_S) -> int:
         """Waits for a node to exit and returns its exit code, or minus the signal number if a
         signal killed it.
         """
         del self.pids[node_id]
-        return self.processes[node_id].wait(deadline_s)
+        return self.processes[node_id].wait(timeout_s)
 
     def has_ended(self, node_id: int) -> bool:
         """Returns whether the process has exited, even if its exit code has not been collected
@@ -257,9 +257,9 @@ class NodeProcesses:
     def log_path(self, node_id: int) -> Path:
         return self.folder / f"node-{node_id}.log"
 
-    def log(self, node_id: int) -> str:
-        """Returns the log of the node since its last start."""
-        return self.processes[node_id].log(of_this_start=True)
+    def logs(self, node_id: int, *, of_this_start: bool = False) -> str:
+        """Returns the log of all starts of the node, or only of its last start."""
+        return self.processes[node_id].log(of_this_start=of_this_start)
 
     def stop(self) -> None:
         """Sends SIGTERM to all nodes and waits until they have exited."""
@@ -274,12 +274,12 @@ class NodeProcesses:
     def _end(self, number: int) -> None:
         for node_id in list(self.pids):
             try:
-                self.signal(node_id, signal.SIGCONT)
-                self.signal(node_id, number)
+                self.signal(signal.SIGCONT, node_id)
+                self.signal(number, node_id)
             except ProcessLookupError:
                 continue
         for node_id in list(self.pids):
-            self.wait_gone(node_id)
+            self.wait_until_gone(node_id)
 
     def status(self, node_id: int) -> dict[str, Any]:
         address = self.address(node_id, "status")
@@ -295,7 +295,7 @@ class NodeProcesses:
 
         return StatusPoller(ask, sorted(self.pids), timeout_s).settle()
 
-    def leader(self, among: Sequence[int] = ()) -> int:
+    def leader(self, timeout_s: float = DEADLINE_S, *, among: Sequence[int] = ()) -> int:
         """Waits until all nodes in `among` (default: all nodes) report the same leader and term,
         and that leader reports that it leads. Returns the leader's node id.
         """
@@ -304,7 +304,7 @@ class NodeProcesses:
         def agreed() -> int:
             return agreed_leader([self.status(node_id) for node_id in asked])
 
-        return eventually(f"nodes {asked} agree on a leader", agreed)
+        return eventually(f"nodes {asked} agree on a leader", agreed, timeout_s)
 
     def move_leader(self, client: Client, node_id: int) -> None:
         """Moves the leadership to a node. Repeats the request if the node did not take over in

@@ -63,11 +63,11 @@ def wait_for_same_hash(cluster: NodeProcesses, revision: int, timeout_s: float =
 @contextmanager
 def paused(cluster: NodeProcesses, node_id: int) -> Iterator[None]:
     """Pauses the node's process during the block."""
-    cluster.signal(node_id, signal.SIGSTOP)
+    cluster.signal(signal.SIGSTOP, node_id)
     try:
         yield
     finally:
-        cluster.signal(node_id, signal.SIGCONT)
+        cluster.signal(signal.SIGCONT, node_id)
 
 
 @contextmanager
@@ -89,7 +89,7 @@ def write_past_the_log(
     def is_compacted() -> bool:
         for number in range(50):
             client.put(f"past/{number % 20}", str(number))
-        leader = cluster.leader(among)
+        leader = cluster.leader(among=among)
         return bool(details(cluster, leader).get("log", {}).get("first_index", 0) > index + 1)
 
     eventually("the leader's log no longer holds what the follower needs", is_compacted)

@@ -84,7 +84,7 @@ def test_the_status_shows_the_real_leader_term_and_indexes_before_and_after_a_fa
     term = same_status(cluster, *cluster.node_ids)
     cluster.kill(leader)
     left = cluster.others(leader)
-    assert cluster.leader(left) != leader
+    assert cluster.leader(among=left) != leader
     done("etcdctl", "--endpoints", cluster.urls[left[0]], "put", "a", "2")
     assert same_status(cluster, *left) > term
     seen = status(cluster, *cluster.node_ids)

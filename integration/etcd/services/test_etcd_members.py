@@ -45,7 +45,7 @@ def test_a_member_is_added_started_promoted_moved_and_removed(make_gateways: Any
         reported = rpc.Member(ID=new, name="number four", peerURLs=peer)
         eventually("the node reports its address and name", lambda: accepted("list") == reported)
         assert accepted("remove", ID=new).ID == 3
-    assert cluster.wait_gone(new) == REMOVED
+    assert cluster.wait_until_gone(new) == REMOVED
 
 
 def replies(system: Endpoint) -> Iterator[Any]:

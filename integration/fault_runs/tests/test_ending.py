@@ -35,7 +35,7 @@ class Logs:
         self._logs = {int(name.removeprefix("node")): text for name, text in logs.items()}
         self.node_ids = sorted(self._logs)
 
-    def log(self, node_id: int) -> str:
+    def logs(self, node_id: int) -> str:
         return self._logs[node_id]
 
     def log_path(self, node_id: int) -> Path:

@@ -19,7 +19,7 @@ def test_an_exit_for_lack_of_space_needs_a_recent_full_disk(
 ) -> None:
     machines = Mock(small=3, pids={3: 100}, disk=Mock(inside=tmp_path))
     machines.has_ended.return_value = True
-    machines.wait_gone.return_value = DISK_FULL
+    machines.wait_until_gone.return_value = DISK_FULL
     nemesis = Nemesis(machines, Mock(), [], threading.Event(), Mock())
     free_space = nemesis._fill(Mock(seconds=1.0, draw=0.0))
     if moment != "while full":

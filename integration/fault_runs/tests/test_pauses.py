@@ -60,7 +60,7 @@ def test_a_leader_paused_under_load_loses_no_write_and_answers_a_queued_request(
         answer_to(queued, 1)
         with paused(cluster, leader):
             queued.send(envelope.Request(2, envelope.ReadLevel.LINEARIZABLE, put).encode())
-            cluster.leader(others)
+            cluster.leader(among=others)
         answer = answer_to(queued, 2)
         cluster.leader()
     with cluster.client() as client:
@@ -97,7 +97,7 @@ def read_at_a_leader_of_the_past(cluster: NodeProcesses) -> str:
                 for pair, link in network.items():
                     if leader in pair:
                         link.cut()
-                cluster.leader(cluster.others(leader))
+                cluster.leader(among=cluster.others(leader))
                 client.put("k", "new")
                 shown: list[str] = []
                 asked = threading.Thread(target=read, args=(reader, shown), daemon=True)
@@ -126,11 +126,11 @@ def test_a_cluster_continues_without_lost_writes_after_all_nodes_were_paused_at_
     before = terms(cluster)
     with load(cluster) as written:
         for node_id in cluster.node_ids:
-            cluster.signal(node_id, signal.SIGSTOP)
+            cluster.signal(signal.SIGSTOP, node_id)
         eventually("they stand still", lambda: all(map(cluster.is_paused, cluster.node_ids)))
         time.sleep(2.5)  # longer than the election timeout of any node
         for node_id in cluster.node_ids:
-            cluster.signal(node_id, signal.SIGCONT)
+            cluster.signal(signal.SIGCONT, node_id)
         cluster.leader()
     with cluster.client() as client:
         written.check(client, "after a pause of all")

@@ -46,7 +46,7 @@ def start_all_with_a_slow_one(cluster: NodeProcesses, slow: int) -> None:
     for thread in starting:
         thread.start()
     starting[slow - 1].join()
-    cluster.signal(slow, signal.SIGSTOP)
+    cluster.signal(signal.SIGSTOP, slow)
     for thread in starting:
         thread.join()
 
@@ -63,11 +63,11 @@ def restart_together(cluster: NodeProcesses) -> None:
         written = {kv.key: kv.value for kv in client.scan("of", "og")}
     lose_power_as_a_whole(cluster)
     start_all_with_a_slow_one(cluster, slow)
-    cluster.leader(cluster.others(slow))
+    cluster.leader(among=cluster.others(slow))
     with cluster.client(timeout_s=20) as client:
         client.put("of the first leader", "committed")
         written[b"of the first leader"] = b"committed"
-        cluster.signal(slow, signal.SIGCONT)
+        cluster.signal(signal.SIGCONT, slow)
         cluster.leader()
         cluster.move_leader(client, slow)
         assert cluster.leader() == slow
