@@ -211,7 +211,7 @@ class PeerTransport:
             now = self._clock()
             first, last = self._outdated.get(sender, (now, now))
             self._outdated[sender] = (first if now - last <= DUPLICATE_GAP_S_MAX else now, now)
-        named = sender_of(header) if refusal is PeerRefusal.UNKNOWN_NODE else sender
+        named = sender_of(header) if refusal in _BY_MEMBER_LIST else sender
         self._count_refused(sender, refusal, f"node {named}" if named else "an unknown node")
         if refusal is not PeerRefusal.MALFORMED:
             self._verifier.note_refused(header)
