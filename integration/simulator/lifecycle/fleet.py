@@ -156,11 +156,18 @@ class Fleet:
         )
 
     def move(self, server: Server, machine: int) -> None:
-        """Restarts the node at another address. Its other settings stay."""
+        """Restarts the node at another address. Its other settings stay, except that a sole member
+        refuses `join` at a new address (decision 0029)."""
         self.note(f"{server} moves to machine {machine}")
         self._kill(server)
         address = str(member_of(machine).addresses)
         server.settings = replace(server.settings, address=address, listen=address)
+        is_sole_member = server.is_in(server.known) and server.known.active_ids == {
+            server.member_id
+        }
+        if is_sole_member and server.settings.join:
+            own = listed_at(server.member_id, machine)
+            server.settings = self._settings(own, [own])
         self.start(server)
 
     def update_addresses(self, server: Server) -> None:

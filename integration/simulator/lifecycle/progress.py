@@ -70,6 +70,9 @@ def demand_that_all_serve(fleet: Fleet, clients: Clients) -> None:
         if has_progressed and not waiting:
             return
         if simulation.now > began_s + RETURN_S_MAX:
+            majority = majority_or_none(fleet)
+            if majority and not has_progressed and _counts_earlier_voters(fleet, majority):
+                return  # the earlier voters are retired, so only `recover` would help
             raise Violation(
                 f"{waiting} did not serve in {RETURN_S_MAX:.0f} s: {_describe(members)}"
             )
@@ -112,13 +115,11 @@ def _counts_earlier_voters(fleet: Fleet, majority: Sequence[Server]) -> bool:
 
 
 def _with_outdated_settings(majority: Sequence[Server]) -> list[Server]:
-    """Returns the nodes whose `members` an operator must correct. Two nodes cannot find each other
-    if neither has the address of the other."""
+    """Returns the nodes whose `members` an operator must correct."""
     return [
         server
         for server in majority
-        if _awaits_members(server)
-        or not all(_knows(server, other) or _knows(other, server) for other in majority)
+        if _awaits_members(server) or not all(_can_connect(server, other) for other in majority)
     ]
 
 
@@ -126,10 +127,20 @@ def _awaits_members(server: Server) -> bool:
     return "`members`" in server.real.cluster.split_brain_guard.waits_for
 
 
+def _can_connect(one: Server, other: Server) -> bool:
+    """A node learns the address of a peer that registers with it. An address in `join` serves only
+    to register, so it does not connect the two nodes unless both have one."""
+    is_mutual = _knows(one, other) and _knows(other, one)
+    return one is other or is_mutual or _lists(one, other) or _lists(other, one)
+
+
 def _knows(server: Server, other: Server) -> bool:
-    """Returns whether a running node has the present address of another one."""
-    known = (*server.settings.join, *server.real.cluster.address_book.client_addresses())
-    return server is other or address_of(other.machine, "client") in known
+    return _lists(server, other) or address_of(other.machine, "client") in server.settings.join
+
+
+def _lists(server: Server, other: Server) -> bool:
+    listed = server.real.cluster.address_book.client_addresses()
+    return address_of(other.machine, "client") in listed
 
 
 def _describe(servers: Sequence[Server]) -> str:
