@@ -11,7 +11,10 @@ import metastore
 from integration.support.opened_folders import Programs, next_line, node_of
 from metastore.cli.stop import stop_node
 from metastore.embedded import attachment, control_socket, files
+from metastore.engines.contract import LogRecord
+from metastore.engines.memory.segments import RecordKind, decode_entry, records
 from metastore.node.storage.identity import IDENTITY_FILE
+from metastore.offline.inspection import requests_of
 from metastore.testing.waiting import eventually
 
 
@@ -28,18 +31,33 @@ def test_the_client_of_a_copy_never_reaches_the_original(programs: Programs) -> 
     assert original.range("", prefix=True).count == 1
 
 
+def wait_for_the_last_write(programs: Programs) -> None:
+    """`close` does not wait until the node has written the end of the client's session."""
+    (segment,) = programs.folder.rglob("*.segment")
+
+    def is_written() -> bool:
+        written = records(segment.read_bytes(), sequence=1)
+        *_, last = (record for record in written if record.kind == RecordKind.ENTRY)
+        entry = LogRecord(*decode_entry(last.payload))
+        return "close session" in str(requests_of(entry))
+
+    eventually("the log ends with the end of the session", is_written)
+
+
 @pytest.mark.parametrize("is_same_node", [False, True])
 def test_a_copy_that_overwrites_an_unused_folder_is_served_at_once(
     programs: Programs, is_same_node: bool
 ) -> None:
     with programs.open() as store:
         store.put("key", "copied")
+    wait_for_the_last_write(programs)
     if not is_same_node:
         stop_node(programs.folder)
     sockets = shutil.ignore_patterns(files.SOCKET, files.STATUS)
     copy = shutil.copytree(programs.folder, programs.root / "copy", ignore=sockets)
     with programs.open() as store, store.lock("released"):
         store.put("key", "overwritten")
+    wait_for_the_last_write(programs)
     shutil.copytree(copy, programs.folder, dirs_exist_ok=True)
     assert programs.open().get("key").text == "copied"
 
