@@ -302,13 +302,14 @@ def test_live_settings_refuse_an_invalid_start_and_outlast_invalid_bytes(
 
     store = programs.open().namespace("shop/")
     store.put("config/ports", "[1,")
-    with pytest.raises(SettingsError, match="ports"):
+    with pytest.raises(SettingsError, match='"ports": expected JSON'):
         LiveSettings(Settings, store, "config/")
     store.put("config/ports", json=[1, 2])
     store.put(b"config/unrelated\xff", b"\xff")
     with LiveSettings(Settings, store, "config/") as settings:
         store.put("config/ports", b"\xff")
         eventually("the error is logged", lambda: settings.current and "ports" in caplog.text)
+        assert "expected JSON" in caplog.text
         assert settings.current.ports == [1, 2]
 
 

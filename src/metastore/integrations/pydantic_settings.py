@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import timedelta
 from inspect import getattr_static
+from json import JSONDecodeError
 from typing import Any, Generic, Self, TypeVar
 
 from metastore.client.client import Client
@@ -38,6 +39,17 @@ class _KeySource(EnvSettingsSource):
         super().__init__(
             settings_cls, env_prefix="", env_nested_delimiter="/", env_nested_max_split=0
         )
+
+    def __call__(self) -> dict[str, Any]:
+        try:
+            return super().__call__()
+        except SettingsError as error:
+            if not isinstance(error.__cause__, JSONDecodeError | UnicodeDecodeError):
+                raise
+            # The library's message names the field and this class, but not the expected format.
+            problem = str(error).partition(" from source ")[0]
+            advice = 'expected JSON, such as ["a", "b"] or {"a": 1}'
+            raise SettingsError(f"{problem}: {advice}") from error.__cause__
 
     def _load_env_vars(self) -> Mapping[str, str | None]:
         return parse_env_vars(
