@@ -87,6 +87,24 @@ def test_the_launcher_lists_its_nodes_reports_a_killed_node_and_stops_on_ctrl_c(
     assert not any(processes.is_running(node) for node in laid.nodes)
 
 
+def test_a_launcher_in_the_foreground_reports_no_crash_after_stop(directory: Path) -> None:
+    where = ("--data-dir", str(directory))
+    launcher = subprocess.Popen(
+        command("launch_local_cluster.py", "--nodes", "2", "--etcd", *where),
+        env=ENVIRONMENT,
+        stdout=subprocess.PIPE,
+        text=True,
+    )
+    with launcher:
+        try:
+            read_until(launcher, "Ctrl-C stops everything")
+            assert run("launch_local_cluster.py", "--stop", *where).returncode == 0
+            assert "last lines" not in read_until(launcher, "All nodes have stopped")
+            assert launcher.wait() == 0
+        finally:
+            launcher.kill()
+
+
 @pytest.mark.long
 def test_a_killed_node_of_a_detached_cluster_can_be_restarted_and_the_cluster_stopped(
     directory: Path,

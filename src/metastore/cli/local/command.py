@@ -48,7 +48,7 @@ def _gateway_is_ready(
 
 
 class LaunchFailed(Exception):
-    """The cluster did not start. The text names the node and shows the end of its log."""
+    """The cluster did not start, or its last node crashed."""
 
 
 class Interrupted(BaseException):
@@ -144,15 +144,21 @@ class Launcher:
 
     def watch(self) -> None:
         """Runs until Interrupted is raised and prints a message for each node that exits. Returns
-        when no node of the cluster runs any more.
+        when no node of the cluster runs any more, but raises LaunchFailed if the last exit that it
+        saw was a crash.
         """
+        last_exit_code = 0
         while True:
             for node_id, child in self._take_ended().items():
-                click.echo(f"\nnode {node_id} {child.describe()}")
+                last_exit_code = child.returncode
+                ending = "was stopped" if last_exit_code == 0 else child.describe()
+                click.echo(f"\nnode {node_id} {ending}")
                 click.echo(f"To restart it: {start_command(self.directory, node_id)}\n")
             if not self.children and not any(map(processes.is_running, self._recorded())):
-                return
+                break
             time.sleep(_POLL_SECONDS)
+        if last_exit_code != 0:
+            raise LaunchFailed("all nodes have exited")
 
     def stop(self) -> list[int]:
         """Stops every node of the cluster. Returns the ids of the nodes that had to be killed."""
@@ -317,7 +323,7 @@ def _launch(session: Launcher, *, keep: bool, detach: bool) -> None:
         data = "keeps the data" if keep else "deletes the data; use --data-dir DIR to keep it"
         click.echo(f"\nCtrl-C stops everything and {data}.")
         session.watch()
-        fail("all nodes have exited")
+        click.echo(f"All nodes have stopped; the files are kept in {directory}")
     except Interrupted:
         is_detached, must_delete = False, not keep
         click.echo("\nStopping ...")

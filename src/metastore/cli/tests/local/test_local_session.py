@@ -105,7 +105,8 @@ def test_killed_nodes_are_reported_with_the_command_that_restarts_them(
     for child in session.children.values():
         child.send_signal(signal.SIGKILL)
         child.wait()
-    session.watch()  # returns because no node is running
+    with pytest.raises(LaunchFailed, match="all nodes have exited"):
+        session.watch()
     message = capsys.readouterr().out
     assert "node 3 was killed by signal 9" in message
     assert f"--data-dir {session.directory} --start 3" in message
