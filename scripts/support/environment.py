@@ -116,6 +116,8 @@ def _may_change(folder: Path) -> bool:
 def _update(folder: Path, extras: Sequence[str]) -> None:
     started = time.monotonic()
     _print_progress(f"Preparing {folder.relative_to(ROOT)} (installs the packages) ... ")
+    if sys.stderr.isatty():
+        _print_progress("\n")  # pip's own progress follows
     try:
         if not _is_usable(folder):
             _create(folder)
@@ -150,9 +152,11 @@ def _create(folder: Path) -> None:
 
 def _install(folder: Path, extras: Sequence[str]) -> None:
     pip = [str(folder / "bin" / "python"), "-m", "pip", "--disable-pip-version-check", "install"]
+    if not sys.stderr.isatty():
+        pip.append("-q")
     advice = "check the network or the package index that pip is configured for, and run this again"
     if "dev" in extras:
-        _run([*pip, "-q", "--no-deps", "-r", LOCK], "pip could not install the tools", advice)
+        _run([*pip, "--no-deps", "-r", LOCK], "pip could not install the tools", advice)
     names, wanted = [name for name in extras if name not in ("dev", "test")], []
     if "test" in extras and "dev" not in extras:
         # pip's own option --group needs pip 25.1, and would ask the index for this project.
@@ -164,15 +168,19 @@ def _install(folder: Path, extras: Sequence[str]) -> None:
             else:
                 wanted.append(requirement)
     checkout = f".[{','.join(names)}]" if names else "."
-    _run([*pip, "-q", "-e", checkout, *wanted], "pip could not install", advice)
+    _run([*pip, "-e", checkout, *wanted], "pip could not install", advice)
 
 
 def _run(command: Sequence[str], problem: str, advice: str) -> None:
+    """Runs a command, and shows its progress on a terminal. The progress goes to stderr, because a
+    program may be reading the script's stdout."""
+    progress = sys.stderr if sys.stderr.isatty() else subprocess.PIPE
     done = subprocess.run(
-        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, cwd=ROOT, check=False
+        command, stdout=progress, stderr=subprocess.PIPE, text=True, cwd=ROOT, check=False
     )
     if done.returncode:
-        tail = "\n".join("  " + line for line in done.stdout.splitlines()[-_PIP_LINES_SHOWN:])
+        output = (done.stdout or "") + done.stderr
+        tail = "\n".join("  " + line for line in output.splitlines()[-_PIP_LINES_SHOWN:])
         if "No matching distribution found for rocksdict" in tail:
             advice = (
                 f"RocksDB needs Python 3.11 to 3.14 with the GIL. If {_chosen_folder()} has "

@@ -139,7 +139,28 @@ def test_an_environment_whose_interpreter_is_missing_is_rebuilt(root: Path) -> N
     assert python.exists()
 
 
-def test_a_missing_wheel_of_rocksdict_is_blamed_on_the_version_of_python() -> None:
+@pytest.mark.parametrize("is_terminal", [False, True])
+def test_pip_shows_its_progress_only_on_a_terminal(
+    root: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capfd: pytest.CaptureFixture[str],
+    is_terminal: bool,
+) -> None:
+    prepare([])
+    (root / "pip.py").write_text("import sys\nif '-q' not in sys.argv: print('Downloading')")
+    monkeypatch.setattr(environment, "_run", _run)
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: is_terminal)
+    prepare(["docs"])
+    output = capfd.readouterr()
+    assert ("\nDownloading\n" in output.err) == is_terminal
+    assert output.out == ""
+
+
+@pytest.mark.parametrize("is_terminal", [False, True])
+def test_a_missing_wheel_of_rocksdict_is_blamed_on_the_version_of_python(
+    monkeypatch: pytest.MonkeyPatch, is_terminal: bool
+) -> None:
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: is_terminal)
     program = "raise SystemExit('No matching distribution found for rocksdict==0.3.29')"
     with pytest.raises(PreparationFailed, match="with the GIL"):
         _run([sys.executable, "-c", program], "pip could not install", "check the network")
