@@ -34,8 +34,8 @@ def main() -> int:
     from support import checks  # after `environment`, which checks the version of Python
 
     has_tier = options.all or options.extended or options.long
-    is_default = not has_tier and checks.is_within_default_tier(arguments)
-    environment.enter(extras=("test" if is_default else "dev",))
+    needs_few_tools = not has_tier and checks.needs_only_test_group(arguments)
+    environment.enter(extras=("test" if needs_few_tools else "dev",))
 
     if options.long:
         steps = checks.long_tier(arguments)

@@ -17,6 +17,11 @@ from textwrap import shorten
 from support.environment import ROOT
 
 PACKAGES = ("node", "engines", "transport", "src")
+# Outside the default tier, but new users run them: see docs/operations/raft-status.md.
+_STATUS_TESTS = (
+    ROOT / "integration/cluster/test_status.py",
+    ROOT / "integration/documentation/test_raft_status.py",
+)
 _KEEP_BYTECODE = {"PYTHONDONTWRITEBYTECODE": ""}
 
 
@@ -76,9 +81,9 @@ def default_tests_like_macos(*arguments: str) -> Step:
     return replace(step, name="tests like macOS", environment=environment)
 
 
-def is_within_default_tier(arguments: Sequence[str]) -> bool:
+def needs_only_test_group(arguments: Sequence[str]) -> bool:
     """Returns whether the dependency group `test` is enough for these arguments of pytest: there
-    are none, or they name only files and folders whose tests are all in the default tier."""
+    are none, or they name only the status tests and paths whose tests are in the default tier."""
     if not arguments:
         return True
     # --cov needs a plugin, and the others take a path without selecting it.
@@ -86,7 +91,9 @@ def is_within_default_tier(arguments: Sequence[str]) -> bool:
         return False
     candidates = (ROOT / argument.partition("::")[0] for argument in arguments)
     paths = [path.resolve() for path in candidates if os.path.exists(path)]
-    return bool(paths) and all(map(_has_only_default_tests, paths))
+    return bool(paths) and all(
+        path in _STATUS_TESTS or _has_only_default_tests(path) for path in paths
+    )
 
 
 def _has_only_default_tests(path: Path) -> bool:

@@ -9,6 +9,8 @@ import pytest
 from integration import ROOT
 
 DEFAULT_FILE = "engines/tests/test_leases.py"  # the example in CONTRIBUTING.md
+STATUS_PAGE = (ROOT / "docs/operations/raft-status.md").read_text("utf-8")
+STATUS_FILES = STATUS_PAGE.partition("scripts/run_tests.py ")[2].splitlines()[0]
 
 
 @pytest.mark.parametrize(
@@ -17,16 +19,17 @@ DEFAULT_FILE = "engines/tests/test_leases.py"  # the example in CONTRIBUTING.md
         ("", "test"),
         (DEFAULT_FILE, "test"),
         (f"-x -k lease {DEFAULT_FILE}::test_name", "test"),
+        (STATUS_FILES, "test"),
         ("--all", "dev"),
         ("-k lease", "dev"),
         (f"--ignore {DEFAULT_FILE}", "dev"),
         (f"{DEFAULT_FILE} --cov", "dev"),
-        (f"{DEFAULT_FILE} integration/cluster/test_status.py", "dev"),
+        (f"{DEFAULT_FILE} integration/frameworks/test_libraries.py", "dev"),
         ("node/tests/storage/test_conversion.py", "dev"),
         ("node/tests/storage", "dev"),
     ],
 )
-def test_only_tests_outside_the_default_tier_install_all_tools(
+def test_all_tools_are_installed_only_for_tests_that_may_need_them(
     monkeypatch: pytest.MonkeyPatch, arguments: str, group: str
 ) -> None:
     enter = Mock(side_effect=SystemExit)
