@@ -15,7 +15,9 @@ from metastore.node.member_record import Membership
 from metastore.node.raft.messages import StorageAppend
 from metastore.node.raft.model import Entry, EntryType
 from metastore.node.storage.disk import Append
-from metastore.node.storage.identity import LostData, RemovedFromCluster
+from metastore.node.storage.identity import CopiedDirectory, LostData, RemovedFromCluster
+
+REMEMBERED_S = 3.0  # how long a running node can report a message as recent
 
 
 def is_majority(servers: Collection[Server], membership: Membership) -> bool:
@@ -110,11 +112,23 @@ class LifecycleCheckers(StandingCheckers):
 
     def on_end(self, node: SimulatedNode, error: BaseException | None) -> None:
         """A node may end itself only if the committed member list does not name its directory."""
+        server = self._servers[node.node_id]
+        if isinstance(error, CopiedDirectory) and self._has_late_witness(server):
+            return
         if not isinstance(error, RemovedFromCluster | LostData):
             super().on_end(node, error)
             return
-        server = self._servers[node.node_id]
         if server.known.index > self.membership.index:
             self.membership = server.known  # the node was the first to apply its own removal
         if server.is_in(self.membership):
             raise Violation(f"node {node} is listed, but was told to leave: {error!r}") from error
+
+    def _has_late_witness(self, moved: Server) -> bool:
+        """A member that was frozen during a move wakes believing that it has just heard the moved
+        node, which then stops as a copy (docs/operations/members.md)."""
+        return any(
+            other.froze_s < moved.moved_s + REMEMBERED_S
+            and moved.moved_s < other.woke_s
+            and moved.simulation.now < other.woke_s + REMEMBERED_S
+            for other in self._servers.values()
+        )

@@ -160,11 +160,11 @@ class Fleet:
         refuses `join` at a new address (decision 0029)."""
         self.note(f"{server} moves to machine {machine}")
         self._kill(server)
+        server.moved_s = self.simulation.now
         address = str(member_of(machine).addresses)
         server.settings = replace(server.settings, address=address, listen=address)
-        is_sole_member = server.is_in(server.known) and server.known.active_ids == {
-            server.member_id
-        }
+        known = server.known
+        is_sole_member = server.is_in(known) and known.active_ids == {server.member_id}
         if is_sole_member and server.settings.join:
             own = listed_at(server.member_id, machine)
             server.settings = self._settings(own, [own])
@@ -196,11 +196,13 @@ class Fleet:
 
     def freeze(self, server: Server) -> None:
         self.note(f"{server} freezes")
+        server.froze_s = self.simulation.now
         server.sleep()
 
     def wake(self, server: Server) -> None:
         if server.is_asleep:
             self.note(f"{server} wakes")
+            server.woke_s = self.simulation.now
             server.wake()
 
     def kill(self, server: Server) -> None:

@@ -1,5 +1,6 @@
 """A Raft server: a node ID with one data directory (decision 0047), which can change machines."""
 
+import math
 from collections.abc import Callable
 from dataclasses import replace
 
@@ -33,6 +34,8 @@ class Server(SimulatedNode):
         self.settings = settings
         self.member_id = settings.node_id
         self.is_restored = False
+        # The simulated times of its last move, and of the start and end of its last freeze.
+        self.moved_s = self.froze_s = self.woke_s = -math.inf
         self.replay_turn_s = 0.0  # the longest pause between two turns of a replay
         self.known = Membership()  # the newest committed member list that its last process had
         self.after_turns: list[Callable[[Server], None]] = []

@@ -80,22 +80,6 @@ def test_a_follower_that_has_missed_the_move_of_its_leader_catches_up() -> None:
     cluster.settle(10.0)
 
 
-def test_a_member_that_was_frozen_during_a_move_does_not_make_it_look_like_a_copy() -> None:
-    cluster = SimulatedNodes(simulation := Simulation(1), size=2)
-    cluster.start()
-    simulation.run_for(3.0)
-    moved, frozen = cluster.nodes.values()
-    frozen.sleep()
-    moved.kill()
-    address = str(member_of(MOVED_TO).addresses)
-    moved.settings = replace(moved.settings, address=address, listen=address)
-    moved.start()
-    simulation.run_for(6.5)
-    frozen.wake()
-    cluster.settle()
-    assert moved.is_running
-
-
 def test_a_member_that_has_moved_back_gets_a_snapshot() -> None:
     cluster = SimulatedNodes(simulation := Simulation(1), size=3)
     cluster.start()

@@ -207,6 +207,20 @@ def test_a_copy_that_starts_without_a_network_stops_when_it_gets_one(original: i
     deployment.wait("the original has the write", deployment.is_one_cluster)
 
 
+def test_a_copy_stops_after_a_short_contact_with_the_leader() -> None:
+    """If it waited for more proof, it could form a majority with the other follower."""
+    deployment = one_cluster()
+    deployment.links.partition([SPARE], deployment.listed)
+    copy = start_copy(deployment, 3)
+    deployment.simulation.run_for(8.0)
+    deployment.links.heal()
+    deployment.links.partition([SPARE], [3])
+    deployment.simulation.run_for(3.0)
+    deployment.links.partition([SPARE, 2], [1, 3])
+    assert serving_after(15.0, deployment) == [1]
+    assert isinstance(copy.ended_by, CopiedDirectory)
+
+
 def test_a_disk_that_has_moved_continues_as_the_member() -> None:
     deployment = one_cluster()
     deployment.machines[3].kill()
