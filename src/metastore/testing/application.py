@@ -3,15 +3,17 @@
 import asyncio
 import sys
 import time
-from collections.abc import Container, Iterator
+from collections.abc import Container, Coroutine, Iterator
 from contextlib import contextmanager
 from enum import Enum, auto
 from types import ModuleType
+from typing import Any
 
 from metastore import Client, aio
 from metastore.client.connections.discovery import Discovery
 from metastore.client.jobs.dispatcher import Dispatcher, dispatchers
 from metastore.client.jobs.handles import finish
+from metastore.client.recipes.leader import LEADERS, Leader
 from metastore.client.target import parse_endpoints
 from metastore.testing.local import LocalCluster
 from metastore.testing.waiting import eventually
@@ -89,7 +91,11 @@ class Application:
         """Stops everything that the test created, so that its jobs do not run in the next test."""
         _stop(self._started_by_test())
         for client, lifetime in list(self._clients.items()):
-            if client not in kept and not _outlives_test(lifetime):
+            if _outlives_test(lifetime):
+                continue
+            if client in kept:
+                _stop_leaders(client)
+            else:
                 del self._clients[client]
                 _close(client)
 
@@ -138,21 +144,34 @@ def _stop(stopped: list[Dispatcher]) -> None:
         time.sleep(pause_s)
 
 
+def _stop_leaders(client: AnyClient) -> None:
+    own = [one for one in list(LEADERS) if one._campaign._renewer is client._renewer]
+    # Candidates stop first, because they would take over from an elected leader.
+    for leader in sorted(own, key=lambda one: one.is_leader):
+        if isinstance(leader, Leader):
+            leader.stop(CLOSE_S)
+        else:
+            _run_in(leader._task.get_loop(), leader.stop(CLOSE_S))
+
+
 def _close(client: AnyClient) -> None:
     vars(client).pop("close", None)  # undoes `_keep_open`
     if isinstance(client, Client):
         client.close(CLOSE_S)
         return
     # A plugin for asyncio can keep the loop of the client for later tests.
-    loop = client._bridge._loop
+    _run_in(client._bridge._loop, client.close(CLOSE_S))
+
+
+def _run_in(loop: asyncio.AbstractEventLoop | None, call: Coroutine[Any, Any, object]) -> None:
     if loop is not None and loop.is_running():
-        asyncio.run_coroutine_threadsafe(client.close(CLOSE_S), loop).result()
+        asyncio.run_coroutine_threadsafe(call, loop).result()
     elif loop is not None and not loop.is_closed():
-        loop.run_until_complete(client.close(CLOSE_S))
+        loop.run_until_complete(call)
     else:
         # With a factory, the runner leaves the current loop of this thread as it is.
         with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
-            runner.run(client.close(CLOSE_S))
+            runner.run(call)
 
 
 def clients_of_other_stores(cluster: LocalCluster | None) -> list[str]:

@@ -106,7 +106,7 @@ def metastore_cluster(
     _metastore_redirection.url()  # an earlier fixture may have changed the environment
     earlier = _metastore_redirection.application.clients()
     yield _metastore_chosen_cluster
-    # Stop the jobs before the earlier fixtures remove their mocks. These may still need a client.
+    # Stop jobs and leaders before earlier fixtures remove their mocks. These may need a client.
     _metastore_redirection.application.end_test(kept=earlier)
 
 

@@ -159,6 +159,44 @@ def test_a_fixture_that_is_named_before_ours_uses_the_cluster_of_its_test(tmp_pa
     assert not (tmp_path / "data").exists()
 
 
+LEADERS_OF_A_FIXTURE = """
+import asyncio
+import pytest
+import metastore, metastore.aio
+from metastore.testing.waiting import eventually
+
+def work(leadership):
+    return leadership.lost.wait()
+
+async def lead_in_loop():
+    leader = metastore.aio.open("data").lead_in_background("feed", work)
+    while not leader.is_leader:
+        await asyncio.sleep(0.01)
+    return leader
+
+@pytest.fixture
+def app():
+    with asyncio.Runner() as runner:
+        store = metastore.open("data")
+        elected = store.namespace("a/").lead_in_background("relay", work)
+        eventually("it leads", lambda: elected.is_leader)
+        waiting = store.namespace("a/").lead_in_background("relay", work)
+        leaders = [elected, waiting, runner.run(lead_in_loop())]
+        yield
+        assert [one for one in leaders if "stopped" not in repr(one)] == []
+        store.put("still", "open")
+
+def test_it(app, metastore_store):
+    pass
+"""
+
+
+@pytest.mark.extended
+def test_background_leaders_stop_before_the_teardown_of_earlier_fixtures(tmp_path: Path) -> None:
+    done = run(tmp_path, LEADERS_OF_A_FIXTURE, "--metastore-nodes", "1")
+    assert done.returncode == 0, done.stdout
+
+
 CONFTEST = """
 import os
 import metastore
