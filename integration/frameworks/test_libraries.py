@@ -344,19 +344,6 @@ def test_the_keys_of_live_settings_override_the_sources_that_a_class_chooses(
     assert Settings().port == 25
 
 
-def test_the_nesting_limit_for_variables_does_not_apply_to_keys(programs: Programs) -> None:
-    from pydantic_settings import BaseSettings
-
-    from metastore.integrations.pydantic_settings import StoreSource
-
-    class Settings(BaseSettings, env_nested_delimiter="_", env_nested_max_split=1):
-        mail: dict[str, dict[str, str]]
-
-    store = programs.open()
-    store.put("config/mail/relay/host", "mx")
-    assert StoreSource(Settings, store, "config/")() == {"mail": {"relay": {"host": "mx"}}}
-
-
 def test_settings_wait_for_a_quorum_at_startup(caplog: pytest.LogCaptureFixture) -> None:
     from pydantic_settings import BaseSettings
 

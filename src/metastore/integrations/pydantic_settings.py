@@ -36,9 +36,7 @@ class _KeySource(EnvSettingsSource):
     ) -> None:
         start = len(prefix.encode())
         self._texts = {item.key[start:].decode(errors="replace"): _text_of(item) for item in items}
-        super().__init__(
-            settings_cls, env_prefix="", env_nested_delimiter="/", env_nested_max_split=0
-        )
+        super().__init__(settings_cls, env_prefix="", env_nested_delimiter="/")
 
     def __call__(self) -> dict[str, Any]:
         try:
