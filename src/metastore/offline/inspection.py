@@ -23,7 +23,7 @@ from metastore.node.member_record import (
 from metastore.node.raft.model import ChangeType, ConfigurationChange, EntryType
 from metastore.node.storage.recovery import is_log_replaced
 from metastore.offline.contents import Contents, Progress, StoredState
-from metastore.offline.directory import identity_of, locked, open_contents
+from metastore.offline.directory import DATA_ERRORS, identity_of, locked, open_contents
 from metastore.transport.protocol.auth_ops import (
     AuthChange,
     AuthRead,
@@ -119,7 +119,11 @@ def inspect_directory(path: Path, selection: Selection, progress: Progress) -> I
         with open_contents(path, identity.engine, progress) as contents:
             log = contents.log()
             yield from _log_pieces(contents, log)
-            stored = contents.stored()
+            try:
+                stored = contents.stored()
+            except DATA_ERRORS:
+                yield from _entry_pieces(log, selection)  # a damaged state must not hide the log
+                raise
             if is_log_replaced(log.snapshot, log.entries, stored.applied):
                 yield _replacement_warning(stored.applied)
                 log = replace(log, entries=())

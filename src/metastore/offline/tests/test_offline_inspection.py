@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from metastore.engines.contract import LogRecord
+from metastore.engines.contract import LogRecord, StorageDamaged
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.tests.engines_under_test import save
 from metastore.node.member_record import MemberRecord, encode_edits
@@ -19,6 +19,7 @@ from metastore.node.tests.data_directories import (
     make_directory,
     quiet,
 )
+from metastore.offline.contents import MemoryContents
 from metastore.offline.directory import identity_of
 from metastore.offline.inspection import (
     BYTES_SHOWN_MAX,
@@ -172,6 +173,21 @@ def test_inspect_leaves_out_entries_that_a_snapshot_has_replaced(
     assert "entry" not in found
     (warning,) = found["warning"]
     assert f"ends at index {index} of term 7" in warning["what"]
+
+
+def test_inspect_lists_the_log_before_it_reports_a_damaged_state(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def damaged(_: object) -> None:
+        raise StorageDamaged("the state is damaged")
+
+    path = make_directory(tmp_path / "data", "memory")
+    intact = pieces(path)["entry"]
+    monkeypatch.setattr(MemoryContents, "stored", damaged)
+    listed: list[Any] = []
+    with pytest.raises(StorageDamaged):
+        listed.extend(inspect_directory(path, Selection(), quiet))
+    assert [fields for kind, fields in listed if kind == "entry"] == intact
 
 
 def test_inspect_shows_keys_only_if_requested(tmp_path: Path) -> None:
