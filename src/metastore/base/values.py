@@ -2,9 +2,7 @@
 
 import json
 from collections.abc import Callable, Iterator
-from dataclasses import is_dataclass
-from types import UnionType
-from typing import Any, TypeVar, Union, get_args, get_origin, overload
+from typing import Any, TypeVar, get_args, get_origin, overload
 
 import msgspec
 
@@ -36,12 +34,11 @@ class HasValue:
         Args:
             kind: The expected type, which type checkers use as the return type. The whole value is
                 converted to it and validated, as in `list[UUID]`, `int | None` or a pydantic model.
-                A dataclass or a TypedDict keeps only the keys that it declares. With an annotation
-                that cannot be converted, such as `ReadOnly`, only the outer type is checked.
+                A dataclass or a TypedDict keeps only the keys that it declares.
 
         Raises:
             ValueError: The value is not valid JSON, or is not of type `kind`.
-            TypeError: `kind` is not supported, such as a union of dataclasses.
+            TypeError: `kind` is not supported, such as a union of dataclasses or of TypedDicts.
             NameError: The type of a field is not imported at run time.
         """
         try:
@@ -74,26 +71,7 @@ def _convert(kind: Any, plain: object) -> object:
         adapter = TypeAdapter(kind)
         return _in_either_mode(adapter.validate_python, adapter.validate_json, plain)
     binary = (bytes, bytearray)  # for which msgspec would decode a string as Base64
-    try:
-        return msgspec.convert(plain, kind, builtin_types=binary, str_keys=True, dec_hook=_validate)
-    except TypeError:
-        # msgspec rejects some valid annotations of plain JSON, such as `ReadOnly[int]`.
-        if any(hasattr(cls, "model_validate") or is_dataclass(cls) for cls in _classes_in(kind)):
-            raise
-        outer_types = _outer_types(kind)
-        if type(plain) in outer_types:
-            return plain
-        if list in outer_types or dict in outer_types:
-            raise msgspec.ValidationError(f"got `{type(plain).__name__}`") from None
-        raise
-
-
-def _outer_types(kind: object) -> list[object]:
-    outer = get_origin(kind) or kind
-    if outer in (Union, UnionType):
-        return [one for member in get_args(kind) for one in _outer_types(member)]
-    # A TypedDict. `typing.is_typeddict` does not recognize the one from typing_extensions.
-    return [dict if hasattr(outer, "__required_keys__") else outer]
+    return msgspec.convert(plain, kind, builtin_types=binary, str_keys=True, dec_hook=_validate)
 
 
 def _validate(kind: Any, plain: object) -> object:
