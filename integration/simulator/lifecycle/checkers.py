@@ -131,4 +131,5 @@ class LifecycleCheckers(StandingCheckers):
             and moved.moved_s < other.woke_s
             and moved.simulation.now < other.woke_s + REMEMBERED_S
             for other in self._servers.values()
+            if other is not moved
         )
