@@ -30,4 +30,4 @@ def isolate_environment() -> None:
     # A proxy cannot reach the servers of a test, but pip may need it.
     unproxied = os.environ.get("no_proxy") or os.environ.get("NO_PROXY", "")
     if unproxied != "*":
-        os.environ["no_proxy"] = f"localhost,127.0.0.1,::1,[::1],{unproxied}".rstrip(",")
+        os.environ["no_proxy"] = f"localhost,127.0.0.1,::1,{unproxied}".rstrip(",")
