@@ -2,7 +2,7 @@
 
 from metastore.node.member_record import Membership
 from metastore.node.storage.identity import Identity
-from metastore.transport.peers.peer_header import BootstrapId
+from metastore.transport.peers.peer_header import BootstrapId, names_directory
 
 
 class OwnMembership:
@@ -34,12 +34,15 @@ class OwnMembership:
 
     @property
     def is_before_own_entry(self) -> bool:
-        """Returns whether this node has joined a cluster, but its log does not reach that point
-        yet. Until then, its ID refers to a lost directory, which may have been the only voter."""
-        if self._identity is None or self._identity.joined is None:
+        """Returns whether the log has not reached the entry that admits this directory. Until
+        then, its ID refers to another directory, which may have been the only voter. That also
+        happens to an initial member that was replaced before it had written its log."""
+        if self._identity is None:
             return False
         own = self.newest.get(self.node_id)
-        return own is None or own.directory_id != self._identity.directory_id
+        if own is None:
+            return self._identity.joined is not None
+        return not names_directory(own.directory_id, self._identity.directory_id)
 
     @property
     def voter_index(self) -> int:
@@ -61,7 +64,7 @@ class OwnMembership:
     def store_bootstrap(self) -> BootstrapId | None:
         """Returns the bootstrap of the store to which this node belongs, also without a log, or
         None if the node is not enrolled yet."""
-        if self._identity is not None and self.is_before_own_entry:
+        if self._identity is not None and self._identity.joined and self.is_before_own_entry:
             # The entries received so far may contain an outdated bootstrap ID.
             return self._identity.joined
         return self.newest.bootstrap if self.newest.index else None

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec import structs
 
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
@@ -52,8 +53,10 @@ def loop_of(settings: Settings) -> Iterator[NodeLoop]:
     store = MemoryStore(settings.data_dir / "snapshots", node_id=1)
     log = WriteAheadLog(settings.data_dir / "wal")
     security, logger = read_security(settings), logs.get_logger()
+    own, *others = listed_in(settings)
+    members = [structs.replace(own, directory_id=directory.identity.directory_id), *others]
     try:
-        parts = (store, log, security, logger, SystemEnvironment(), listed_in(settings))
+        parts = (store, log, security, logger, SystemEnvironment(), members)
         yield NodeLoop(
             Node(settings, directory.identity, *parts, note_confirmed=directory.note_confirmed)
         )

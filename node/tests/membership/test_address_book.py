@@ -262,3 +262,18 @@ def test_a_later_disk_of_a_sole_voter_is_not_that_voter(directory_id: int, is_so
     listed = first_membership([replace(record(1), directory_id=11)], index=7)
     identity = Identity(1, 1, "memory", directory_id=directory_id, joined=listed.bootstrap)
     assert OwnMembership(1, listed, identity=identity).is_sole_voter is is_sole
+
+
+def test_an_initial_member_does_not_count_as_the_directory_that_replaced_it() -> None:
+    """A directory that has missed its bootstrap can be admitted again, and replays that time."""
+    first, second = (replace(record(3), directory_id=(1 << 60) + n) for n in (1, 2))
+    initial = first_membership([record(1), record(2), first], index=1)
+    identity = Identity(1, 3, "memory", has_log=True, directory_id=first.directory_id)
+    own = OwnMembership(3, initial, identity=identity)
+    assert not own.is_before_own_entry
+    own.follow(initial.changed(initial.configuration, put=[second], index=5))
+    assert own.is_before_own_entry
+    assert own.voter_index == 0
+    assert own.log_bootstrap == initial.bootstrap
+    own.follow(initial.changed(initial.configuration, put=[first], index=9))
+    assert own.voter_index == 9
