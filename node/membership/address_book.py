@@ -120,6 +120,9 @@ class AddressBook:
         by_id |= {n: join for n, join in self._voters.items() if join.voter_index > list_index}
         return list(by_id.values())
 
+    def _member_or_none(self, node_id: int) -> _Member | None:
+        return next((member for member in self._members if member.node_id == node_id), None)
+
     def peer_addresses(self) -> dict[int, list[str]]:
         """Returns the peer addresses of each other member, the most likely one first."""
         return {
@@ -154,7 +157,7 @@ class AddressBook:
 
         They are used before the member list contains them, because changing the list may need this
         member: first its vote, and then its acknowledgement, for which it may need a snapshot."""
-        member = self.own.applied.get(node_id)
+        member = self._member_or_none(node_id)
         if member is None or not names_directory(member.directory_id, directory_id):
             return False
         move = _Move(member.peer, peer, snapshot)
@@ -173,7 +176,7 @@ class AddressBook:
 
         `peer_address` is the address in use. A proxy (`dial`) is assumed to lead to the most likely
         location."""
-        member = next((one for one in self._members if one.node_id == node_id), None)
+        member = self._member_or_none(node_id)
         if member is None:
             return None
         locations = list(self._locations(member))

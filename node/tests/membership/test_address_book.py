@@ -181,6 +181,17 @@ def test_a_snapshot_goes_to_a_location_that_only_the_list_of_the_last_leader_has
     assert address_book.snapshot_address_or_none(2, moved.peer) == moved.snapshot
 
 
+@pytest.mark.parametrize(("node_id", "place"), [(2, "newest"), (2, "here"), (4, "newest")])
+def test_a_move_also_outranks_the_list_of_the_last_leader(node_id: int, place: str) -> None:
+    address_book = AddressBook(OwnMembership(1, THREE), [], dial={})
+    voters = ConfigurationState(voters=(1, 2, 3, 4))
+    newer = THREE.changed(voters, put=[record(2, place="new"), record(4)], index=2)
+    address_book.note_leader_members(newer.infos(), newer.index)
+    moved = record(node_id, place=place)
+    assert address_book.note_move(node_id, 77, moved.peer, moved.snapshot)
+    assert address_book.peer_addresses()[node_id][0] == moved.peer
+
+
 def test_a_restored_member_can_move_before_the_list_has_its_directory() -> None:
     address_book = AddressBook(OwnMembership(1, THREE), [], dial={})
     assert address_book.note_move(2, RESTORED_DIRECTORY_ID_MAX, "tcp://new:1", "tcp://new:4")
