@@ -1,6 +1,7 @@
 """Holds back the refusal of a registration until a majority has confirmed the leader.
 
 A refused node stops for good. A former leader would refuse every disk that is newer than its list.
+The reply that an operator's change is already in effect waits here, too.
 """
 
 import math

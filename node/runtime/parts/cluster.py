@@ -75,7 +75,7 @@ class ClusterParts:
             election_timeout_ticks=timeout_ticks,
             own_peer=self.own_addresses.peer,
             answer_probe=lambda probe: self.split_brain_guard.answer(probe),
-            refuse_registration=self._held_refusals.add,
+            answer_if_confirmed=self._held_refusals.add,
             on_applicant=make_applicant_handler(resources, address_book, sockets),
             why_not_admit=lambda: self.split_brain_guard.why_not_admit(),
             unfit=self._unfit,

@@ -90,7 +90,7 @@ class MemberServer(Server):
             election_timeout_ticks=ELECTION_TIMEOUT_TICKS,
             own_peer=record(node_id).peer,
             answer_probe=lambda probe: pytest.fail("no test sends a probe"),
-            refuse_registration=lambda waiter, results: replies.answer([waiter], [results]),
+            answer_if_confirmed=lambda waiter, results: replies.answer([waiter], [results]),
         )
 
     def follow(self, membership: Membership) -> None:
