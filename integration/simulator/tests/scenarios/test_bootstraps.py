@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from integration.simulator.cluster import SimulatedNodes
-from integration.simulator.mistaken_node import MistakenNode
+from integration.simulator.mistaken_node import MistakenNode, MistakenNodeWatcher
 from integration.simulator.nemesis import Harm, ask_leader
 from integration.simulator.run import check_replicas
 from integration.simulator.simulation import Simulation
@@ -55,6 +55,41 @@ def test_a_new_cluster_elects_its_first_member_without_a_timeout(size: int) -> N
     cluster.start()
     cluster.settle(limit_s=10.0)
     assert {(n.real.core.leader_id, n.real.core.term) for n in cluster.running()} == {(1, 2)}
+
+
+def bootstrap_without_the_second(cluster: SimulatedNodes) -> None:
+    """Node 2 stops after its request. Returns as soon as node 1 has written the bootstrap."""
+    one, two, three = cluster.nodes.values()
+    one.start()
+    two.start()
+    cluster.simulation.run_for(1.0)
+    two.kill()
+    three.start()
+    assert cluster.simulation.run_until(lambda: one.identity.has_log, 5.0)
+
+
+def test_a_bootstrap_that_nobody_has_heard_of_continues_when_all_members_run() -> None:
+    bootstrap_without_the_second(cluster := SimulatedNodes(Simulation(1), size=3))
+    cluster.nodes[1].kill()
+    cluster.start()
+    cluster.settle()
+
+
+def test_a_bootstrap_that_nobody_has_heard_of_does_not_replace_a_later_one() -> None:
+    bootstrap_without_the_second(cluster := SimulatedNodes(Simulation(1), size=3))
+    one, two, three = cluster.nodes.values()
+    one.kill()
+    three.kill()
+    first_directory = one.disk, one.identity
+    cluster.give_new_disk(1)
+    bootstrap_without_the_second(cluster)
+    write(cluster, "key")
+    one.kill()
+    one.disk, one.identity = first_directory
+    one._watchers = MistakenNodeWatcher()
+    cluster.start()
+    cluster.simulation.run_for(15.0)
+    assert [key for key, _ in items_of(two.real.store)] == [b"key"]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
