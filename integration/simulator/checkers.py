@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from integration.simulator.machine.node import SimulatedNode
+from integration.simulator.quorums import Quorums
 from integration.simulator.simulation import Violation as Violation
 from integration.support.raft_invariants import check_invariants
 from metastore.engines.contract import StorageDamaged, StorageFailed
@@ -61,6 +62,7 @@ class StandingCheckers:
         self.emptied: set[int] = set()  # nodes whose disk was replaced with an empty one
         self.rotten: set[int] = set()  # nodes whose disks were damaged
         self.trusts_clocks = False  # whether no clock drifts or jumps
+        self.quorums = Quorums()
         self._nodes: dict[int, SimulatedNode] = {}
 
     def forget_disk(self, node_id: int) -> None:
@@ -83,6 +85,7 @@ class StandingCheckers:
                 f"node {node.node_id} starts in term {core.term}; term {durable.term} was durable"
             )
         self._progress[node.node_id] = _Progress(core.term, 0, 0, core.role)
+        self.quorums.on_start(node)
         self.on_turn(node)
 
     def on_turn(self, node: SimulatedNode) -> None:
@@ -93,6 +96,7 @@ class StandingCheckers:
         except RaftFailed as error:
             raise Violation(f"node {node.node_id}: {error}") from error
         self._check_growth(node, progress)
+        self.quorums.on_turn(node)
         if core.role is RaftRole.LEADER and (
             progress.role is not RaftRole.LEADER or progress.term != core.term
         ):
@@ -223,6 +227,7 @@ class StandingCheckers:
             previous_term = entry.term
 
     def on_durable(self, node: SimulatedNode, messages: Sequence[StorageAppend]) -> None:
+        self.quorums.on_durable(node, messages)
         durable = self._durable.setdefault(node.node_id, _Durable())
         for message in messages:
             state = message.hard_state

@@ -1,12 +1,12 @@
 """The checks after every event of a lifecycle run, in addition to those of all runs.
 
-A wrongly counted majority loses a write only if further faults follow. These checks notice it at
-once, because they know what each data directory has really stored.
+They rely on a run without damaged disks, in which no committed entry is ever lost.
 """
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 
+from integration.simulator import quorums
 from integration.simulator.checkers import StandingCheckers
 from integration.simulator.lifecycle.server import Server
 from integration.simulator.machine.node import SimulatedNode
@@ -22,10 +22,7 @@ REMEMBERED_S = 3.0  # how long a running node can report a message as recent
 
 def is_majority(servers: Collection[Server], membership: Membership) -> bool:
     """Returns whether the servers are a majority in each half of the list's configuration."""
-    ids = {server.member_id for server in servers if server.is_in(membership)}
-    configuration = membership.configuration
-    halves = (configuration.voters, configuration.voters_outgoing or configuration.voters)
-    return all(len(ids.intersection(half)) > len(half) // 2 for half in halves)
+    return quorums.is_majority([server.seat for server in servers], membership)
 
 
 class LifecycleCheckers(StandingCheckers):
@@ -35,24 +32,20 @@ class LifecycleCheckers(StandingCheckers):
         super().__init__()
         self.acknowledged: dict[Server, list[Entry]] = defaultdict(list)
         self._servers = servers
-        self._stored: dict[tuple[int, int], set[Server]] = defaultdict(set)  # by (index, term)
-        self._lists: dict[Server, Membership] = {}  # the applied lists before the current turn
+        self._log_ends: dict[Server, tuple[int, int]] = defaultdict(lambda: (0, 0))  # (term, index)
 
     def on_start(self, node: SimulatedNode) -> None:
-        server = self._servers[node.node_id]
-        self._check_promised_entries(server)
-        self._lists[server] = node.real.cluster.own_membership.applied
+        self._check_promised_entries(self._servers[node.node_id])
         # The last process may have ended between a write and its report.
-        log = node.real.core.raft.log
-        for index in range(log.first_index - 1, log.last_index + 1):
-            self._stored[index, log.term_or_zero(index)].add(server)
         if voted_for := node.real.core.raft.voted_for:
             self._note_vote(node, node.real.core.term, voted_for)
         super().on_start(node)
 
     def on_turn(self, node: SimulatedNode) -> None:
         super().on_turn(node)
-        self._lists[self._servers[node.node_id]] = node.real.cluster.own_membership.applied
+        server, core = self._servers[node.node_id], node.real.core
+        self._log_ends[server] = (core.last_term, core.last_index)
+        self._check_electable(server)
 
     def _check_promised_entries(self, server: Server) -> None:
         """Every sync mode keeps the membership changes, and `always` keeps all entries."""
@@ -66,42 +59,36 @@ class LifecycleCheckers(StandingCheckers):
             if server.settings.sync == "always" or lost.type is not EntryType.NORMAL:
                 raise Violation(f"node {server} has acknowledged entry {lost.index}, and lost it")
 
-    def _check_new_leader(self, node: SimulatedNode) -> None:
-        super()._check_new_leader(node)
-        core = node.real.core
-        voters = [
-            self._servers[number]
-            for number, durable in self._durable.items()
-            if durable.votes.get(core.term) == core.id
-        ]
-        self._check_majority(node, voters, f"leads in term {core.term}")
-
-    def _check_committed(self, node: SimulatedNode, checked_index: int) -> None:
-        core = node.real.core
-        if core.commit_index > self.last_committed and self._servers[node.node_id].leads:
-            holders = self._stored[core.commit_index, core.term]
-            self._check_majority(node, holders, f"commits entry {core.commit_index}")
-        super()._check_committed(node, checked_index)
-
-    def _check_majority(self, node: SimulatedNode, servers: Collection[Server], deed: str) -> None:
-        before = self._lists[self._servers[node.node_id]]
-        after = node.real.cluster.own_membership.applied
-        if not is_majority(servers, before) and not is_majority(servers, after):
-            numbers = sorted(server.node_id for server in servers)
-            raise Violation(f"node {node} {deed} with {numbers}, which is no majority of its list")
+    def _check_electable(self, server: Server) -> None:
+        """No node that lacks a committed entry could win, whatever partition came now."""
+        log_end, index = self._log_ends[server], self.last_committed
+        if not index or log_end >= (self.committed[index][0], index):
+            return
+        voters = [one for one in self._servers.values() if self._log_ends[one] <= log_end]
+        membership = server.real.cluster.own_membership.applied
+        if quorums.may_campaign(server.real.core) and is_majority(voters, membership):
+            raise Violation(f"{voters} could elect node {server}, which lacks entry {index}")
 
     def on_appending(self, node: SimulatedNode, job: Append) -> None:
         super().on_appending(node, job)
         self._forget_replaced(self._servers[node.node_id], job.message)
 
     def on_durable(self, node: SimulatedNode, messages: Sequence[StorageAppend]) -> None:
-        super().on_durable(node, messages)
         server = self._servers[node.node_id]
+        if any(self._needs_sync(server, message) for message in messages) and not server.is_synced:
+            raise Violation(f"node {server} reports a write as durable that is not synced")
+        super().on_durable(node, messages)
         for message in messages:
             self._forget_replaced(server, message)
             self.acknowledged[server] += message.entries
-            for entry in message.entries:
-                self._stored[entry.index, entry.term].add(server)
+
+    def _needs_sync(self, server: Server, message: StorageAppend) -> bool:
+        """Every sync mode promises votes and membership changes, and `always` all entries."""
+        state, durable = message.hard_state, self._durable.get(server.node_id)
+        if state and state.voted_for and not (durable and state.term in durable.votes):
+            return True
+        is_always = server.settings.sync == "always"
+        return any(is_always or entry.type is not EntryType.NORMAL for entry in message.entries)
 
     def _forget_replaced(self, server: Server, message: StorageAppend) -> None:
         entries = self.acknowledged[server]

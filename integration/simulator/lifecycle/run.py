@@ -101,7 +101,6 @@ class LifecycleRun:
             backup = back_up(earlier.machines[1])
             for server in servers:
                 restore_on(server, server.member_id, members, backup)
-                server.is_restored = True
         for server in servers:
             fleet.start(server)
             self.simulation.run_for(rng.uniform(0.0, 0.1))

@@ -8,6 +8,7 @@ from integration.simulator.machine.disk import PowerLost
 from integration.simulator.machine.environment import Networks
 from integration.simulator.machine.node import SimulatedNode, Watchers
 from integration.simulator.network import ProcessorConditions
+from integration.simulator.quorums import Seat
 from integration.simulator.simulation import Simulation
 from metastore.node.member_record import Membership
 from metastore.node.raft.model import RaftRole
@@ -33,7 +34,6 @@ class Server(SimulatedNode):
         super().__init__(simulation, numbered, networks, ProcessorConditions(), watchers)
         self.settings = settings
         self.member_id = settings.node_id
-        self.is_restored = False
         # The simulated times of its last move, and of the start and end of its last freeze.
         self.moved_s = self.froze_s = self.woke_s = -math.inf
         self.replay_turn_s = 0.0  # the longest pause between two turns of a replay
@@ -53,13 +53,18 @@ class Server(SimulatedNode):
     def leads(self) -> bool:
         return self.loop is not None and self.real.core.role is RaftRole.LEADER
 
+    @property
+    def is_synced(self) -> bool:
+        """Whether a power loss would keep all that was written to the log."""
+        folder = "rocksdb/database" if self.settings.engine == "rocksdb" else "wal"
+        return self.disk.is_synced(self.settings.data_dir / folder)
+
+    @property
+    def seat(self) -> Seat:
+        return Seat(self.member_id, self.directory_id)
+
     def is_in(self, membership: Membership) -> bool:
-        """Returns whether the list names this directory. The node's own rule is under test, so
-        this does not use it."""
-        record = membership.get(self.member_id)
-        if record is None:
-            return False
-        return record.directory_id == self.directory_id if record.directory_id else self.is_restored
+        return self.seat.is_in(membership)
 
     def _after_turn(self, loop: NodeLoop) -> None:
         self.known = loop.node.cluster.own_membership.newest

@@ -92,6 +92,13 @@ class SimulatedDisk:
         """Returns the paths of all files in order. Files of databases are not included."""
         return [path for path, node in self._tree.walk() if type(node) is SimulatedFile]
 
+    def is_synced(self, folder: Path) -> bool:
+        """Returns whether the database in this folder, or else each of its files, is synced."""
+        directory = self._tree.directory(folder)
+        if directory.database is not None:
+            return directory.database.is_synced
+        return all(isinstance(one, Directory) or one.is_synced for one in directory.names.values())
+
     def write_back(self) -> None:
         """Writes the cached contents of all files to the disk, as a kernel may at any time."""
         self._tree.write_back()

@@ -188,6 +188,10 @@ class SimulatedFile:
         self._missing, self._is_rewritten = (start, end) if start < end else (0, 0), False
 
     @property
+    def is_synced(self) -> bool:
+        return self._synced == len(self.data)
+
+    @property
     def durable(self) -> bytes:
         start, end = self._missing
         synced = self.data[: self._synced]

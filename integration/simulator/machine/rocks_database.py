@@ -170,6 +170,10 @@ class RocksDatabase:
             batch.is_synced = True
         self._forget_durable()
 
+    @property
+    def is_synced(self) -> bool:
+        return all(batch.is_synced for batch in self._batches)
+
     def lose_log_buffer(self) -> None:
         """Handles a failed sync. The running process still sees the unsynced data, but the data is
         lost when the process ends."""

@@ -7,11 +7,13 @@ from unittest import mock
 import pytest
 
 from integration.simulator.lifecycle.options import Absence, Fault, draw_lifecycle
+from integration.simulator.lifecycle.server import Server
 from integration.simulator.run import Trace
 from integration.simulator.seeds import Shrinking, failures, play_lifecycle, play_with
 from metastore.engines.snapshots.directory import SnapshotDirectory
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.membership.held_refusals import HeldRefusals
+from metastore.node.raft import reads
 from metastore.node.read_barrier import ReadBarrier
 from metastore.node.runtime.directory_fence import DirectoryFence
 from metastore.node.storage.disk import Append, DiskWriter
@@ -34,6 +36,7 @@ def test_the_same_seed_repeats_every_step() -> None:
 @pytest.mark.extended
 def test_a_failing_seed_prints_its_steps_and_can_be_shrunk(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(DiskWriter, "_sync", lambda writer: None)
+    monkeypatch.setattr(Server, "is_synced", True)  # or the first write would fail the run
     options = replace(draw_lifecycle(1), steps=8, faults=(Fault.CRASH,))
     options.settings["sync"] = "always"
     failed = next(run for seed in range(1, 20) if (run := play_with(seed, options)).violation)
@@ -86,6 +89,10 @@ def syncs_of_a_change(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(DiskWriter, "_write", sync_only_votes)
 
 
+def quorum_of_a_read(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(reads, "joint_commit", lambda voters, _, confirmed: max(map(confirmed, voters)))
+
+
 def held_refusals(patch: pytest.MonkeyPatch) -> None:
     def refuse_at_once(held: HeldRefusals, waiter: tuple[bytes, int], results: bytes) -> None:
         held._replies.answer([waiter], [results])
@@ -109,6 +116,19 @@ def sync_of_the_snapshot_folder(patch: pytest.MonkeyPatch) -> None:
             return open_folder(folder)
 
     patch.setattr(SnapshotDirectory, "open", open_without_sync)
+
+
+@pytest.mark.parametrize(
+    ("switch_off", "complaint"),
+    [(quorum_of_a_read, "no majority has confirmed"), (syncs_of_a_change, "is not synced")],
+)
+def test_a_missing_rule_is_noticed_before_it_does_harm(
+    switch_off: Callable[[pytest.MonkeyPatch], None],
+    complaint: str,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    switch_off(monkeypatch)
+    assert complaint in next(run for run in map(play_lifecycle, SEEDS) if run.violation).violation
 
 
 @pytest.mark.long
