@@ -179,6 +179,13 @@ class Quorums:
                 return
         raise Violation(f"node {node.node_id} has a read index that no majority has confirmed")
 
+    def check_confirmations(self, node: SimulatedNode, seats: list[Seat], asked_step: int) -> None:
+        """Checks the followers that have confirmed this leader to a client."""
+        for _, leader, membership in self._reigns_since(asked_step):
+            if leader == seat_of(node) and is_majority([leader, *seats], membership):
+                return
+        raise Violation(f"node {node.node_id} lets a client accept a read without a majority")
+
 
 def _check_candidate(node: SimulatedNode, membership: Membership) -> None:
     core = node.real.core

@@ -15,7 +15,14 @@ from metastore.node.member_record import Membership
 from metastore.node.raft.messages import StorageAppend
 from metastore.node.raft.model import Entry, EntryType
 from metastore.node.storage.disk import Append
-from metastore.node.storage.identity import CopiedDirectory, LostData, RemovedFromCluster
+from metastore.node.storage.identity import (
+    CopiedDirectory,
+    LostData,
+    OtherBootstrap,
+    RemovedFromCluster,
+)
+from metastore.node.storage.recovery import BOOTSTRAP_TERM
+from metastore.transport.peers.peer_header import BootstrapId
 
 REMEMBERED_S = 3.0  # how long a running node can report a message as recent
 
@@ -32,6 +39,7 @@ class LifecycleCheckers(StandingCheckers):
         super().__init__()
         self.acknowledged: dict[Server, list[Entry]] = defaultdict(list)
         self._servers = servers
+        self._abandoned: BootstrapId | None = None
         self._log_ends: dict[Server, tuple[int, int]] = defaultdict(lambda: (0, 0))  # (term, index)
 
     def on_start(self, node: SimulatedNode) -> None:
@@ -42,10 +50,23 @@ class LifecycleCheckers(StandingCheckers):
         super().on_start(node)
 
     def on_turn(self, node: SimulatedNode) -> None:
-        super().on_turn(node)
         server, core = self._servers[node.node_id], node.real.core
+        if self._has_abandoned_bootstrap(server):
+            if core.term > BOOTSTRAP_TERM:
+                raise Violation(f"node {server} holds an election in an abandoned bootstrap")
+            return
+        super().on_turn(node)
         self._log_ends[server] = (core.last_term, core.last_index)
         self._check_electable(server)
+
+    def abandon_bootstrap(self) -> None:
+        """Forgets the present bootstrap, which only the stopped first member knows."""
+        self._abandoned, self.membership = self.membership.bootstrap, Membership()
+        self._states.clear()
+
+    def _has_abandoned_bootstrap(self, server: Server) -> bool:
+        own = server.real.cluster.own_membership.newest if server.loop else server.known
+        return own.bootstrap == self._abandoned
 
     def _check_promised_entries(self, server: Server) -> None:
         """Every sync mode keeps the membership changes, and `always` keeps all entries."""
@@ -101,6 +122,8 @@ class LifecycleCheckers(StandingCheckers):
         """A node may end itself only if the committed member list does not name its directory."""
         server = self._servers[node.node_id]
         if isinstance(error, CopiedDirectory) and self._has_late_witness(server):
+            return
+        if isinstance(error, OtherBootstrap) and self._has_abandoned_bootstrap(server):
             return
         if not isinstance(error, RemovedFromCluster | LostData):
             super().on_end(node, error)

@@ -6,6 +6,7 @@ if its node was frozen for most of the run.
 
 from collections import Counter
 from collections.abc import Callable, Iterable
+from functools import partial
 
 from integration.simulator.lifecycle.fleet import Fleet
 from integration.simulator.lifecycle.server import Server
@@ -13,11 +14,20 @@ from integration.simulator.network import address_of
 from integration.simulator.simulation import Violation
 from metastore.client import ops
 from metastore.transport.protocol import envelope, schema
-from metastore.transport.protocol.envelope import Error, ErrorCode, Frame, ReadLevel, Results
+from metastore.transport.protocol.envelope import (
+    Confirmation,
+    Error,
+    ErrorCode,
+    Frame,
+    ProvisionalResults,
+    ReadLevel,
+    Results,
+)
 from metastore.transport.protocol.operations import Operation
 from metastore.transport.protocol.results import PutOk, RangeOk
 
 PREFIX = b"write/"
+_READ_ALL = ops.range(PREFIX, prefix=True, keys_only=True)
 _NOT_APPLIED = (ErrorCode.NOT_LEADER, ErrorCode.UNAVAILABLE)
 
 
@@ -38,6 +48,8 @@ class Clients:
         for server in servers:
             self.write(server)
             self.read(server)
+            if server.leads:
+                self.read_with_quorum(server)
 
     def write(self, server: Server) -> bytes:
         """Sends a write, and returns its key."""
@@ -62,21 +74,48 @@ class Clients:
 
         def on_reply(reply: Frame) -> None:
             if isinstance(reply, Results):
-                result = schema.decode_only_result(RangeOk, reply.results)
-                if not isinstance(result, RangeOk):
-                    raise Violation(f"node {server} has failed a read: {result}")
                 self.counts["reads"] += 1
-                self._check(server, {row[0] for row in result.rows}, expected)
+                result = schema.decode_only_result(RangeOk, reply.results)
+                self.last_read[server] = self._checked(server, result, expected)
 
-        self.send(server, ops.range(PREFIX, prefix=True, keys_only=True), on_reply)
+        self.send(server, _READ_ALL, on_reply)
 
-    def _check(self, server: Server, found: set[bytes], expected: set[bytes]) -> None:
+    def read_with_quorum(self, leader: Server) -> None:
+        """Collects the quorum itself (decision 0040), and asks every directory that runs."""
+        expected, asked_step = set(self.written), self._fleet.simulation.steps
+        confirmations: dict[bytes, Server] = {}  # by fingerprint
+        held: list[ProvisionalResults] = []
+
+        def on_reply(server: Server, reply: Frame) -> None:
+            if isinstance(reply, Confirmation):
+                confirmations[reply.fingerprint] = server
+            elif isinstance(reply, ProvisionalResults):
+                held.append(reply)
+            needed = held[0].quorums if held else ()
+            found = [confirmations.keys() & quorum.fingerprints for quorum in needed]
+            if held and all(len(one) >= q.size for one, q in zip(found, needed, strict=True)):
+                self.counts["quorum reads"] += 1
+                seats = [confirmations[fingerprint].seat for one in found for fingerprint in one]
+                self._fleet.checkers.quorums.check_confirmations(leader, seats, asked_step)
+                result = schema.decode_only_result(RangeOk, held.pop().results)
+                self._checked(leader, result, expected)
+
+        read = envelope.Request(1, ReadLevel.PROVISIONAL, schema.encode_request([_READ_ALL]))
+        for server in self._fleet.running():
+            frame = read if server is leader else envelope.Confirm(1)
+            self._send_frame(server, frame, partial(on_reply, server))
+
+    def _checked(self, server: Server, result: object, expected: set[bytes]) -> set[bytes]:
+        """Returns the keys that a read has found."""
+        if not isinstance(result, RangeOk):
+            raise Violation(f"node {server} has failed a read: {result}")
+        found = {row[0] for row in result.rows}
         if missing := expected - found:
             raise Violation(f"node {server} lacks acknowledged writes: {sorted(missing)[:3]}")
         if refused := found & self._refused:
             raise Violation(f"node {server} has refused writes: {sorted(refused)[:3]}")
         self.written |= found
-        self.last_read[server] = found
+        return found
 
     def send(
         self,
@@ -86,6 +125,11 @@ class Clients:
         *,
         may_be_forwarded: bool = False,
     ) -> None:
+        request = schema.encode_request([operation])
+        frame = envelope.Request(1, ReadLevel.LINEARIZABLE, request, may_be_forwarded)
+        self._send_frame(server, frame, on_reply)
+
+    def _send_frame(self, server: Server, frame: Frame, on_reply: Callable[[Frame], None]) -> None:
         network = self._fleet.networks.clients
         channel = network.connect("client", address_of(server.machine, "client"))
 
@@ -95,6 +139,4 @@ class Clients:
             channel.close()
 
         channel.on_change = on_change
-        request = schema.encode_request([operation])
-        frame = envelope.Request(1, ReadLevel.LINEARIZABLE, request, may_be_forwarded)
         channel.send([frame.encode()])

@@ -117,6 +117,7 @@ class Fleet:
         server = Server(self.simulation, number, settings, self.networks, self.checkers)
         server.after_turns = self.after_turns
         server.replay_turn_s = self.options.slowness_s
+        server.has_small_appends = self.options.has_small_appends
         server.disk.slowness_s = server.rng.choice((0.0, 0.0, self.options.slowness_s))
         self.nodes[number] = server
         self._set_sides(dict.fromkeys(machines_of(own.node_id), MAIN_SIDE) | self._sides)
@@ -252,6 +253,18 @@ class Fleet:
         if self.side_of(server) != MAIN_SIDE:
             self.note(f"{server} is reconnected")
             self._set_sides(self._sides | {server.machine: MAIN_SIDE})
+
+    def cut_one_way(self, rng: random.Random) -> None:
+        """Cuts random directions between Raft ports, until `mend_cuts` or the next partition."""
+        machines = sorted({server.machine for server in self.running()})
+        cuts = [link for link in permutations(machines, 2) if rng.random() < 0.4]
+        self.note(f"the directions {cuts} are cut")
+        for source, target in cuts:
+            self._raft_links.cut(source, target)
+
+    def mend_cuts(self) -> None:
+        self.note("the cuts end")
+        self._set_sides(self._sides)
 
     def _set_sides(self, sides: dict[int, Side]) -> None:
         self._sides = sides

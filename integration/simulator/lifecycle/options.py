@@ -24,6 +24,10 @@ class Change(StrEnum):
     REMOVE = "remove"
     MOVE = "move"
     REPLACE_DISK = "replace disk"
+    RETURN_TO_DISK = "return to an earlier disk"
+    SWAP_JOINTLY = "swap jointly"
+    REMOVE_BY_FORCE = "remove by force"
+    TRANSFER = "transfer"
 
 
 class Absence(StrEnum):
@@ -39,6 +43,7 @@ class Moment(StrEnum):
 
     CANDIDATE = "campaigning"
     ELECTED = "just elected"
+    LISTED = "listed, but not told so"
     ENROLLED = "just enrolled"
     REGISTERED = "just registered"
     FIRST_SNAPSHOT = "at its first snapshot"
@@ -54,12 +59,14 @@ class Fault(StrEnum):
     STALE_MAJORITY = "stale majority"
     BARE_MAJORITY = "bare majority"
     OLD_DISK = "old disk"
+    ONE_WAY_CUTS = "one-way cuts"
 
 
 @dataclass(frozen=True, slots=True)
 class LifecycleOptions:
     """`leaks` is the share of partitions that registrations can cross. `slowness_s` delays the
-    writes of some disks, and each turn of a replay."""
+    writes of some disks, and each turn of a replay. With `has_small_appends`, a node that catches
+    up passes through every member list."""
 
     origin: Origin
     size: int
@@ -73,12 +80,15 @@ class LifecycleOptions:
     moments: tuple[Moment, ...]
     leaks: float
     slowness_s: float
+    has_unheard_bootstrap: bool = False
+    has_small_appends: bool = False
 
     def describe(self) -> str:
         late = " with a late member" if self.has_late_member else ""
+        unheard = " after an unheard one" if self.has_unheard_bootstrap else ""
         return (
-            f"{self.origin}, size {self.size}{late}, {self.settings['engine']}, sync "
-            f"{self.settings['sync']}, {self.steps} steps; "
+            f"{self.origin}{unheard}, size {self.size}{late}, {self.settings['engine']}, "
+            f"sync {self.settings['sync']}, {self.steps} steps; "
             f"changes: {', '.join(sorted(set(self.changes)))}; "
             f"absences: {', '.join(sorted(set(self.absences)))}; "
             f"faults: {', '.join(self.faults)}; moments: {', '.join(self.moments)}"
@@ -103,14 +113,30 @@ def draw_lifecycle(seed: int | str) -> LifecycleOptions:
             "heartbeat_ms": 200,
             "tick_ms": 200,
         },
-        network=NetworkConditions(delay_s_max=rng.choice((0.002, 0.002, 0.02))),
+        network=_draw_network(rng),
         steps=rng.randint(10, 20),
-        changes=_subset(rng, (*Change, Change.REPLACE_DISK), 0.5),
+        changes=_subset(rng, (*Change, Change.REPLACE_DISK, Change.RETURN_TO_DISK), 0.5),
         absences=_subset(rng, (*Absence, Absence.FROZEN), 0.5),
         faults=_subset(rng, Fault, 0.8),
         moments=_subset(rng, Moment, 0.5),
         leaks=rng.choice((0.0, 0.5, 1.0, 1.0)),
         slowness_s=rng.choice((0.0, 0.05, 0.2)),
+        has_unheard_bootstrap=origin is Origin.BOOTSTRAP and rng.random() < 0.4,
+        has_small_appends=rng.random() < 0.4,
+    )
+
+
+def _draw_network(rng: random.Random) -> NetworkConditions:
+    delay_s_max = rng.choice((0.002, 0.002, 0.02))
+    if rng.random() < 0.6:
+        return NetworkConditions(delay_s_max=delay_s_max)
+    return NetworkConditions(
+        delay_s_max=delay_s_max,
+        loss=rng.choice((0.0, 0.03)),
+        duplication=0.05,
+        straggling=rng.choice((0.01, 0.05)),
+        straggler_s=rng.choice((1.0, 8.0, 20.0)),
+        keeps_order=False,
     )
 
 

@@ -1,7 +1,8 @@
 """One lifecycle run. The same seed, options and left-out steps give the same run."""
 
+import random
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 from integration.simulator.deployment import Deployment
 from integration.simulator.disasters import back_up, restore_on
@@ -13,6 +14,7 @@ from integration.simulator.lifecycle.progress import (
     demand_that_all_serve,
     majority_or_none,
 )
+from integration.simulator.lifecycle.server import Server
 from integration.simulator.lifecycle.steps import Step
 from integration.simulator.lifecycle.triggers import Triggers
 from integration.simulator.run import START_S_MAX, RunResult, Trace
@@ -101,19 +103,28 @@ class LifecycleRun:
             backup = back_up(earlier.machines[1])
             for server in servers:
                 restore_on(server, server.member_id, members, backup)
-        for server in servers:
-            fleet.start(server)
-            self.simulation.run_for(rng.uniform(0.0, 0.1))
-        # A bootstrap needs a request of every member, including the late one.
-        if not self.simulation.run_until(lambda: bool(fleet.membership.index), START_S_MAX):
-            raise Violation("no cluster was formed although there was no fault")
+        self._start_until_bootstrap(servers, rng)
+        if options.has_unheard_bootstrap and not any(one.known.index for one in servers[1:]):
+            for server in servers:
+                fleet.kill(server)
+            fleet.checkers.abandon_bootstrap()
+            servers[0] = fleet.create(members[0], members)
+            self._start_until_bootstrap(servers, rng)
         step = self._step()
         if options.has_late_member:
             fleet.kill(late := rng.choice(servers[1:]))
-            if rng.random() < 0.2:
+            if rng.random() < 0.4:
                 step.give_new_disk(late)
         step.maybe_arm(0.7, [Moment.ELECTED])
         self.simulation.run_for(1.0)
+
+    def _start_until_bootstrap(self, servers: Sequence[Server], rng: random.Random) -> None:
+        """A bootstrap needs a request of every member, including a late one."""
+        for server in servers:
+            self.simulation.run_for(rng.uniform(0.0, 0.1))
+            self.fleet.start(server)
+        if not self.simulation.run_until(lambda: bool(servers[0].known.index), START_S_MAX):
+            raise Violation("no cluster was formed although there was no fault")
 
     def _check_step(self) -> bool:
         """Returns whether the cluster works, on the side on which new nodes start."""

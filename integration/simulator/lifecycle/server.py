@@ -4,6 +4,8 @@ import math
 from collections.abc import Callable
 from dataclasses import replace
 
+from msgspec.structs import force_setattr
+
 from integration.simulator.machine.disk import PowerLost
 from integration.simulator.machine.environment import Networks
 from integration.simulator.machine.node import SimulatedNode, Watchers
@@ -37,6 +39,7 @@ class Server(SimulatedNode):
         # The simulated times of its last move, and of the start and end of its last freeze.
         self.moved_s = self.froze_s = self.woke_s = -math.inf
         self.replay_turn_s = 0.0  # the longest pause between two turns of a replay
+        self.has_small_appends = False
         self.known = Membership()  # the newest committed member list that its last process had
         self.after_turns: list[Callable[[Server], None]] = []
         # Ends the process when the disk reaches the operation that `cut_power_after` has planned.
@@ -70,6 +73,9 @@ class Server(SimulatedNode):
         self.known = loop.node.cluster.own_membership.newest
         delay_s = self.replay_turn_s if loop.node.is_replaying else 0.0
         self._processor.wake_s_max = WAKE_S_MAX + delay_s
+        if self.has_small_appends:
+            force_setattr(loop.node.core.config, "max_append_bytes", 1)
+            loop.node.core.raft.tracker.count_max = 2
         super()._after_turn(loop)
         for observe in self.after_turns:
             observe(self)

@@ -11,7 +11,15 @@ from integration.simulator.lifecycle.options import Absence, Change, Fault, Mome
 from integration.simulator.lifecycle.server import Server
 from integration.simulator.lifecycle.triggers import Triggers
 from metastore.node.storage.identity import RemovedFromCluster
-from metastore.transport.protocol.member_ops import MemberChange, Promote, Remove, member_change
+from metastore.transport.protocol.member_ops import (
+    Enrollment,
+    MemberChange,
+    MoveLeader,
+    Promote,
+    Remove,
+    Role,
+    member_change,
+)
 
 MEMBERS_MAX = 6
 CHANGE_S_MAX = 6.0  # after this time, the next step begins although the change has not ended
@@ -104,6 +112,10 @@ class Step:
         others = [other for other in self._present() if other is not server]
         return is_majority(others, self._fleet.membership)
 
+    def _all_voters_vote(self) -> bool:
+        """A voter without a log gets none without a leader, so force could end the cluster."""
+        return len(self._fleet.voters()) == len(self._fleet.membership.voter_ids)
+
     def _victim(self) -> Server:
         leader = self._fleet.leader_or_none()
         if leader is not None and self._rng.random() < 0.6:
@@ -156,6 +168,14 @@ class Step:
             self._move(server)
         elif change is Change.REPLACE_DISK and self._can_spare(server):
             self._replace_disk(server)
+        elif change is Change.RETURN_TO_DISK and (earlier := self._earlier_disks()):
+            self._return_to(self._rng.choice(earlier))
+        elif change is Change.TRANSFER and members_count > 1:
+            self._transfer(server)
+        elif change is Change.REMOVE_BY_FORCE and members_count > 2 and self._all_voters_vote():
+            self._remove(is_forced=True)
+        elif change is Change.SWAP_JOINTLY and members_count < MEMBERS_MAX:
+            self._swap_jointly(server)
         elif members_count >= MEMBERS_MAX or (change is Change.REMOVE and members_count > 1):
             self._remove()
         elif change is Change.ADD_JOINTLY and members_count + 2 <= MEMBERS_MAX:
@@ -174,6 +194,24 @@ class Step:
         promotions = [Promote(server.member_id) for server in learners]
         self._request(promotions, lambda: learners[0] in self._fleet.voters())
 
+    def _swap_jointly(self, old: Server) -> None:
+        learner = self._start_new_member("learner")
+        self._wait(lambda: learner.is_in(learner.known))
+        self._fleet.note(f"{learner} is to replace {old}")
+        self.maybe_arm(0.7, (Moment.CHANGE_STORED, Moment.CHANGE_APPLIED))
+        changes = (Promote(learner.member_id), Remove(old.member_id))
+        self._request(changes, lambda: old.member_id in self._fleet.membership.removed)
+
+    def _transfer(self, target: Server) -> None:
+        """Often, one of the two nodes leaves in the middle of the transfer."""
+        if leader := self._fleet.leader_or_none():
+            self._fleet.note(f"{target} is to lead")
+            self._clients.send(leader, MoveLeader(target.member_id))
+            self._simulation.run_for(self._rng.random() * 3 * self._options.network.delay_s_max)
+            self._clients.visit([leader, target])
+            if self._can_spare(victim := self._rng.choice((leader, target))):
+                self.leave(victim)
+
     def _start_new_member(self, role: str) -> Server:
         fleet = self._fleet
         member_id = 1 + max(server.member_id for server in fleet.nodes.values())
@@ -181,18 +219,21 @@ class Step:
         fleet.start(server)
         return server
 
-    def _remove(self) -> None:
+    def _remove(self, *, is_forced: bool = False) -> None:
         fleet = self._fleet
         ids = [member.node_id for member in fleet.membership.members]
-        ids = self._rng.sample(ids, self._rng.choice((1, 1, 2)) if len(ids) > 2 else 1)
-        fleet.note(f"members {ids} are to be removed")
-        self._request(list(map(Remove, ids)), lambda: ids[0] in fleet.membership.removed)
+        counts = range(1, len(ids)) if is_forced else (1, 1, 2)
+        ids = self._rng.sample(ids, self._rng.choice(counts) if len(ids) > 2 else 1)
+        fleet.note(f"members {ids} are to be removed" + (" by force" if is_forced else ""))
+        self._request(list(map(Remove, ids)), lambda: ids[0] in fleet.membership.removed, is_forced)
 
-    def _request(self, changes: Sequence[MemberChange], is_done: Callable[[], bool]) -> None:
+    def _request(
+        self, changes: Sequence[MemberChange], is_done: Callable[[], bool], is_forced: bool = False
+    ) -> None:
         """Asks the leader, which may refuse, or transfer its leadership first."""
         for _ in range(3):
             if leader := self._fleet.leader_or_none():
-                self._clients.send(leader, member_change(changes))
+                self._clients.send(leader, member_change(changes, is_forced=is_forced))
             if self._simulation.run_until(is_done, 0.7):
                 return
 
@@ -214,6 +255,28 @@ class Step:
         if Fault.STALE_MAJORITY in self._options.faults and self._rng.random() < 0.7:
             self._triggers.arm(self._rng.choice(JOINING), self._give_stale_majority)
         self._wait(lambda: server in self._fleet.voters())
+
+    def _earlier_disks(self) -> list[Server]:
+        """Returns the directories whose member has another one by now."""
+        listed = self._fleet.listed()
+        ids = {server.member_id for server in listed if self._can_spare(server)}
+        return [one for one in self._usable() if one.member_id in ids and one not in listed]
+
+    def _return_to(self, earlier: Server) -> None:
+        """Starts an earlier directory in the place of the listed one. It is admitted again if it is
+        still empty, or if one of its first requests arrives only now."""
+        fleet, own = self._fleet, earlier.settings.own_member
+        for server in self._present():
+            if server.member_id == earlier.member_id:
+                self.leave(server)
+        if earlier.known.bootstrap == fleet.membership.bootstrap and not earlier.seat.is_restored:
+            self._simulation.run_for(ELECTION_S)
+            fleet.note(f"an early request of {earlier} arrives")
+            details = (own.node_id, Role(own.role), *own.addresses, earlier.directory_id)
+            request = Enrollment(*details, position=0, list_digest=0)
+            self._request([request], lambda: earlier in fleet.listed())
+        self._bring_back(earlier)
+        self._wait(lambda: earlier in fleet.voters() or not earlier.is_running)
 
     def give_new_disk(self, old: Server) -> Server:
         """Starts an empty disk on the same or another machine. The old disk is kept."""
@@ -257,6 +320,15 @@ class Step:
                 self._leave_bare_majority()
             case Fault.OLD_DISK if unlisted:
                 self._bring_back(self._rng.choice(unlisted))
+            case Fault.ONE_WAY_CUTS:
+                self._cut_one_way()
+
+    def _cut_one_way(self) -> None:
+        self._fleet.cut_one_way(self._rng)
+        for _ in range(3):
+            self._simulation.run_for(self._rng.random() * ELECTION_S / 2)
+            self._clients.visit(self._fleet.running())
+        self._fleet.mend_cuts()
 
     def _crash(self, server: Server) -> None:
         """Restarts a node. After a kill, a power loss can take what the restart has relied on."""

@@ -48,6 +48,8 @@ class Triggers:
                 return node is not None and node.core.role is RaftRole.CANDIDATE
             case Moment.ELECTED:
                 return server.leads
+            case Moment.LISTED:
+                return server.is_in(self._fleet.membership) and not server.identity.is_enrolled
             case Moment.ENROLLED:
                 return server.identity.is_enrolled
             case Moment.REGISTERED:

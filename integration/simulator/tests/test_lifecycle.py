@@ -13,6 +13,8 @@ from integration.simulator.seeds import Shrinking, failures, play_lifecycle, pla
 from metastore.engines.snapshots.directory import SnapshotDirectory
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.membership.held_refusals import HeldRefusals
+from metastore.node.membership.manager import MembershipManager
+from metastore.node.membership.own_membership import OwnMembership
 from metastore.node.raft import reads
 from metastore.node.read_barrier import ReadBarrier
 from metastore.node.runtime.directory_fence import DirectoryFence
@@ -68,6 +70,19 @@ def directory_of_the_receiver(patch: pytest.MonkeyPatch) -> None:
 
 def fence(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(DirectoryFence, "follow", lambda *_: None)
+
+
+def own_directory_of_an_initial_member(patch: pytest.MonkeyPatch) -> None:
+    check = vars(OwnMembership)["is_before_own_entry"].fget
+
+    def check_only_joined_nodes(own: OwnMembership) -> bool:
+        return bool(own._identity and own._identity.joined and check(own))
+
+    patch.setattr(OwnMembership, "is_before_own_entry", property(check_only_joined_nodes))
+
+
+def doubt_of_the_first_member(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(MembershipManager, "doubt_bootstrap", lambda _: None)
 
 
 def meaning_of_directory_0(patch: pytest.MonkeyPatch) -> None:
@@ -138,6 +153,8 @@ def test_a_missing_rule_is_noticed_before_it_does_harm(
     [
         directory_of_the_receiver,
         fence,
+        own_directory_of_an_initial_member,
+        doubt_of_the_first_member,
         meaning_of_directory_0,
         claims_of_voters,
         syncs_of_a_change,
