@@ -194,9 +194,10 @@ class Authenticator:
             raise AuthError(
                 Status.INVALID_ARGUMENT, AUTH_FAILED, name if found.password_revision else ""
             )
-        signing_key = found.state.token_secret
-        if self._tokens.needs_signing_key and not signing_key:
-            signing_key = await self._make_signing_key()
+        token_secret = found.state.token_secret
+        if self._tokens.needs_signing_key and not token_secret:
+            token_secret = await self._make_signing_key()
+        signing_key = self.known_users.secret_keys.signing_keys(token_secret)[0]
         subject = TokenSubject(
             name, found.password_revision, found.state.auth_revision, signing_key
         )

@@ -5,13 +5,17 @@ outdated auth revision, which triggers a reload. Concurrent callers share one re
 """
 
 import asyncio
+import hmac
 import math
 import time
 from collections import OrderedDict
+from collections.abc import Sequence
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from metastore.etcd.calls import UserIdentity
 from metastore.etcd.node_connection import NodeConnection
+from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.encryption.tokens import token_or_none
 from metastore.transport.protocol.auth_ops import ROOT, CredentialsGet, TokenGet, UserFlag
 from metastore.transport.protocol.envelope import ReadLevel
@@ -45,6 +49,35 @@ class KnownUser(NamedTuple):
     password_revision: int
 
 
+class SecretKeys:
+    """The keys in the gateway's secret file, which follow a rotation within REREAD_S."""
+
+    def __init__(self, connection: NodeConnection) -> None:
+        self._connection = connection
+        self._curves: Sequence[CurveClient] = ()
+        self._read_s = -math.inf
+
+    def curves(self) -> Sequence[CurveClient]:
+        """Returns the keys of each secret, the newest first, or nothing without a secret."""
+        security, now = self._connection.security, time.monotonic()
+        if security is not None and now - self._read_s >= REREAD_S:
+            self._curves, self._read_s = security.curves(), now
+        return self._curves
+
+    def signing_keys(self, token_secret: bytes) -> Sequence[bytes]:
+        """Returns the keys that verify simple tokens. The first one also signs them.
+
+        Every disk and backup contains `token_secret`, and no rotation changes it. It must therefore
+        be useless without the cluster's current secret."""
+        curves = self.curves() if token_secret else ()
+        return [_signing_key(token_secret, one.keys.secret) for one in curves] or [token_secret]
+
+
+@lru_cache(maxsize=8)
+def _signing_key(token_secret: bytes, private_key: str) -> bytes:
+    return hmac.digest(token_secret, b"metastore signing key\0" + private_key.encode(), "sha256")
+
+
 class KnownUsers:
     """The user cache of one event loop. `state` is None until the first reply. `nobody` is the
     identity of anonymous callers in that state."""
@@ -54,6 +87,7 @@ class KnownUsers:
         self._flags = UserFlag.STRICT if is_strict else 0
         self.state: AuthState | None = None
         self.nobody = UserIdentity("", 0)
+        self.secret_keys = SecretKeys(connection)
         self._connection = connection
         # Cached users by name; cleared whenever `state` changes.
         self._users: OrderedDict[str, KnownUser] = OrderedDict()
@@ -150,18 +184,11 @@ class ClusterTokens:
         self._connection = connection
         self._known_users = known_users
         self._tokens: OrderedDict[str, KnownToken] = OrderedDict()
-        self._cluster_keys: set[str] = set()
-        self._read_s = -math.inf
 
     def _is_outdated(self, cluster_keys: tuple[str, ...]) -> bool:
         """Returns whether a token with these keys is older than the last rotation of the secret."""
-        security, now = self._connection.security, time.monotonic()
-        if security is None:
-            return False
-        if now - self._read_s >= REREAD_S:
-            self._cluster_keys = {curve.server_key for curve in security.curves()}
-            self._read_s = now
-        return self._cluster_keys.isdisjoint(cluster_keys)
+        current = {curve.server_key for curve in self._known_users.secret_keys.curves()}
+        return bool(current) and current.isdisjoint(cluster_keys)
 
     def is_token(self, text: str) -> bool:
         """Returns whether the text has the form of a token."""

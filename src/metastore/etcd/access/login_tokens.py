@@ -21,6 +21,7 @@ TOKENS_MAX = 20_000
 @dataclass(slots=True)
 class _DecodedToken:
     claims: Claims
+    signing_key: bytes  # the key that has verified the token
     expires_at: float  # on the monotonic clock; moves with each use if `Tokens.slides` is true
 
 
@@ -44,7 +45,6 @@ class LoginTokens:
         self._timer = timer
         # The most recently used token is last.
         self._decoded: OrderedDict[str, _DecodedToken] = OrderedDict()
-        self._signing_key = b""  # the key that verified the tokens in `_decoded`
 
     def remembered_or_none(self, token: str) -> UserIdentity | None:
         """Returns the identity if the token is valid for the cached users. This is a hot path."""
@@ -86,21 +86,21 @@ class LoginTokens:
         counts in this state."""
         if self._needs_auth_enabled and not state.is_enabled:
             return None
-        if state.token_secret != self._signing_key:
-            self._decoded.clear()
-            self._signing_key = state.token_secret
-        decoded = self._decoded.get(token)
-        if decoded is None:
-            claims = self._tokens.read_or_none(token, state.token_secret)
-            if claims is None:
-                return None
-            # A token contains a wall-clock time. The remaining time is computed once, and then
-            # measured with a monotonic timer, which nobody can set.
-            left_s = claims.expires_at - self._clock()
-            decoded = self._decoded[token] = _DecodedToken(claims, self._timer() + left_s)
-            if len(self._decoded) > TOKENS_MAX:
-                self._decoded.popitem(last=False)
-        return decoded
+        signing_keys = self._known_users.secret_keys.signing_keys(state.token_secret)
+        if (decoded := self._decoded.get(token)) is not None:
+            if decoded.signing_key in signing_keys:
+                return decoded
+            del self._decoded[token]
+        for key in signing_keys:
+            if (claims := self._tokens.read_or_none(token, key)) is not None:
+                # A token contains a wall-clock time. The remaining time is computed once, and then
+                # measured with a monotonic timer, which nobody can set.
+                left_s = claims.expires_at - self._clock()
+                decoded = self._decoded[token] = _DecodedToken(claims, key, self._timer() + left_s)
+                if len(self._decoded) > TOKENS_MAX:
+                    self._decoded.popitem(last=False)
+                return decoded
+        return None
 
     def _use_or_none(
         self, token: str, decoded: _DecodedToken, user: KnownUser | None

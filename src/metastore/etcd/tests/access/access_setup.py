@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from metastore.client.connections.client_keys import ClientSecurity
 from metastore.etcd.access.authenticator import Authenticator
 from metastore.etcd.access.passwords import Passwords
 from metastore.etcd.calls import ApiError, Caller, Status, UserIdentity
@@ -25,6 +26,7 @@ class FakeCluster:
         self.revision = 5
         self.users: dict[str, tuple[bytes, int]] = {}
         self.secret = SECRET
+        self.security: ClientSecurity | None = None
         self.questions: list[str] = []
         self.gate: asyncio.Event | None = None  # replies wait until it is set
         self.has_leader = True

@@ -3,17 +3,24 @@ sufficient.
 """
 
 import asyncio
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from metastore.etcd.access import login_tokens
+from metastore.client.connections.client_keys import read_security
+from metastore.etcd.access import known_users, login_tokens
 from metastore.etcd.access.authenticator import INVALID_TOKEN, NO_SIGNING_KEY, Authenticator
 from metastore.etcd.access.passwords import Passwords
 from metastore.etcd.access.tokens import Claims, SimpleTokens, TokenSubject
 from metastore.etcd.calls import ApiError, Caller, UserIdentity
 from metastore.etcd.failures import AUTH_NOT_ENABLED, TIMED_OUT
 from metastore.etcd.tests.access.access_setup import CHEAP, SECRET, Setup, logged_in, refused
+from metastore.transport.encryption.secret import (
+    begin_rotation,
+    create_secret_file,
+    finish_rotation,
+)
 from metastore.transport.protocol.auth_ops import AuthEnable, CredentialsOk, UserFlag
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.results import StoreOk
@@ -239,8 +246,29 @@ async def test_a_refresh_from_a_lagging_node_does_not_replace_newer_auth_data() 
     assert await setup.identity() == UserIdentity("", 5, flags=UserFlag.AUTH_ON)
 
 
+async def test_a_rotation_of_the_secret_ends_the_logins_that_an_old_disk_can_sign(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(known_users, "REREAD_S", 0.0)
+    setup, file = Setup(), tmp_path / "secret"
+    create_secret_file(file)
+    setup.cluster.security = read_security(file)
+    await setup.add_user("ann", "right")
+    from_backup = SimpleTokens().issue(TokenSubject("ann", 6, 6, SECRET), setup.now_s)
+    old = await setup.log_in("ann", "right")
+    begin_rotation(file)
+    new = await setup.log_in("ann", "right")
+    assert (await setup.identity(old)).user == (await setup.identity(new)).user == "ann"
+    finish_rotation(file)
+    assert (await setup.identity(new)).user == "ann"
+    assert await refused(setup.identity(from_backup)) == (16, INVALID_TOKEN)
+    assert await refused(setup.identity(old)) == (16, INVALID_TOKEN)
+
+
 class RestoredCluster:
     """A cluster that was restored from a snapshot of etcd. It has users, but no token secret."""
+
+    security = None
 
     def __init__(self, password_hash: bytes) -> None:
         self.secret = b""
