@@ -13,7 +13,7 @@ from typing import Any
 
 from metastore.etcd.access.authenticator import Authenticator
 from metastore.etcd.calls import ApiError, AuthError, Caller, Method, Status
-from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.protocol.messages import election, rpc
 from metastore.transport.protocol.auth_ops import ROOT, UserFlag
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.failures import Reason
@@ -115,13 +115,16 @@ class Guard:
                 while (reply := await _next_or_none(stream, replies)) is not None:
                     if not _has_only_events_up_to(reply, stream.revision):
                         await self._confirm(stream)
+                        # A watch can move to a node that is ahead of the local one.
+                        if _has_changes_after(reply, stream.revision):
+                            await self._confirm(stream, ReadLevel.LINEARIZABLE)
                     yield reply
         finally:
             self._streams.discard(stream)
 
-    async def _confirm(self, stream: _Stream) -> None:
+    async def _confirm(self, stream: _Stream, level: ReadLevel = ReadLevel.LOCAL) -> None:
         """Raises ApiError if the token was revoked, or has lost a right since the last check."""
-        token = await self._authenticator.confirm_token(stream.token)
+        token = await self._authenticator.confirm_token(stream.token, level)
         if not (stream.rights <= token.rights or ROOT in token.rights):
             raise ApiError(Status.UNAVAILABLE, RIGHTS_CHANGED)
         stream.rights, stream.revision = token.rights, token.revision
@@ -168,3 +171,9 @@ def _has_only_events_up_to(reply: Any, revision: int) -> bool:
     """A watch that catches up sends many such responses, and they need no check of their own."""
     has_events = isinstance(reply, rpc.WatchResponse) and bool(reply.events)
     return has_events and reply.header.revision <= revision
+
+
+def _has_changes_after(reply: Any, revision: int) -> bool:
+    has_events = isinstance(reply, rpc.WatchResponse) and bool(reply.events)
+    has_changes = has_events or isinstance(reply, election.LeaderResponse)
+    return has_changes and reply.header.revision > revision

@@ -1,14 +1,20 @@
-"""The methods whose login the guard checks, in a cluster without a secret."""
+"""The methods whose login the guard checks, and the streams of tokens."""
 
 import asyncio
+from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
 
 from metastore.etcd.access import guard
-from metastore.etcd.access.authenticator import INVALID_TOKEN
+from metastore.etcd.access.authenticator import INVALID_TOKEN, Authenticator
 from metastore.etcd.calls import Caller, Method
+from metastore.etcd.protocol.messages import election, rpc
 from metastore.etcd.tests.access.access_setup import Setup, logged_in, refused
+from metastore.transport.encryption.curve_keys import new_keys
+from metastore.transport.encryption.tokens import Token, format_url
+from metastore.transport.protocol.auth_ops import CredentialsOk, TokenGet, TokenRecord, TokensOk
+from metastore.transport.protocol.envelope import ReadLevel
 
 EMPTY = (3, "etcdserver: user name is empty")
 EACH = pytest.mark.parametrize("name", ["Status", "MemberList", "MoveLeader", "Downgrade"])
@@ -54,3 +60,35 @@ async def test_status_uses_the_cached_auth_state_while_the_node_serves_no_reads(
     assert await refused(call(setup, "Status")) == EMPTY
     setup.cluster.gate.set()
     await setup.authenticator.refresh()
+
+
+class LaggingNode:
+    """The local node is at revision 9, and has missed the revocation of all tokens."""
+
+    security = None
+
+    async def execute_unchecked(
+        self, operation: Any, *, level: ReadLevel = ReadLevel.LINEARIZABLE
+    ) -> Any:
+        is_local = level == ReadLevel.LOCAL
+        revision, auth_revision = (9, 5) if is_local else (10, 6)
+        if isinstance(operation, TokenGet):
+            record = TokenRecord("web", 5, operation.key, (), (), ())
+            return TokensOk(revision, (record,) if is_local else ())
+        return CredentialsOk(revision, False, auth_revision, b"", 0, b"")
+
+
+@pytest.mark.parametrize(
+    "change", [rpc.WatchResponse(events=[{}]), election.LeaderResponse()], ids=["watch", "observe"]
+)
+async def test_a_lagging_node_does_not_vouch_for_changes_that_it_has_not_seen(change: Any) -> None:
+    async def handler(request: Any, caller: Caller) -> AsyncIterator[Any]:
+        for change.header.revision in (9, 10):
+            yield change
+
+    node: Any = LaggingNode()
+    method = Method("service", "name", object, False, True, handler, None)
+    caller = Caller(format_url(Token(new_keys(), (new_keys().public,)), ["a"]))
+    replies = guard.Guard(Authenticator(node)).guarded(method).handler(None, caller)
+    assert (await anext(replies)).header.revision == 9
+    assert await refused(anext(replies)) == (16, INVALID_TOKEN)
