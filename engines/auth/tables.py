@@ -116,9 +116,9 @@ class AuthTables:
         self.token_secret = b""
         self.advance()
 
-    def advance(self) -> None:
+    def advance(self, *, at_least: int = 0) -> None:
         """Creates a new auth revision."""
-        self.revision += 1
+        self.revision = max(self.revision + 1, at_least)
         self._note_scalars()
 
     # Meta rows: the stored form of the tables
