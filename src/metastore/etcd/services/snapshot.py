@@ -13,7 +13,7 @@ import os
 import sys
 import tempfile
 import threading
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import BinaryIO
 
@@ -33,6 +33,8 @@ HASH_BYTES = 32
 AT_ONCE_MAX = 2  # maximum number of concurrent snapshots; matches the node's limit on backups
 LEADER_S = 2.0  # how long a read may wait for an election, before the node's status decides
 BACKUP_TIMEOUT_S = 60.0  # time allowed for the node to create its backup
+
+Check = Callable[[], Awaitable[None]]  # raises ApiError if the caller may not get the snapshot
 
 
 async def convert(backup: Path, target: Path) -> None:
@@ -70,11 +72,14 @@ class SnapshotFiles:
         self._node_client = node_client
         self._slots = asyncio.Semaphore(AT_ONCE_MAX)
 
-    async def messages(self, user: str = "") -> AsyncIterator[rpc.SnapshotResponse]:
-        """Yields the SnapshotResponse messages. The node logs `user`. Raises ApiError."""
+    async def messages(
+        self, user: str = "", check: Check | None = None
+    ) -> AsyncIterator[rpc.SnapshotResponse]:
+        """Yields the SnapshotResponse messages. The node logs `user`. `check` runs once the node
+        has created its backup, for which it may have caught up. Raises ApiError."""
         try:
             async with self._slots:
-                with await self._make(user) as file:
+                with await self._make(user, check) as file:
                     async for message in _messages(file.fileno()):
                         yield message
         except errors.PermissionDenied as error:
@@ -88,7 +93,7 @@ class SnapshotFiles:
                 Status.UNKNOWN, f"etcdserver: cannot create a snapshot: {error}"
             ) from None
 
-    async def _make(self, user: str) -> BinaryIO:
+    async def _make(self, user: str, check: Check | None) -> BinaryIO:
         """Returns the open file of a new snapshot. The file has no name any more."""
         is_current, has_left = await self._has_leader(), threading.Event()
         # The thread of a cancelled call may still create a file in the folder.
@@ -98,6 +103,8 @@ class SnapshotFiles:
                 await asyncio.to_thread(self._fetch, backup, user, is_current, has_left)
             finally:
                 has_left.set()
+            if check is not None:
+                await check()
             await convert(backup, snapshot)
             return snapshot.open("rb")
 

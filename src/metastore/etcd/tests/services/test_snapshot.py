@@ -16,8 +16,10 @@ from metastore.engines.files import Files
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, write_snapshot
 from metastore.engines.state import State
-from metastore.etcd.calls import ApiError, Status
-from metastore.etcd.services import snapshot
+from metastore.etcd.calls import ApiError, Caller, Status
+from metastore.etcd.protocol.messages import rpc
+from metastore.etcd.services import maintenance, snapshot
+from metastore.etcd.services.maintenance import MaintenanceService
 from metastore.etcd.services.snapshot import BLOB_BYTES, SnapshotFiles, convert
 from metastore.node.member_record import Membership
 from metastore.offline.etcd.bolt import BoltReader
@@ -229,3 +231,18 @@ def test_a_conversion_that_fails_without_output_is_reported_with_its_exit_code(
     monkeypatch.setattr(snapshot, "COMMAND", ("-c", "raise SystemExit(9)"))
     with pytest.raises(OSError, match="code 9"):
         asyncio.run(convert(tmp_path / "backup", tmp_path / "snapshot"))
+
+
+async def test_a_caller_is_checked_again_when_the_node_has_caught_up(
+    tmp_path: Path, asked: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class LaggingNode(OneNode):
+        async def check(self, *_: Any, **__: Any) -> None:
+            if asked:
+                raise ApiError(Status.PERMISSION_DENIED, "the user was deleted")
+
+    monkeypatch.setattr(maintenance, "log_snapshot", lambda *_: "ann")
+    node: Any = LaggingNode()
+    with pytest.raises(ApiError, match="was deleted"):
+        await anext(MaintenanceService(node).snapshot(rpc.SnapshotRequest(), Caller()))
+    assert list(tmp_path.iterdir()) == []
