@@ -12,10 +12,12 @@ addresses unless `insecure` or `insecure_plaintext` is set.
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import Any, Protocol
 
 import zmq
 
+from metastore.engines.files import UNFINISHED, Files
 from metastore.node import logs
 from metastore.node.access.audit import user_name
 from metastore.node.settings.schema import Settings
@@ -33,6 +35,7 @@ from metastore.transport.zap import ZapHandler
 
 _NODES_ONLY = frozenset((PEER_DOMAIN, SNAPSHOT_DOMAIN))
 NOT_A_NODE = "its key was not derived from this cluster's secret"
+ROTATED_FILE = "rotated"  # has the fingerprint of the secret to which a peer has led this node
 
 
 class KeyedSockets(Protocol):
@@ -46,9 +49,14 @@ class NodeSecurity:
     """`secrets` contains the current secret, and the next one during a rotation. Only the loop's
     thread may call `reload` and `on_tick`. Any thread may call the other methods."""
 
-    def __init__(self, file: SecretFile) -> None:
+    def __init__(self, file: SecretFile, data_dir: Path) -> None:
         self.file = file
         self.secrets = file.secrets
+        self._rotated_file = data_dir / ROTATED_FILE
+        with suppress(OSError):
+            # The file is outdated if this node has already finished its rotation.
+            if self._rotated_file.read_bytes() == self.secrets[-1].fingerprint.encode():
+                self.secrets = self.secrets[-1:]
         self.sockets: KeyedSockets | None = None  # None until the sockets are bound
         self._log = logs.get_logger()
 
@@ -86,6 +94,11 @@ class NodeSecurity:
         """Finishes the rotation if a peer has finished it. Raises ListenFailed."""
         if len(self.secrets) > 1 and self.sockets and self.sockets.has_peer_with(self.secrets[1]):
             self._use(self.secrets[1:], via="peer")
+            try:
+                self._rotated_file.with_name(ROTATED_FILE + UNFINISHED).unlink(missing_ok=True)
+                Files().write_atomically(self._rotated_file, [self.secrets[0].fingerprint.encode()])
+            except OSError as error:
+                self._log.warning("cannot record the end of the rotation", error=str(error))
 
     def _use(self, secrets: tuple[Secret, ...], *, via: str) -> None:
         if secrets == self.secrets:
@@ -109,7 +122,9 @@ class NodeSecurity:
 def read_security(settings: Settings) -> NodeSecurity | None:
     """Reads the secret file, or returns None if the settings name none. Raises
     SecretFileInvalid."""
-    return None if settings.secret_file is None else NodeSecurity(SecretFile(settings.secret_file))
+    if settings.secret_file is None:
+        return None
+    return NodeSecurity(SecretFile(settings.secret_file), settings.data_dir)
 
 
 class HandshakeAuthenticator:

@@ -1,6 +1,7 @@
 """The secret of one node: which key may use which socket, and changes of the file."""
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -26,7 +27,7 @@ DOMAINS = (PEER_DOMAIN, CLIENT_DOMAIN, STATUS_DOMAIN, SNAPSHOT_DOMAIN)
 @pytest.fixture
 def security(tmp_path: Path) -> NodeSecurity:
     create_secret_file(tmp_path / "secret")
-    return NodeSecurity(SecretFile(tmp_path / "secret"))
+    return NodeSecurity(SecretFile(tmp_path / "secret"), tmp_path)
 
 
 def test_only_the_secret_opens_the_sockets_between_nodes(security: NodeSecurity) -> None:
@@ -48,6 +49,23 @@ def test_an_outdated_file_does_not_bring_back_the_old_secret(security: NodeSecur
     security.reload()
     assert not security.is_node(old)
     assert len(security.curves()) == 1
+
+
+def test_a_restart_with_an_outdated_file_does_not_bring_back_the_old_secret(
+    security: NodeSecurity, tmp_path: Path
+) -> None:
+    path, old = security.file.path, security.secrets[0].client.keys.public
+    begin_rotation(path)
+    security.reload()
+    assert NodeSecurity(SecretFile(path), tmp_path).is_node(old)
+    security.sockets = Mock(has_peer_with=lambda secret: True)
+    security.on_tick()
+    restarted = NodeSecurity(SecretFile(path), tmp_path)
+    restarted.reload()
+    assert not restarted.is_node(old)
+    finish_rotation(path)
+    begin_rotation(path)
+    assert len(NodeSecurity(SecretFile(path), tmp_path).secrets) == 2
 
 
 def test_an_invalid_file_changes_nothing_and_is_logged_once(security: NodeSecurity) -> None:
