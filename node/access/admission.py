@@ -75,8 +75,8 @@ class HeldFrames:
     """Holds back frames that this node's state does not allow, until the state is confirmed.
 
     A node that lags may lack a new token or permission. So it decides again when it has passed the
-    read barrier. Allowed frames never wait, so a node that is cut off continues to serve local
-    reads. `identities` are the connections of the held frames."""
+    read barrier. Allowed frames wait only while the node replays its log, so a node that is cut off
+    continues to serve local reads. `identities` are the connections of the held frames."""
 
     def __init__(
         self, core: RaftCore, barrier: ReadBarrier, is_quarantined: Callable[[], bool]
@@ -172,6 +172,7 @@ class RequestAdmission:
         tick_ms: int,
         has_watches: Callable[[bytes], bool],
         has_leader: Callable[[], bool],
+        is_replaying: Callable[[], bool],
         logger: Logger,
         membership: Callable[[], Membership] | None = None,
     ) -> None:
@@ -183,6 +184,7 @@ class RequestAdmission:
         self._is_node = is_node
         self._membership = membership
         self._has_leader = has_leader
+        self._is_replaying = is_replaying
         self._store = store
         self.held = held
         self._connections_max = connections_max
@@ -253,6 +255,9 @@ class RequestAdmission:
         if is_confirmed is None and identity in self.held.identities:
             # A connection's frames must stay in order.
             denial, is_unknown = "an earlier request is waiting", False
+        elif not is_confirmed and self._is_replaying():
+            # The rest of the log may revoke the token.
+            denial, is_unknown = "this node is still loading its data", False
         elif not is_unknown:
             operations: Sequence[Operation] = ()
             if isinstance(frame, Request):

@@ -52,7 +52,7 @@ class Admitter:
     def __init__(self, folder: Path, *, has_secret: bool = False, connections_max: int = 2) -> None:
         self.answers: list[tuple[bytes, Error]] = []
         self.watching: set[bytes] = set()
-        self.is_quarantined = False
+        self.is_quarantined = self.is_replaying = False
         self.store = MemoryStore(folder, node_id=1)
         self.apply(token_add("web", WEB, 0), token_add("job", JOB, 2))
         config = SimpleNamespace(election_timeout_ticks=ELECTION_TICKS)
@@ -70,6 +70,7 @@ class Admitter:
             tick_ms=TICK_MS,
             has_watches=self.watching.__contains__,
             has_leader=lambda: self.core.hears_leader,
+            is_replaying=lambda: self.is_replaying,
             logger=logs.get_logger(),
         )
 

@@ -26,7 +26,7 @@ from metastore.node.tests.access.admitting import (
 )
 from metastore.node.tests.captured_logs import capture_logs
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import RoleGrant, TokenHeader
+from metastore.transport.protocol.auth_ops import RoleGrant, TokenHeader, TokenRevoke
 from metastore.transport.protocol.envelope import (
     BackupRequest,
     Cancel,
@@ -85,6 +85,15 @@ def test_a_new_token_waits_until_the_node_has_applied_its_read_index(keyed: Admi
     assert keyed.release() == []
     keyed.apply(token_add("new", STRANGER, 0))
     assert (keyed.release(), keyed.answers) == ([GET.request_id], [])
+
+
+def test_a_token_waits_while_the_node_replays_a_log_that_may_revoke_it(keyed: Admitter) -> None:
+    keyed.is_replaying = True
+    assert keyed.admit(A, GET, NODE) is not None
+    assert keyed.admit(B, GET, WEB) is None
+    keyed.barrier.answer(keyed.store.last_applied + 1)
+    keyed.apply(TokenRevoke("web", 0))
+    assert (keyed.release(), codes(keyed)) == ([], [DENIED])
 
 
 def test_later_frames_of_a_connection_do_not_overtake_a_held_one(keyed: Admitter) -> None:

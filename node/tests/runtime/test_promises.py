@@ -17,7 +17,8 @@ from metastore.node.raft.model import Change, ChangeType, ConfigurationChange, E
 from metastore.node.storage.disk import Append
 from metastore.node.tests.driven_node import CLIENT, Runtime
 from metastore.node.tests.leader_messages import append, normal, put
-from metastore.transport.protocol import envelope
+from metastore.transport.protocol import envelope, schema
+from metastore.transport.protocol.auth_ops import RoleAdd
 
 MakeRuntime = Callable[..., Runtime]
 THREE = (1, 2, 3)
@@ -175,6 +176,16 @@ def test_the_commit_index_of_a_membership_change_is_written_immediately(
     node = make_runtime((1, 2, 3))
     removal = ConfigurationChange((Change(ChangeType.REMOVE, 3),)).encode()
     node.step(append([Entry(2, 2, EntryType.CONFIGURATION, removal)], commit=1))
+    node.settle()
+    node.step(append([], commit=2, prev=2))
+    assert commit_index_on_disk(node) == 2
+
+
+def test_the_commit_index_of_a_change_of_permissions_is_written_immediately(
+    make_runtime: MakeRuntime,
+) -> None:
+    node = make_runtime(THREE)
+    node.step(append([normal(2, schema.encode_request([RoleAdd("web")]))], commit=1))
     node.settle()
     node.step(append([], commit=2, prev=2))
     assert commit_index_on_disk(node) == 2
