@@ -110,6 +110,8 @@ class Guard:
         stream = _Stream(caller.token)
         await self._confirm(stream)
         self._streams.add(stream)
+        if method.request_class is rpc.WatchRequest:
+            request = self._confirming(stream, request)
         try:
             async with aclosing(method.handler(request, caller)) as replies:
                 while (reply := await _next_or_none(stream, replies)) is not None:
@@ -121,6 +123,16 @@ class Guard:
                     yield reply
         finally:
             self._streams.discard(stream)
+
+    async def _confirming(
+        self, stream: _Stream, requests: AsyncIterator[rpc.WatchRequest]
+    ) -> AsyncIterator[rpc.WatchRequest]:
+        """Notes the rights with which each watch is created, because they may be gone again before
+        a slow client takes the response."""
+        async for request in requests:
+            if request.HasField("create_request"):
+                await self._confirm(stream)
+            yield request
 
     async def _confirm(self, stream: _Stream, level: ReadLevel = ReadLevel.LOCAL) -> None:
         """Raises ApiError if the token was revoked, or has lost a right since the last check."""

@@ -92,3 +92,34 @@ async def test_a_lagging_node_does_not_vouch_for_changes_that_it_has_not_seen(ch
     replies = guard.Guard(Authenticator(node)).guarded(method).handler(None, caller)
     assert (await anext(replies)).header.revision == 9
     assert await refused(anext(replies)) == (16, INVALID_TOKEN)
+
+
+class ChangingNode:
+    """A node at which every token has the permissions `grants`."""
+
+    security = None
+    auth_revision = 5
+    grants: tuple[tuple[int, bytes, bytes], ...] = ()
+
+    async def execute_unchecked(self, operation: Any, **_: Any) -> Any:
+        if isinstance(operation, TokenGet):
+            return TokensOk(9, (TokenRecord("web", 5, operation.key, (), self.grants, ()),))
+        return CredentialsOk(9, False, self.auth_revision, b"", 0, b"")
+
+
+async def test_a_stream_ends_if_a_permission_comes_and_goes_between_two_responses() -> None:
+    node: Any = ChangingNode()
+
+    async def requests() -> AsyncIterator[Any]:
+        node.auth_revision, node.grants = 6, ((0, b"k", b""),)
+        yield rpc.WatchRequest(create_request={"key": b"k"})
+        node.auth_revision, node.grants = 7, ()
+
+    async def handler(requests: Any, caller: Caller) -> AsyncIterator[Any]:
+        for _ in [request async for request in requests]:
+            yield rpc.WatchResponse(created=True)
+
+    method = Method("service", "Watch", rpc.WatchRequest, True, True, handler, None)
+    caller = Caller(format_url(Token(new_keys(), (new_keys().public,)), ["a"]))
+    replies = guard.Guard(Authenticator(node)).guarded(method).handler(requests(), caller)
+    assert await refused(anext(replies)) == (14, guard.RIGHTS_CHANGED)
