@@ -510,6 +510,27 @@ def test_open_ends_in_a_child_that_gevent_has_forked_during_the_call(programs: P
     assert next_line(program) == "1"
 
 
+def test_a_fork_during_a_restart_of_the_node_does_not_block_the_parent(programs: Programs) -> None:
+    program = programs.start("""
+        import os, sys, threading, time, metastore
+        store, has_pipes = metastore.open("data", timeout_s=30), threading.Event()
+        def pause(event, _):
+            if event == "subprocess.Popen":
+                has_pipes.set(), time.sleep(0.5)
+        sys.addaudithook(pause)
+        print(), has_pipes.wait()
+        if not os.fork():
+            sys.stdout.close(), sys.stdin.read(), os._exit(0)
+        try:
+            print(store.counter("n").add())
+        except metastore.Unavailable as error:
+            print(error)
+    """)
+    next_line(program)
+    node_of(programs.folder).kill()
+    assert next_line(program) == "1"
+
+
 def test_an_interrupted_restart_after_a_fork_leaves_one_thread(programs: Programs) -> None:
     program = programs.start("""
         import os, pathlib, threading

@@ -28,6 +28,12 @@ _LAUNCH = (
 )
 # The variables that root passes to the node of another user, who can read them.
 _PASSED_VARIABLES = ("PATH", "LANG", "LC_", "TZ", "PYTHON", "LD_LIBRARY_PATH")
+# Makes forks wait while `Popen` has the write ends of its pipes. A child that inherited them would
+# block the start for as long as it lives. Reentrant, because gevent's `Popen` itself forks.
+_NO_FORKS = threading.RLock()
+os.register_at_fork(
+    before=_NO_FORKS.acquire, after_in_parent=_NO_FORKS.release, after_in_child=_NO_FORKS.release
+)
 
 
 @contextmanager
@@ -72,16 +78,17 @@ class Launcher:
         owner = self.check_folder()
         user = permissions.node_user(self.folder)
         launch = Launch(start, replaces, self.wait_s, owner, self._import_path)
-        process = subprocess.Popen(
-            [self._python, "-P", "-c", _LAUNCH, LAUNCHER, str(self.folder)],
-            env=self._variables(launch, is_for_other_user=bool(user)),
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.PIPE,
-            # Shield the node from Ctrl-C, because the exiting application may still need the node.
-            start_new_session=True,
-            **user,
-        )
+        with _NO_FORKS:
+            process = subprocess.Popen(
+                [self._python, "-P", "-c", _LAUNCH, LAUNCHER, str(self.folder)],
+                env=self._variables(launch, is_for_other_user=bool(user)),
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.PIPE,
+                # Shield the node from Ctrl-C, because the exiting application may still need it.
+                start_new_session=True,
+                **user,
+            )
         try:
             last_line = process.communicate()[1].strip().rpartition(b"\n")[2]
         except BaseException:
