@@ -6,10 +6,12 @@ without a LeasedKey is therefore deleted as a stray, and a LeasedKey without a k
 
 import re
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import TypeAlias
 
 from metastore.client import ops
 from metastore.client.comparisons import lease_of, mod_revision
+from metastore.client.errors import MetastoreError
 from metastore.client.leases.lease_state import ENDED, NEW_TIMELINE, LeaseState
 from metastore.client.results import BatchResult, TimeToLive, decode_only
 from metastore.transport.protocol.operations import Ending, Operation, Settle
@@ -30,6 +32,16 @@ async def list_keys(lease: LeaseState, perform: PerformUntil, deadline: float) -
     else:
         return listed
     return None
+
+
+async def release_stray_claims(lease: LeaseState, perform: PerformUntil, deadline: float) -> None:
+    """Must precede the revocation of a lease, which would count these claims as attempts."""
+    if lease.queues and lease.has_had_strays and not lease.lost_reason:
+        with suppress(MetastoreError):
+            # Unlike a read, a write cannot overtake a claim whose caller has stopped waiting.
+            await perform([ops.lease_keep_alive(lease.id)], deadline)
+            if (listed := await list_keys(lease, perform, deadline)) is not None:
+                lease.release_ops.extend(reconcile(lease, listed))
 
 
 def reconcile(lease: LeaseState, listed: TimeToLive) -> list[Operation]:

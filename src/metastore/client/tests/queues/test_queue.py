@@ -122,6 +122,18 @@ def test_an_idle_worker_does_not_ask_for_each_message_that_others_take() -> None
         assert requests() < 15
 
 
+def test_a_claim_that_no_worker_has_received_is_no_attempt_even_if_the_client_closes_at_once(
+    simulated: SimulatedCluster,
+) -> None:
+    queue = simulated.client().queue("mails", max_attempts=1)
+    queue.put("only one")
+    with simulated.client() as client:
+        fail_next(client, KeyboardInterrupt(), is_applied=True)
+        with pytest.raises(KeyboardInterrupt):
+            client.queue("mails").take()
+    assert take(queue).attempts == 1
+
+
 def test_a_claim_that_no_worker_has_received_is_no_attempt(simulated: SimulatedCluster) -> None:
     client = simulated.client()
     queue = client.queue("mails", max_attempts=1)
