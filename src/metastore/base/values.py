@@ -60,12 +60,18 @@ def _classes_in(kind: object, outer_aliases: tuple[object, ...] = ()) -> Iterato
         yield from _classes_in(origin.__value__, (*outer_aliases, origin))
 
 
+def _needs_pydantic(cls: object) -> bool:
+    """Returns True for pydantic's models and dataclasses, and for its types such as `JsonValue`."""
+    is_own_type = str(getattr(cls, "__module__", "")).startswith("pydantic.")
+    return is_own_type or hasattr(cls, "__pydantic_validator__")
+
+
 def _convert(kind: Any, plain: object) -> object:
     """Reverses the conversion that the argument `json=` applies."""
     # Bypass msgspec, so that pydantic's ValidationError reaches the caller.
     if hasattr(kind, "model_validate"):
         return _validate(kind, plain)
-    if any(hasattr(cls, "__pydantic_validator__") for cls in _classes_in(kind)):
+    if any(map(_needs_pydantic, _classes_in(kind))):
         from pydantic import TypeAdapter  # msgspec would skip the checks of pydantic's dataclasses
 
         adapter = TypeAdapter(kind)
