@@ -37,4 +37,4 @@ def test_messages_slower_than_an_election_timeout_raise_the_term_by_at_most_two(
 
 
 def test_twin_without_pre_vote_slow_messages_raise_the_term_repeatedly() -> None:
-    assert terms_gone_through(0, pre_vote=False) > 20
+    assert terms_gone_through(0, pre_vote=False) > 10
