@@ -290,6 +290,8 @@ class Links:
 
     def __init__(self) -> None:
         self._cut: set[tuple[int, int]] = set()
+        # The links that lose the peer messages above a size, as with a wrong MTU.
+        self.bytes_max: dict[tuple[int, int], int] = {}
 
     def cut(self, source: int, target: int) -> None:
         self._cut.add((source, target))
@@ -305,6 +307,7 @@ class Links:
 
     def heal(self) -> None:
         self._cut.clear()
+        self.bytes_max.clear()
 
     def reconnect(self, machine: int) -> None:
         self._cut = {link for link in self._cut if machine not in link}
@@ -361,6 +364,9 @@ class PeerNetwork:
         payload: bytes,
     ) -> None:
         delay_s = self._delay_s(source.address, receiver.address)
+        link = (machine_of(source.address), machine_of(receiver.address))
+        if len(payload) > self._links.bytes_max.get(link, len(payload)):
+            return
 
         def deliver() -> None:
             # The process that listens at the address now gets the message. A real connection would
@@ -369,8 +375,7 @@ class PeerNetwork:
             if current is not None:
                 current.arrive(source, header, payload)
 
-        description = f"message {machine_of(source.address)} > {machine_of(receiver.address)}"
-        self._simulation.after(delay_s, deliver, description)
+        self._simulation.after(delay_s, deliver, f"message {link[0]} > {link[1]}")
 
     def reset(self, source: int, target: int) -> None:
         """Ends the connection that the machine `source` has opened to the machine `target`. The

@@ -3,7 +3,8 @@
 A BACKLOG report says that the node still has many committed entries to apply. After a restart, a
 node with the memory engine applies its log again, which can take seconds. Its log soon matches the
 leader's log, so the leader cannot see the backlog. If such a node became the leader, all reads and
-writes would wait for it. A stopping node must not lead either, so it sends the same report.
+writes would wait for it. A stopping node must not lead either, nor one whose disk is slow
+(standstills.py), so they send the same report.
 
 A WATCHES report says that clients watch keys on this node, so the node needs each new commit index
 at once. All other nodes get a new commit index together with the next entries or heartbeat. This
@@ -46,13 +47,13 @@ class FollowerReports:
         self._reported: dict[bytes, dict[int, int]] = {BACKLOG: {}, WATCHES: {}}
         core.set_commit_listeners(frozenset())
 
-    def on_tick(self, *, is_stopping: bool = False) -> None:
+    def on_tick(self, *, is_unfit: bool = False) -> None:
         self._tick += 1
         core = self._core
         is_behind = core.commit_index - self._store.last_applied > BACKLOG_ENTRIES
         if core.role is RaftRole.LEADER:
             self._set_listeners()
-        elif core.leader_id and (is_behind or is_stopping):
+        elif core.leader_id and (is_behind or is_unfit):
             self._send(core.leader_id, BACKLOG)
         self.report_watches()
 

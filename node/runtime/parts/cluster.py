@@ -7,6 +7,7 @@ from metastore.node.membership.follower_reports import FollowerReports
 from metastore.node.membership.held_refusals import HeldRefusals
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.membership.split_brain_guard import SplitBrainGuard
+from metastore.node.membership.standstills import Standstills
 from metastore.node.replies import Replies
 from metastore.node.runtime.environment import AllSockets
 from metastore.node.runtime.leader_search import (
@@ -33,13 +34,12 @@ class ClusterParts:
         *,
         note_confirmed: Callable[[int], None],
         has_watches: Callable[[], bool],
-        is_disk_hanging: Callable[[], bool],
     ) -> None:
         """`note_confirmed` durably stores `Identity.confirmed_list`."""
         settings, store, core = resources.settings, resources.store, replication.core
         timeout_ticks = settings.election_timeout_ticks
         self._resources = resources
-        self._is_disk_hanging = is_disk_hanging
+        self.standstills = Standstills(core, settings.tick_ms)
         self.address_book = address_book
         self.own_membership = address_book.own
         self.own_addresses = NodeAddress(*sockets.with_ports(settings.own_member.addresses))
@@ -96,15 +96,19 @@ class ClusterParts:
 
     def _unfit(self) -> Collection[int]:
         """Returns the nodes that must not lead: quarantined ones, those that are stopping or still
-        apply old entries, and this one if its disk hangs."""
+        apply old entries, and those whose log stands still."""
         unfit = [node_id for node_id, _ in self._resources.store.quarantined]
         unfit += self.follower_reports.nodes_with_backlog()
-        if self._is_disk_hanging():
-            unfit.append(self._resources.settings.node_id)
+        unfit += self.standstills.stuck()
         return unfit
 
     def on_tick(self, *, is_stopping: bool) -> None:
-        self.follower_reports.on_tick(is_stopping=is_stopping)
+        standstills, reports = self.standstills, self.follower_reports
+        standstills.on_tick()
+        reports.on_tick(is_unfit=is_stopping or standstills.is_unfit())
         self.members.on_tick()
+        if standstills.must_give_way(self.members.failure_detector, reports):
+            standstills.begin_probation()
+            self.members.give_way()
         self._held_refusals.on_tick()
         self.split_brain_guard.on_tick()

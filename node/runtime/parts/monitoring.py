@@ -40,7 +40,7 @@ class MonitoringParts:
             quota=quota,
             without_address=cluster.address_book.without_address,
         )
-        self.probe = WriteProbe(core, store, disk, resources.status_board)
+        self.probe = WriteProbe(core, store, resources.status_board)
         self.activity = ActivityMonitor(
             store,
             resources.status_board,

@@ -198,7 +198,6 @@ def test_an_unfit_leader_transfers_its_leadership_to_a_fit_node() -> None:
 
 
 def test_an_unfit_leader_transfers_its_leadership_although_its_change_cannot_be_completed() -> None:
-    """A leader whose disk hangs never applies the change. It must not lead until the disk works."""
     cluster = MemberCluster(3)
     manager, core = cluster.manager(1), cluster.leader.core
     manager._pending = _Pending(core.last_index + 1, core.term, ())

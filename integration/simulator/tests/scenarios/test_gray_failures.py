@@ -1,13 +1,16 @@
 """Disks and links that are slow or half broken, while all heartbeats still pass."""
 
+from contextlib import nullcontext
+
 import pytest
 
 from integration.simulator.clients.environment import simulated_client
 from integration.simulator.cluster import SimulatedNodes
 from integration.simulator.simulation import Simulation
-from metastore import Client
+from metastore import Client, OutcomeUnknown
 
 LARGE = bytes(3_000)
+HUNG_S = 1e9
 
 
 class Scene(SimulatedNodes):
@@ -30,6 +33,10 @@ class Scene(SimulatedNodes):
         for node_id in node_ids:
             self.nodes[node_id].disk.latency_s = lambda: sync_s  # type: ignore[method-assign]
 
+    def lose_large_messages(self, *node_ids: int) -> None:
+        """Affects the links from the first leader to these nodes."""
+        self.links.bytes_max |= {(self.first, node_id): 1_400 for node_id in node_ids}
+
     def elections(self) -> int:
         return max(node.real.core.term for node in self.running()) - self.first_term
 
@@ -50,3 +57,58 @@ def test_a_leader_is_elected_with_the_vote_of_a_slow_disk() -> None:
     scene.slow_down(2.5, scene.others[1])
     scene.nodes[scene.first].kill()
     scene.settle(30.0)
+
+
+@pytest.mark.parametrize("size", [3, 5])
+def test_a_leader_whose_entries_are_lost_is_replaced(size: int) -> None:
+    scene = Scene(size)
+    with scene.client(timeout_s=6.0) as client:
+        client.put("key", "small")
+        scene.lose_large_messages(*scene.others)
+        client.put("key", LARGE)
+    assert scene.elections() == 1
+
+
+@pytest.mark.parametrize("sync_s", [2.5, HUNG_S])
+def test_a_leader_with_a_slow_disk_gives_way_once_despite_its_priority(sync_s: float) -> None:
+    scene = Scene()
+    with scene.client(timeout_s=3.0) as client:
+        client.admin.member_update(scene.first, priority=10)
+        client.put("key", LARGE)
+        scene.slow_down(sync_s, scene.first)
+        for _ in range(8):
+            client.put("key", LARGE)
+            scene.simulation.run_for(9.0)
+    assert scene.elections() == 1
+
+
+@pytest.mark.parametrize("slow", [(0, 1), (1, 2), (0, 1, 2)])
+@pytest.mark.parametrize("sync_s", [7.5, HUNG_S])
+def test_a_leader_stays_if_a_majority_is_slow(slow: tuple[int, ...], sync_s: float) -> None:
+    scene = Scene()
+    with scene.client(timeout_s=30.0) as client:
+        client.put("key", LARGE)
+        scene.slow_down(sync_s, *([scene.first, *scene.others][position] for position in slow))
+        with pytest.raises(OutcomeUnknown) if sync_s == HUNG_S else nullcontext():
+            client.put("key", LARGE)
+        assert client.get("key") is not None
+    assert scene.elections() == 0
+
+
+def test_a_leader_stays_while_its_majority_receives_snapshots() -> None:
+    scene = Scene(5, snapshot_entries=10, snapshot_trailing_entries=1)
+    *behind, lost, _ = (scene.nodes[node_id] for node_id in scene.others)
+    with scene.client(timeout_s=60.0) as client:
+        for node in behind:
+            node.kill()
+        for _ in range(40):
+            client.put("key", "value")
+            scene.simulation.run_for(0.1)
+        scene.network.snapshot_bytes_per_s = 100
+        scene.start()
+        scene.simulation.run_for(0.5)
+        lost.kill()
+        began_s = scene.simulation.now
+        client.put("key", "value")
+    assert scene.simulation.now > began_s + 5.0
+    assert scene.elections() == 0

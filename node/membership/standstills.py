@@ -1,0 +1,116 @@
+"""Measures for how long each member's log has stood still while entries were waiting for it.
+
+Heartbeats are small and touch no disk, so they pass a hanging disk and a link that loses large
+packets. A member therefore counts as working only while its log advances. This decides who may
+lead. Safety does not depend on this module.
+"""
+
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Collection
+
+from metastore.node.membership.failure_detector import FailureDetector
+from metastore.node.membership.follower_reports import FollowerReports
+from metastore.node.raft.configuration import VoteResult, joint_vote
+from metastore.node.raft.model import RaftRole
+from metastore.node.raft.node import RaftCore
+
+# A leader gives way after two election timeouts, but not after less than this.
+GIVE_WAY_MS_MIN = 2_000
+# A node that has given way must not lead until its log has moved freely for this many timeouts.
+# Otherwise its priority would bring the leadership back at once.
+PROBATION_TIMEOUTS = 60
+MEMORY_TIMEOUTS = 30  # for about this long, a slow majority makes its leader more patient
+APPENDS_KEPT = 3_000  # ticks with new entries; a longer lag is underestimated
+
+
+class Standstills:
+    """A leader measures all members, and a follower only itself. The caller calls `on_tick` once
+    per tick."""
+
+    def __init__(self, core: RaftCore, tick_ms: int) -> None:
+        self._core = core
+        self._timeout_ticks = core.config.election_timeout_ticks
+        self._limit_ticks = max(2 * self._timeout_ticks, GIVE_WAY_MS_MIN // tick_ms)
+        self._indexes: dict[int, int] = {}  # node ID -> the last index on its disk
+        self._ticks: dict[int, int] = {}  # only for the logs that stand still
+        self._majority_ticks = 0.0  # the longest wait for a commit, which fades
+        self._probation_ends = 0
+        # The last index of this leader's log and the tick at which it got there, oldest first.
+        self._appends: deque[tuple[int, int]] = deque(maxlen=APPENDS_KEPT)
+
+    def on_tick(self) -> None:
+        core = self._core
+        indexes = {}
+        if core.role is RaftRole.LEADER:
+            indexes = {node_id: peer.match_index for node_id, peer in core.progress.items()}
+            if not self._appends or self._appends[-1][0] != core.last_index:
+                self._appends.append((core.last_index, core.ticks))
+        else:
+            self._appends.clear()
+        indexes[core.id] = core.stable_index
+        self._ticks = {
+            node_id: self._ticks_of(node_id) + 1
+            for node_id, index in indexes.items()
+            if index < core.last_index and index == self._indexes.get(node_id)
+        }
+        self._indexes = indexes
+        faded = self._majority_ticks * (1 - 1 / (MEMORY_TIMEOUTS * self._timeout_ticks))
+        self._majority_ticks = max(faded, self.lag_ticks(core.commit_index))
+        if self._is_own_disk_slow() and core.ticks < self._probation_ends:
+            self.begin_probation()
+
+    def lag_ticks(self, match_index: int) -> int:
+        """Returns for how long the entry after `match_index` has waited on this leader. A log that
+        advances too slowly never stands still, but its lag grows. The cause can be too many writes,
+        so a lag makes no leader give way."""
+        appends = self._appends
+        position = bisect_right(appends, match_index, key=lambda append: append[0])
+        return self._core.ticks - appends[position][1] if position < len(appends) else 0
+
+    def stuck(self) -> set[int]:
+        """Returns the other members whose logs have stood still for an election timeout."""
+        return self._lasting(self._timeout_ticks) - {self._core.id}
+
+    def is_unfit(self) -> bool:
+        """Returns whether this follower must tell its leader that it should not lead. The leader
+        then also knows that its entries wait for this disk, and were not lost on their way."""
+        return self._is_own_disk_slow() or self._core.ticks < self._probation_ends
+
+    def must_give_way(self, detector: FailureDetector, reports: FollowerReports) -> bool:
+        """Returns whether writes wait only because this node leads. That is so if its disk is much
+        slower than the majority, or if it cannot reach the logs of a majority that could work
+        without it."""
+        core = self._core
+        if core.role is not RaftRole.LEADER or not self._ticks:
+            return False
+        is_outrun = core.commit_index > core.stable_index
+        if is_outrun and self._ticks_of(core.id) >= self._limit_ticks + 2 * self._majority_ticks:
+            return True
+        # Another leader would have to send a snapshot, too, and would begin again.
+        waiting = [
+            node_id
+            for node_id, peer in core.progress.items()
+            if peer.pending_snapshot or peer.next_index < core.first_index
+        ]
+        alive = detector.alive()
+        others = alive.difference(reports.nodes_with_backlog(), waiting, [core.id])
+        unreached = others & self._lasting(self._limit_ticks)
+        return self._is_majority(others) and not self._is_majority(alive - unreached)
+
+    def begin_probation(self) -> None:
+        self._probation_ends = self._core.ticks + PROBATION_TIMEOUTS * self._timeout_ticks
+
+    def _ticks_of(self, node_id: int) -> int:
+        return self._ticks.get(node_id, 0)
+
+    def _is_own_disk_slow(self) -> bool:
+        return self._ticks_of(self._core.id) >= self._timeout_ticks
+
+    def _lasting(self, ticks_min: int) -> set[int]:
+        return {n for n, ticks in self._ticks.items() if ticks >= ticks_min}
+
+    def _is_majority(self, node_ids: Collection[int]) -> bool:
+        configuration, votes = self._core.configuration, dict.fromkeys(node_ids, True)
+        result = joint_vote(configuration.voters, configuration.voters_outgoing, votes)
+        return result is VoteResult.WON
