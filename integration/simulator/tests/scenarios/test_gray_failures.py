@@ -8,6 +8,7 @@ from integration.simulator.clients.environment import simulated_client
 from integration.simulator.cluster import SimulatedNodes
 from integration.simulator.simulation import Simulation
 from metastore import Client, OutcomeUnknown
+from metastore.health.verdict import evaluate
 
 LARGE = bytes(3_000)
 HUNG_S = 1e9
@@ -112,3 +113,21 @@ def test_a_leader_stays_while_its_majority_receives_snapshots() -> None:
         client.put("key", "value")
     assert scene.simulation.now > began_s + 5.0
     assert scene.elections() == 0
+
+
+def test_a_follower_that_gets_no_entries_is_reported_until_it_has_caught_up() -> None:
+    def findings() -> list[tuple[str, tuple[int, ...]]]:
+        statuses = {n: node.real.status_board.status() for n, node in scene.nodes.items()}
+        return [(one.rule, one.nodes) for one in evaluate(statuses).findings]
+
+    scene = Scene()
+    stuck, sound = scene.others
+    scene.lose_large_messages(stuck)
+    with scene.client(timeout_s=1.0) as client:
+        client.put("key", LARGE)
+    scene.simulation.run_for(7.0)
+    needed = tuple(sorted((scene.first, sound)))
+    assert findings() == [("no_fault_tolerance", needed), ("member_behind", (stuck,))]
+    scene.links.heal()
+    scene.simulation.run_for(2.0)
+    assert not findings()
