@@ -33,6 +33,8 @@ RETRY_S = 0.1  # delay before retrying a failed keep-alive
 # Extra time for the node to reply after this process was starved or the node was loading.
 GRACE_S = 5.0
 ATTEMPT_S = GRACE_S / 2
+# While a request waits, the client pings its node once per second (connections/health.py).
+SILENCE_S_MIN = 1.5
 # A step of the renewer that ends this late shows that the process was starved. One step takes at
 # most a third of the TTL, so this must be less than a third of the shortest TTL.
 STARVED_S = 0.25
@@ -92,10 +94,14 @@ class LeaseTask:
                 self._grace_ends_at = now + GRACE_S
             lease.report_losses()
             lease.prune_protection()
-            if validity is Validity.IN_DOUBT and now >= self._grace_ends_at:
+            # A node that answers keeps the lease, even if a slow disk or a large delete delays it.
+            silent_s = now - self._background.driver.heard_at
+            is_answering = silent_s < max(SILENCE_S_MIN, lease.ttl_s - lease.interval_s)
+            if validity is Validity.IN_DOUBT and now >= self._grace_ends_at and not is_answering:
                 lease.lose(EXPIRED.format(lease.ttl_s))
             elif validity is Validity.IN_DOUBT:
-                step_ends_at, due_at = now + ATTEMPT_S, now
+                attempt_s = max(ATTEMPT_S, lease.ttl_s) if is_answering else ATTEMPT_S
+                step_ends_at, due_at = now + attempt_s, now
                 lease.protection.refresh()
                 await self._resolve_doubt(step_ends_at)
             elif lease.is_due or now >= due_at:
@@ -113,8 +119,6 @@ class LeaseTask:
         try:
             results = await perform([ops.lease_keep_alive(lease.id)], deadline)
             renewed = decode_only(results, KeepAlive)
-            # The node is alive, but the listing can wait behind a large delete.
-            self._grace_ends_at = lease.now() + GRACE_S
             if renewed.ttl_s <= 0:
                 lease.lose(ENDED)
             elif (listed := await list_keys(lease, perform, deadline)) is not None:
