@@ -6,6 +6,7 @@ import pytest
 
 from integration.simulator.clients.environment import simulated_client
 from integration.simulator.cluster import SimulatedNodes
+from integration.simulator.network import OUTSIDE
 from integration.simulator.simulation import Simulation
 from metastore import Client, OutcomeUnknown
 from metastore.health.verdict import evaluate
@@ -131,3 +132,12 @@ def test_a_follower_that_gets_no_entries_is_reported_until_it_has_caught_up() ->
     scene.links.heal()
     scene.simulation.run_for(2.0)
     assert not findings()
+
+
+def test_a_follower_forwards_once_an_open_connection_to_the_leader_is_silent() -> None:
+    scene = Scene()
+    with scene.client(timeout_s=6.0) as client:
+        client.put("key", "before")
+        scene.links.cut(scene.first, OUTSIDE)
+        client.put("key", "after")
+    assert scene.elections() == 0

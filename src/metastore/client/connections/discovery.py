@@ -315,13 +315,15 @@ class Discovery:
         self._endpoints[endpoint].forget_outage()
         self.diagnosis.forget_refusal(endpoint)
 
-    def on_unresponsive(self, endpoint: str, reason: str) -> None:
+    def on_unresponsive(self, endpoint: str, reason: str, *, is_lasting: bool = False) -> None:
         """Processes the silence of a node. The node may be stopped, and another node may lead by
-        now."""
+        now. If the silence `is_lasting`, and other nodes still name this leader, they can forward
+        requests to it, so it is no longer forgotten."""
         self.diagnosis.on_unresponsive(endpoint, reason, knows_leader=bool(self.leader_id))
         if endpoint == self.leader_endpoint_or_none():
             self.diagnosis.on_leader_unresponsive(endpoint)
-            self.leader_id = 0
+            if not is_lasting:
+                self.leader_id = 0
 
     def suspect_leader(self, endpoint: str, now: float) -> bool:
         """Records that the node at this endpoint may have failed. Returns whether it is the
