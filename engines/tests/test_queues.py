@@ -11,6 +11,7 @@ from msgspec import structs
 from metastore.base.decoding import unpack
 from metastore.engines import queue_search
 from metastore.engines.contract import LogRecord
+from metastore.engines.records import at_once
 from metastore.engines.state import State
 from metastore.engines.tests.engines_under_test import run
 from metastore.engines.tests.state_machine import Machine
@@ -27,7 +28,7 @@ from metastore.transport.protocol.operations import (
     Operation,
     Settle,
 )
-from metastore.transport.protocol.queue_keys import BODIES, TAKEN, ready_key
+from metastore.transport.protocol.queue_keys import BODIES, PAUSED, TAKEN, ready_key
 from metastore.transport.protocol.rules import PRIORITY_MAX, PRIORITY_MIN
 
 QUEUE = b"q/#"
@@ -382,3 +383,31 @@ def test_a_message_is_finished_after_a_late_success_and_its_next_claim_leaves_no
     assert not machine.one(cancel)[2]
     machine.now_ms += 1
     assert (machine.bodies(), machine.keys()) == ([], [])
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_peek_predicts_the_next_claim_and_changes_nothing(machine: Timed, seed: int) -> None:
+    rng = random.Random(seed)
+    limit, held = rng.choice([None, 3, 20]), []
+    for _ in range(200):
+        machine.now_ms += rng.randrange(50)
+        for _ in range(rng.randrange(3)):
+            machine.run(add(b"", rng.choice([0, 0, 100, 1000]), priority=rng.randrange(3)))
+        if held and rng.random() < 0.6:
+            index_key, token = held.pop(rng.randrange(len(held)))
+            kind = rng.choice(list(Ending))
+            machine.run(Settle(QUEUE, index_key, LEASE, token, kind, rng.choice([0, 200]), b""))
+        is_paused = rng.random() < 0.1
+        machine.run(
+            schema.put(QUEUE + PAUSED, b"") if is_paused else schema.delete_range(QUEUE + PAUSED)
+        )
+        wanted, before = rng.randint(1, 3), list(machine.state.cursors.meta_rows())
+        outlook = at_once(machine.state.queues.peek(QUEUE, limit, machine.now_ms, wanted))
+        assert list(machine.state.cursors.meta_rows()) == before
+        _, token, _, due_ms, messages, _, free_slots = machine.one(
+            Claim(QUEUE, wanted, LEASE, limit)
+        )
+        held += [(row[0], token) for row in messages]
+        assert outlook.free_count == len(messages)
+        if len(messages) < wanted and free_slots != 0:
+            assert outlook.due_ms == due_ms
