@@ -20,6 +20,7 @@ from msgspec.structs import astuple, fields
 from metastore.base.decoding import DECODE_ERRORS, Unsigned, describe, pack
 from metastore.transport import limits
 from metastore.transport.errors import Malformed
+from metastore.transport.protocol import rules
 
 PROTOCOL_VERSION = 1
 INT_64_MAX = (1 << 63) - 1
@@ -41,6 +42,7 @@ class Kind(IntEnum):
     ERROR = 9
     CONFIRM = 10  # also the code of the node's Confirmation reply
     PROVISIONAL = 11  # only nodes send this, in reply to a read with ReadLevel.PROVISIONAL
+    WAIT = 12  # also the code of the node's Woken frame
 
 
 class ErrorCode(StrEnum):
@@ -239,6 +241,31 @@ class Canceled(Frame, frozen=True):
     is_full: bool = False  # True if the node or this connection has reached a limit on watches
 
 
+class WaitedQueue(NamedTuple):
+    """A queue's prefix, and the concurrency limit of the worker's claims."""
+
+    prefix: Annotated[bytes, Meta(max_length=rules.KEY_BYTES_MAX)]
+    limit: Annotated[int, Meta(ge=1, le=rules.QUEUE_LIMIT_MAX)] | None
+
+
+class WaitRequest(Frame, frozen=True):
+    """Opens a wait: a watch that gets no events, but at most one Woken. The worker then claims, and
+    cancels the wait afterwards. It also cancels the wait when it can take no more messages."""
+
+    kind = Kind.WAIT
+    queues: Annotated[tuple[WaitedQueue, ...], Meta(min_length=1, max_length=rules.OPERATIONS_MAX)]
+    revision: _Number  # the revision of the worker's last claim
+    now_ms: _Number  # the leader's current time, as far as the worker knows
+
+
+class Woken(Frame, frozen=True):
+    """Tells a worker to claim. It reserves no message, so the claim can still find none."""
+
+    kind = Kind.WAIT
+    # The positions in `WaitRequest.queues` of all queues that have a message.
+    positions: Annotated[tuple[Unsigned, ...], Meta(min_length=1)]
+
+
 # Backups. The node drops a backup after a Fetch at its end, or after a while without a Fetch.
 
 
@@ -273,8 +300,8 @@ class Fetched(Frame, frozen=True):
     data: bytes  # shorter than requested only at the end of the backup
 
 
-ClientWatchFrame: TypeAlias = WatchRequest | Credit | Cancel | ProgressRequest
-NodeWatchFrame: TypeAlias = Watched | Events | Canceled
+ClientWatchFrame: TypeAlias = WatchRequest | WaitRequest | Credit | Cancel | ProgressRequest
+NodeWatchFrame: TypeAlias = Watched | Events | Woken | Canceled
 ClientBackupFrame: TypeAlias = BackupRequest | Fetch
 NodeBackupFrame: TypeAlias = BackupReady | Fetched
 ClientFrame: TypeAlias = Hello | Request | Confirm | ClientWatchFrame | ClientBackupFrame

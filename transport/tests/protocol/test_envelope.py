@@ -51,6 +51,7 @@ def pack(*fields: Any) -> bytes:
 
 MEMBERS = (MemberAddresses(1, "tcp://a:1", "tcp://a:2"),)
 QUORUM = envelope.Quorum(1, (b"f", b"g"))
+WAITED = envelope.WaitedQueue(b"q/#", 3)
 # Each frame, and its array after the version (docs/internals/wire-format.md).
 FROM_CLIENTS = {
     Hello(7, 99): (1, 7, 99, None),
@@ -58,6 +59,7 @@ FROM_CLIENTS = {
     Request(LARGEST_ID, ReadLevel.LOCAL, b"r"): (2, LARGEST_ID, 2, b"r", False),
     Request(7, ReadLevel.LINEARIZABLE, b"r", may_be_forwarded=True): (2, 7, 0, b"r", True),
     WatchRequest(7, b"a", b"b", INT_64_MAX, ALL_FLAGS, 4): (3, 7, b"a", b"b", INT_64_MAX, 31, 4),
+    envelope.WaitRequest(7, (WAITED,), 8, 9): (12, 7, (WAITED,), 8, 9),
     Credit(7, INT_64_MAX): (4, 7, INT_64_MAX),
     Cancel(7): (5, 7),
     envelope.Confirm(7): (10, 7),
@@ -83,6 +85,7 @@ FROM_NODES = {
     envelope.ProvisionalResults(7, 4, 5, b"r", (QUORUM,)): (11, 7, 4, 5, b"r", (QUORUM,)),
     Watched(7, INT_64_MAX): (3, 7, INT_64_MAX),
     Events(7, 8, b"e", is_fragment=True): (4, 7, 8, b"e", True),
+    envelope.Woken(7, (0, 2)): (12, 7, (0, 2)),
     Canceled(7, 8, "a reason", True): (5, 7, 8, "a reason", True),
     BackupReady(7, 1, 2, 3, bytes(32)): (7, 7, 1, 2, 3, bytes(32)),
     Fetched(7, b"piece"): (8, 7, b"piece"),

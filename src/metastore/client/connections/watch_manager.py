@@ -10,11 +10,11 @@ from collections.abc import Iterator, Sequence
 from metastore.client.connections.connection import Connection
 from metastore.client.connections.pool import ConnectionPool
 from metastore.client.connections.request import PendingRequest, refusal_error
-from metastore.client.connections.watch_state import EventBatch, Reconnected, WatchState
+from metastore.client.connections.watch_state import EventBatch, QueueWait, Reconnected, WatchState
 from metastore.client.errors import Compacted, InvalidRequest, MetastoreError, Unavailable
 from metastore.client.log import SafeLogger
 from metastore.transport.protocol import envelope
-from metastore.transport.protocol.envelope import Canceled, ErrorCode, Events, Watched, WatchEvent
+from metastore.transport.protocol.envelope import ErrorCode, Events, Watched, WatchEvent, Woken
 
 LOG = SafeLogger("metastore.client.watches")
 
@@ -130,7 +130,7 @@ class WatchManager:
             if self._nodes.discovery.refusal is not None:
                 self._fail(watch, self._nodes.discovery.refusal)
                 continue
-            connection = self._nodes.any_or_none(now, watch.avoided)
+            connection = self._node_or_none(watch, now)
             if connection is None:
                 watch.stale_reason = self._nodes.discovery.reason
                 continue
@@ -146,9 +146,20 @@ class WatchManager:
             connection.queue_watch(request_id, watch, frame)
             del self.unassigned[watch]
 
-    def on_frame(
-        self, connection: Connection, frame: Watched | Events | Canceled, now: float
-    ) -> None:
+    def _node_or_none(self, watch: WatchState, now: float) -> Connection | None:
+        """Each node with waits wakes a worker for a message, so new waits gather at the leader."""
+        if isinstance(watch, QueueWait) and not watch.avoided:
+            endpoint = self._nodes.discovery.leader_endpoint_or_none()
+            leader = self._nodes.connections.get(endpoint or "")
+            if (
+                leader
+                and leader.is_ready
+                and not (leader.not_serving or leader.is_unresponsive(now))
+            ):
+                return leader
+        return self._nodes.any_or_none(now, watch.avoided)
+
+    def on_frame(self, connection: Connection, frame: envelope.NodeWatchFrame, now: float) -> None:
         """Processes a frame of a watch. Raises Malformed if the events cannot be decoded."""
         watch = connection.watches.get(frame.request_id)
         if watch is None:
@@ -165,6 +176,9 @@ class WatchManager:
             self._on_watched(connection, watch, frame)
         elif isinstance(frame, Events):
             self._give_credit(watch, watch.on_events(frame, self._events_of(frame)))
+        elif isinstance(frame, Woken):
+            if isinstance(watch, QueueWait):
+                watch.on_woken(frame)
         else:
             del connection.watches[frame.request_id]
             if frame.compact_revision:

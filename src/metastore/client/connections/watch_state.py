@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from metastore.client.errors import MetastoreError
 from metastore.transport.protocol import envelope
-from metastore.transport.protocol.envelope import WatchEvent, WatchFlag
+from metastore.transport.protocol.envelope import WaitedQueue, WatchEvent, WatchFlag
 
 MOD: Final = 3  # index of mod_revision in a key-value tuple
 CREDIT_FRAMES = 16  # flow-control window, in frames; bounds the memory used for a slow reader
@@ -225,3 +225,23 @@ class WatchState:
         that must be sent back."""
         self._drained_count -= count
         return count
+
+
+class QueueWait(WatchState):
+    """A watch that gets no events, but is woken once when one of the queues has a message for this
+    worker. See envelope.WaitRequest. `offset_s` is the client's clock minus the leader's clock."""
+
+    def __init__(self, queues: Sequence[WaitedQueue], revision: int, offset_s: float) -> None:
+        super().__init__(b"", b"", revision + 1, 0)
+        self._queues = tuple(queues)
+        self._offset_s = offset_s
+        self.positions = frozenset[int]()  # the queues that have a message; empty until woken
+
+    def opening_frame(self, request_id: int, endpoint: str, now: float) -> bytes:
+        super().opening_frame(request_id, endpoint, now)
+        revision, now_ms = self.first_revision - 1, max(0, int((now - self._offset_s) * 1000))
+        return envelope.WaitRequest(request_id, self._queues, revision, now_ms).encode()
+
+    def on_woken(self, frame: envelope.Woken) -> None:
+        self.positions = frozenset(frame.positions)
+        self._add_progress(self.next_revision - 1)  # ends the wait of the reader
