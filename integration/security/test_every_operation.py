@@ -161,10 +161,12 @@ OPERATIONS: dict[type[Operation], Rule] = {
     TokenGet: Rule(TokenGet("k" * 40), NOBODY),
 }
 _GET = schema.encode_request([range_(KEY)])
+_WAITED = envelope.WaitedQueue(b"a/q/#", None)
 FRAMES: dict[Kind, Rule] = {
     Kind.HELLO: Rule(envelope.Hello(1).encode(), USERS),
     Kind.REQUEST: Rule(envelope.Request(1, 0, _GET).encode(), READERS),
     Kind.WATCH: Rule(envelope.WatchRequest(1, KEY).encode(), READERS),
+    Kind.WAIT: Rule(envelope.WaitRequest(1, (_WAITED,), 0, 0).encode(), OWNER),
     Kind.CREDIT: Rule(envelope.Credit(1, 1).encode(), USERS),
     Kind.CANCEL: Rule(envelope.Cancel(1).encode(), USERS),
     Kind.PROGRESS: Rule(envelope.ProgressRequest(1).encode(), USERS),

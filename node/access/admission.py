@@ -37,11 +37,12 @@ from metastore.transport.protocol.envelope import (
     ProgressRequest,
     ReadLevel,
     Request,
+    WaitRequest,
     WatchRequest,
 )
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import NodeOperation
-from metastore.transport.protocol.operations import Operation
+from metastore.transport.protocol.operations import Claim, Operation
 from metastore.transport.protocol.schema import MalformedRequest
 
 HELD_BYTES_MAX: Final = 16 << 20
@@ -68,7 +69,7 @@ _CODES = {
 }
 # The watch service replies to these frames directly. All other frames get exactly one reply through
 # the replies of the loop.
-_WATCH_FRAMES = frozenset((WatchRequest, Credit, Cancel, ProgressRequest))
+_WATCH_FRAMES = frozenset((WatchRequest, WaitRequest, Credit, Cancel, ProgressRequest))
 
 
 class HeldFrames:
@@ -98,6 +99,8 @@ class HeldFrames:
             size_bytes += len(frame.request)
         elif isinstance(frame, WatchRequest):
             size_bytes += len(frame.key) + len(frame.range_end)
+        elif isinstance(frame, WaitRequest):
+            size_bytes += sum(FRAME_BYTES + len(queue.prefix) for queue in frame.queues)
         can_confirm = self._core.hears_leader and not self._is_quarantined()
         if size_bytes > HELD_BYTES_MAX or not can_confirm:
             return False
@@ -334,6 +337,8 @@ def operations_to_allow(frame: ClientFrame, operations: Sequence[Operation]) -> 
         return operations
     if isinstance(frame, WatchRequest):
         return _reading(frame.key, frame.range_end)
+    if isinstance(frame, WaitRequest):  # a worker that cannot claim would delay the messages
+        return [Claim(prefix, 0, 0, limit) for prefix, limit in frame.queues]
     # Questions about the leader and the frames about an existing watch need only a known token.
     is_free = isinstance(frame, Hello | Confirm | Credit | Cancel | ProgressRequest)
     return () if is_free else _AS_ROOT

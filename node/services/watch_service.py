@@ -7,28 +7,36 @@ which clients have capacity for more frames. Each client gets events as fast as 
 Every frame with events costs one credit. A watch falls behind if it has no credit or its client has
 no capacity. The watch catches up later from the history of the store, so no events are queued. Each
 call reads and sends a limited amount. The following turns of the loop do the rest.
+
+The wait of a queue's worker is a watch without events, so it begins and ends like any other.
+queue_waits.py decides when to wake it.
 """
 
+import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, TypeAlias
 
+from metastore.base.clock import now
 from metastore.engines.store import Store
 from metastore.engines.watch_frames import Position, View
 from metastore.engines.watched_ranges import Range, normal_range_or_none
 from metastore.engines.watches import PendingEvents, WatchTable
 from metastore.engines.watches import WatchCursor as TableWatch
+from metastore.node.services.queue_waits import QueueWaits
 from metastore.transport.client_socket import Delivery
 from metastore.transport.protocol.envelope import (
     Cancel,
     Canceled,
+    ClientWatchFrame,
     Credit,
     Error,
     ErrorCode,
     Events,
-    ProgressRequest,
+    WaitRequest,
     Watched,
     WatchFlag,
     WatchRequest,
+    Woken,
     encode_event_list,
 )
 
@@ -48,7 +56,7 @@ EMPTY_RANGE = "mvcc: watcher range is empty"
 TOO_MANY = "metastore: too many watches"
 REPLAYING = "this node is still loading its data"
 DUPLICATE_ID = "another watch on this connection already has this id"
-Frame: TypeAlias = WatchRequest | Credit | Cancel | ProgressRequest
+WAIT_FLAGS: Final = WatchFlag.CURRENT | WatchFlag.NO_PUT | WatchFlag.NO_DELETE
 
 
 class WatchClient:
@@ -70,6 +78,7 @@ class OwnedWatch:
         "client",
         "had_traffic",
         "needs_current",
+        "ranges",
         "request_id",
         "wants_progress",
         "watch",
@@ -77,8 +86,11 @@ class OwnedWatch:
 
     watch: TableWatch
 
-    def __init__(self, client: WatchClient, request_id: int, needs_current: bool) -> None:
+    def __init__(
+        self, client: WatchClient, request_id: int, needs_current: bool, ranges: Sequence[Range]
+    ) -> None:
         self.client = client
+        self.ranges = ranges  # the watched range, or the prefixes of a wait's queues
         self.needs_current = needs_current
         self.request_id = request_id
         self.wants_progress = False
@@ -205,6 +217,7 @@ class WatchService:
         on_first_watch: Callable[[], None],
         *,
         progress_ticks: int = 50,
+        clock: Callable[[], float] = now,
     ) -> None:
         """`on_first_watch` is called when a watch starts while there is no other."""
         self._store = store
@@ -217,6 +230,7 @@ class WatchService:
         self._refusal_reason = ""
         self._stale_reason = ""
         self.table = WatchTable()
+        self.waits = QueueWaits[OwnedWatch](store, clock)
         self._clients = WatchClients(reply, self._on_client_removed)
 
     @property
@@ -233,12 +247,18 @@ class WatchService:
         no capacity."""
         return self._clients.get(identity) is not None
 
-    def on_frame(self, identity: bytes, frame: Frame, *, is_replaying: bool = False) -> None:
+    def on_frame(
+        self, identity: bytes, frame: ClientWatchFrame, *, is_replaying: bool = False
+    ) -> None:
         """Handles a frame from a client. Never raises: an invalid request is answered with an error
         or a cancellation."""
         self.publish()
         if isinstance(frame, WatchRequest):
             self._on_watch(identity, frame, is_replaying)
+            return
+        if isinstance(frame, WaitRequest):
+            watch_request = WatchRequest(frame.request_id, frame.queues[0].prefix, flags=WAIT_FLAGS)
+            self._on_watch(identity, watch_request, is_replaying, frame)
             return
         client = self._clients.get(identity)
         owned = client.watches.get(frame.request_id) if client else None
@@ -255,7 +275,13 @@ class WatchService:
             owned.wants_progress = True
             self._maybe_send_progress(owned)
 
-    def _on_watch(self, identity: bytes, frame: WatchRequest, is_replaying: bool) -> None:
+    def _on_watch(
+        self,
+        identity: bytes,
+        frame: WatchRequest,
+        is_replaying: bool,
+        wait: WaitRequest | None = None,
+    ) -> None:
         client = self._clients.take(identity)
         request_id = frame.request_id
         if request_id in client.watches:
@@ -267,7 +293,8 @@ class WatchService:
         refusal = self._refusal_reason or (self._stale_reason if needs_current else "")
         if is_replaying and needs_current and not frame.start_revision:
             refusal = refusal or REPLAYING  # the rest of the old log would look like new changes
-        if refusal or watched is None or self._is_full(client, watched):
+        ranges = [(queue.prefix, b"") for queue in wait.queues] if wait else [watched or (b"", b"")]
+        if refusal or watched is None or self._is_full(client, ranges):
             reason = refusal or (EMPTY_RANGE if watched is None else TOO_MANY)
             is_full = not refusal and watched is not None
             self._clients.answer(client, Canceled(request_id, 0, reason, is_full).encode())
@@ -276,11 +303,13 @@ class WatchService:
         if not self.count:
             self._start_collecting()
         start = frame.start_revision or self._store.revision + 1
-        owned = OwnedWatch(client, request_id, needs_current)
+        owned = OwnedWatch(client, request_id, needs_current, ranges)
         credit = min(CREDIT_MAX, frame.credit)
         owned.watch = self.table.add(owned, watched, _view(frame.flags), start, credit)
         client.watches[request_id] = owned
-        self._range_bytes += sum(map(len, watched))
+        self._range_bytes += _size_bytes(ranges)
+        if wait is not None:
+            self.waits.add(owned, wait)
         self._clients.answer(client, Watched(request_id, self._store.revision).encode())
         if start < self._store.compacted_revision:
             self._cancel(owned, self._store.compacted_revision)
@@ -288,11 +317,11 @@ class WatchService:
             self._reported_revision = min(self._reported_revision, start)
             self._settle(owned, Position(start))
 
-    def _is_full(self, client: WatchClient, watched: Range) -> bool:
+    def _is_full(self, client: WatchClient, ranges: Sequence[Range]) -> bool:
         return (
-            self.count >= WATCHES_MAX
+            self.count + self.waits.queues_count + len(ranges) > WATCHES_MAX
             or len(client.watches) >= WATCHES_PER_CLIENT_MAX
-            or self._range_bytes + sum(map(len, watched)) > RANGE_BYTES_MAX
+            or self._range_bytes + _size_bytes(ranges) > RANGE_BYTES_MAX
         )
 
     def _start_collecting(self) -> None:
@@ -309,6 +338,7 @@ class WatchService:
             return
         events, unreported = self._store.take_events()
         if events or self._store.revision != self.table.published:
+            self.waits.on_events(events, self.table.published + 1, has_gap=unreported is not None)
             self._send(self.table.publish(events, self._store.revision, unreported), SendBudget())
 
     def flush(self) -> bool:
@@ -318,6 +348,8 @@ class WatchService:
             return False
         self.publish()
         self.report_past(self._store.compacted_revision)
+        for owned, positions in self.waits.wake():
+            self._clients.answer(owned.client, Woken(owned.request_id, positions).encode())
         budget = SendBudget()
         events_left = FLUSH_EVENTS_MAX
         ready = self.table.ready
@@ -332,7 +364,7 @@ class WatchService:
             pending, events_read = self.table.catch_up(history, SLICE_EVENTS_MAX)
             events_left -= events_read + len(pending) + len(ready) // WATCHES_PER_EVENT
             self._send(pending, budget)
-        return bool(ready)
+        return bool(ready) or self.waits.next_s == -math.inf
 
     def _send(self, all_pending: Sequence[PendingEvents], budget: SendBudget) -> None:
         """Sends one message per client. A watch that gets only a part of its events stays
@@ -435,8 +467,8 @@ class WatchService:
         returns the reason, or "" if the watch is still allowed."""
         for client in self._clients:
             for owned in list(client.watches.values()):
-                reason = why_not(client.identity, *owned.watch.watched_range.watched)
-                if reason:
+                reasons = (why_not(client.identity, *watched) for watched in owned.ranges)
+                if reason := next(filter(None, reasons), ""):
                     self._cancel(owned, reason=reason)
 
     def refuse_all(self, reason: str) -> None:
@@ -463,9 +495,10 @@ class WatchService:
 
     def _remove(self, owned: OwnedWatch) -> None:
         self.table.remove(owned.watch)
+        self.waits.remove(owned)
         # Break the reference cycle, which might never be collected; see gc_tuning.py.
         owned.watch.owner = None
-        self._range_bytes -= sum(map(len, owned.watch.watched_range.watched))
+        self._range_bytes -= _size_bytes(owned.ranges)
         if not self.count:
             self._store.collect_events(False)
 
@@ -479,6 +512,10 @@ class WatchService:
             self._on_client_removed(client)
             client.replies.clear()
             self._clients.forget_if_idle(client)
+
+
+def _size_bytes(ranges: Sequence[Range]) -> int:
+    return sum(len(key) + len(range_end) for key, range_end in ranges)
 
 
 def _view(flags: int) -> View:

@@ -38,6 +38,8 @@ from metastore.transport.protocol.envelope import (
     Hello,
     ProgressRequest,
     Request,
+    WaitedQueue,
+    WaitRequest,
     WatchRequest,
 )
 from metastore.transport.protocol.failures import Reason
@@ -65,6 +67,13 @@ def test_only_the_request_of_a_token_gets_a_header(admitter: Admitter, keyed: Ad
 def test_a_malformed_request_of_a_token_is_refused_as_invalid(keyed: Admitter) -> None:
     code, text = keyed.comes(A, Request(1, 0, b"\xc1"), WEB)
     assert (code, "msgpack" in text) == (ErrorCode.INVALID, True)
+
+
+def test_only_a_token_that_may_claim_in_all_queues_may_wait_for_them(keyed: Admitter) -> None:
+    own, other = WaitedQueue(b"app/q/#", None), WaitedQueue(b"other/q/#", None)
+    assert keyed.comes(A, WaitRequest(1, (own,), 0, 0), JOB) is None
+    assert keyed.comes(A, WaitRequest(2, (own, other), 0, 0), JOB)[0] == DENIED
+    assert keyed.comes(B, WaitRequest(1, (own,), 0, 0), WEB)[0] == DENIED
 
 
 def test_unknown_tokens_do_not_count_as_connections(keyed: Admitter) -> None:
