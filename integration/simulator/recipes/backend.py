@@ -12,7 +12,7 @@ from integration.simulator.simulation import Simulation
 from metastore.client.client import TIMEOUT_S, make_request
 from metastore.client.connections.driver import FOREVER_S, Predicate
 from metastore.client.connections.request import results_of
-from metastore.client.connections.watch_state import EventBatch, WatchState
+from metastore.client.connections.watch_state import EventBatch, QueueWait, WatchState
 from metastore.client.errors import Unavailable
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.namespace import WHOLE_STORE
@@ -90,17 +90,20 @@ class SimulatedBackend(Backend):
     async def watch(
         self, key: bytes, range_end: bytes, start_revision: int
     ) -> AsyncIterator["SimulatedWatch"]:
-        watch = await self._open(key, range_end, start_revision)
+        watch = await self._open(make_watch_state(key, range_end, start_revision=start_revision))
         try:
             yield watch
         finally:
             watch._close()
 
     async def feed(self, key: bytes, range_end: bytes, start_revision: int) -> Feed:
-        return Feed(await self._open(key, range_end, start_revision))
-
-    async def _open(self, key: bytes, range_end: bytes, start_revision: int) -> "SimulatedWatch":
         watch_state = make_watch_state(key, range_end, start_revision=start_revision)
+        return Feed(await self._open(watch_state))
+
+    async def open_wait(self, wait: QueueWait) -> Feed:
+        return Feed(await self._open(wait))
+
+    async def _open(self, watch_state: WatchState) -> "SimulatedWatch":
         watch_state.known_revision = self.turning.driver.known_revision
         self.turning.driver.open_watch(watch_state)
         self.turning.watches.add(watch_state)

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from metastore.client.connections.request import PendingRequest, results_of
+from metastore.client.connections.watch_state import QueueWait, WatchState
 from metastore.client.errors import ClientClosed
 from metastore.client.jobs.threads import Threads
 from metastore.client.leases.background import Background, Work, pause
@@ -84,7 +85,10 @@ class RunnerBackend(Backend):
             await pause(deadline)
 
     def watch(self, key: bytes, range_end: bytes, start_revision: int) -> "RunnerWatch":
-        return RunnerWatch(self._background, key, range_end, start_revision)
+        return self.follow(make_watch_state(key, range_end, start_revision=start_revision))
+
+    def follow(self, watch_state: WatchState) -> "RunnerWatch":
+        return RunnerWatch(self._background, watch_state)
 
     def caller(self) -> object:
         return self
@@ -95,6 +99,9 @@ class RunnerBackend(Backend):
     async def feed(self, key: bytes, range_end: bytes, start_revision: int) -> Feed:
         raise NotImplementedError("the runner has no mirrors")
 
+    async def open_wait(self, wait: QueueWait) -> Feed:
+        raise NotImplementedError("a consumer must also wait for its calls, so it uses `follow`")
+
     async def receive(self) -> None:
         """Does nothing, because the thread of the runner receives events all the time."""
 
@@ -102,12 +109,10 @@ class RunnerBackend(Backend):
 class RunnerWatch:
     """A watch whose events wake the coroutine that has opened it. It waits through any outage."""
 
-    def __init__(
-        self, background: Background, key: bytes, range_end: bytes, start_revision: int
-    ) -> None:
+    def __init__(self, background: Background, watch_state: WatchState) -> None:
         self._background = background
         self._driver = background.driver
-        self._watch_state = make_watch_state(key, range_end, start_revision=start_revision)
+        self._watch_state = watch_state
         self._reader = Watch(self._driver, self._watch_state, WHOLE_STORE)
 
     async def __aenter__(self) -> "RunnerWatch":
@@ -121,10 +126,6 @@ class RunnerWatch:
     async def __aexit__(self, *_: object) -> None:
         self._background.requests_count -= 1
         self._driver.drop_watch(self._watch_state)
-
-    def end_on_reconnect(self) -> None:
-        """Makes the watch raise Reconnected instead of resuming on a new connection."""
-        self._watch_state.ends_on_reconnect = True
 
     def take(self) -> Event | None:
         """Returns the next event that has arrived. Raises the error that has ended the watch."""

@@ -11,6 +11,7 @@ from typing import Any, Protocol
 from metastore.client import ops
 from metastore.client.arguments import to_level
 from metastore.client.comparisons import Comparison
+from metastore.client.connections.watch_state import QueueWait
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.namespace import Namespace
 from metastore.client.results import BatchResult, RangeResult, TxnResult, decode_only
@@ -94,6 +95,10 @@ class Backend(LockQueueBackend, Protocol):
 
     async def feed(self, key: bytes, range_end: bytes, start_revision: int) -> Feed:
         """Opens a watch for a mirror."""
+        ...
+
+    async def open_wait(self, wait: QueueWait) -> Feed:
+        """Opens a wait for the messages of some queues."""
         ...
 
     async def receive(self) -> None:

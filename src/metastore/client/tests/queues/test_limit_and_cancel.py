@@ -8,9 +8,9 @@ from integration.simulator.simulated import SimulatedCluster
 from metastore import DoNotRetry, InvalidRequest, RetryAfter, ops
 from metastore.client.coroutine_runner import run
 from metastore.client.queues.advancing import advance_messages
-from metastore.client.queues.waiting import BACKOFFS_MS
 from metastore.client.tests.failing_requests import count_requests, keys_of
 from metastore.client.tests.queues.test_queue import take
+from metastore.node.services.queue_waits import PATIENCE_S
 from metastore.transport.protocol.operations import Claim, Ending, Operation, Settle
 from metastore.transport.protocol.queue_keys import TAKEN
 
@@ -57,7 +57,7 @@ def test_a_worker_at_its_limit_neither_polls_nor_claims_for_slots_that_others_re
 
 @pytest.mark.parametrize("cause", ["no route", RetryAfter(60), DoNotRetry()], ids=repr)
 @pytest.mark.parametrize(("limit", "timeout_s", "count"), [(1, 9, 2), (1, 0, 0), (None, 9, 0)])
-def test_a_worker_that_keeps_failing_leaves_its_slot_free_for_longer_than_others_back_off(
+def test_a_worker_that_keeps_failing_leaves_its_slot_free_until_another_can_claim(
     simulated: SimulatedCluster, cause: Any, limit: int | None, timeout_s: int, count: int
 ) -> None:
     client, pauses = simulated.client(), []
@@ -65,7 +65,7 @@ def test_a_worker_that_keeps_failing_leaves_its_slot_free_for_longer_than_others
     for number in range(70):
         asked_at = simulated.now
         with take(client.queue("calls", limit=limit), timeout_s) as message:
-            if simulated.now - asked_at > BACKOFFS_MS[-1] / 1000:
+            if simulated.now - asked_at > 5 * PATIENCE_S:
                 pauses.append(number)
             simulated.run_for(0.1)
             if number < 40 or number % 5:  # from then on, every fifth call succeeds
