@@ -3,6 +3,7 @@
 import math
 import threading
 from typing import Any
+from unittest.mock import Mock
 
 from metastore.client.system_environment import SocketEnvironment
 from metastore.client.tests.scripted_watches import WAIT_S, client_of, put, send_events
@@ -62,3 +63,11 @@ def test_a_call_without_a_time_limit_completes_while_another_thread_does_the_io(
         cluster.leader.release()
         waiting.join(WAIT_S)
         assert len(seen) == 1
+
+
+def test_a_client_that_expects_no_reply_polls_rarely(simulated: Any) -> None:
+    client = simulated.client()
+    with client.watch("a") as watch:
+        turn = client._driver._turn = Mock(wraps=client._driver._turn)
+        assert watch.get(10) is None
+    assert turn.call_count < 10 * 8
