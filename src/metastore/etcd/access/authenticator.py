@@ -197,9 +197,9 @@ class Authenticator:
         token_secret = found.state.token_secret
         if self._tokens.needs_signing_key and not token_secret:
             token_secret = await self._make_signing_key()
-        signing_key = self.known_users.secret_keys.signing_keys(token_secret)[0]
+        signing_keys = self.known_users.secret_keys.signing_keys(token_secret)
         subject = TokenSubject(
-            name, found.password_revision, found.state.auth_revision, signing_key
+            name, found.password_revision, found.state.auth_revision, signing_keys
         )
         return LogIn(self._tokens.issue(subject, self._clock()), found.revision)
 

@@ -111,7 +111,7 @@ class JwtTokens:
         if self._signing is None:
             return
         try:
-            token = self.issue(TokenSubject("", 0, 0, b""), 0.0)
+            token = self.issue(TokenSubject("", 0, 0, []), 0.0)
         except (jwt.PyJWTError, ValueError, TypeError) as error:
             text = f"--auth-token: priv-key cannot be used with {self._method}: {error}"
             raise TokenSpecInvalid(text) from None

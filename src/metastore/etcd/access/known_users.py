@@ -65,7 +65,7 @@ class SecretKeys:
         return self._curves
 
     def signing_keys(self, token_secret: bytes) -> Sequence[bytes]:
-        """Returns the keys that verify simple tokens. The first one also signs them.
+        """Returns the keys that sign and verify simple tokens.
 
         Every disk and backup contains `token_secret`, and no rotation changes it. It must therefore
         be useless without the cluster's current secret."""

@@ -11,6 +11,7 @@ import binascii
 import hashlib
 import hmac
 import secrets
+from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
 import msgpack
@@ -50,16 +51,17 @@ class Claims(NamedTuple):
 
 
 class TokenSubject(NamedTuple):
-    """The data from which a token is made."""
+    """The data from which a token is made. There are two `signing_keys` during a rotation of the
+    secret, and otherwise one."""
 
     user: str
     password_revision: int
     auth_revision: int
-    signing_key: bytes
+    signing_keys: Sequence[bytes]
 
 
 class Tokens(Protocol):
-    """Issues and verifies one kind of token. If `signing_key` is b"", no token can be issued and
+    """Issues and verifies one kind of token. If a signing key is b"", no token can be issued and
     none is valid."""
 
     ttl_s: float
@@ -92,7 +94,9 @@ class SimpleTokens:
     def issue(self, subject: TokenSubject, now_s: float) -> str:
         parts = (subject.user, subject.password_revision, int(now_s))
         data: bytes = msgpack.packb((*parts, secrets.token_bytes(RANDOM_BYTES)))
-        return _text_of(data + _signature(data, subject.signing_key))
+        # Another gateway may have only one of the keys, because the secret files change one by one.
+        keys = subject.signing_keys
+        return _text_of(data + b"".join(_signature(data, len(keys), key) for key in keys))
 
     def read_or_none(self, token: str, signing_key: bytes) -> Claims | None:
         if not signing_key or len(token) > TOKEN_CHARACTERS_MAX:
@@ -101,8 +105,7 @@ class SimpleTokens:
             sealed = base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_")
         except (binascii.Error, ValueError):
             return None
-        data, signature = sealed[:-SIGNATURE_BYTES], sealed[-SIGNATURE_BYTES:]
-        if not hmac.compare_digest(signature, _signature(data, signing_key)):
+        if (data := _signed_data_or_none(sealed, signing_key)) is None:
             return None
         # base64 has several texts for the same bytes, but only one text is accepted.
         if _text_of(sealed) != token:
@@ -116,5 +119,17 @@ def _text_of(sealed: bytes) -> str:
     return base64.urlsafe_b64encode(sealed).rstrip(b"=").decode()
 
 
-def _signature(data: bytes, signing_key: bytes) -> bytes:
-    return hmac.digest(signing_key, _PURPOSE + data, hashlib.sha256)
+def _signed_data_or_none(sealed: bytes, signing_key: bytes) -> bytes | None:
+    """Returns the data before the one or two signatures, if this key has made one of them."""
+    for count in (1, 2):
+        data, signatures = sealed[: -count * SIGNATURE_BYTES], sealed[-count * SIGNATURE_BYTES :]
+        expected = _signature(data, count, signing_key)
+        first, last = signatures[:SIGNATURE_BYTES], signatures[-SIGNATURE_BYTES:]
+        if hmac.compare_digest(first, expected) or hmac.compare_digest(last, expected):
+            return data
+    return None
+
+
+def _signature(data: bytes, count: int, signing_key: bytes) -> bytes:
+    """`count` is the number of signatures in the token, so that nobody can add or remove one."""
+    return hmac.digest(signing_key, _PURPOSE + bytes([count]) + data, hashlib.sha256)

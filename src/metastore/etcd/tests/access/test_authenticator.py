@@ -84,7 +84,7 @@ async def test_a_modified_token_is_refused(how: str) -> None:
 
 
 def test_a_token_of_another_cluster_is_refused() -> None:
-    token = SimpleTokens().issue(TokenSubject("ann", 6, 6, b"another secret"), 1000.0)
+    token = SimpleTokens().issue(TokenSubject("ann", 6, 6, [b"another secret"]), 1000.0)
     assert SimpleTokens().read_or_none(token, SECRET) is None
 
 
@@ -139,7 +139,7 @@ async def test_a_token_for_a_new_password_is_accepted_by_a_gateway_that_cached_t
 
 
 def test_a_token_with_an_inserted_line_break_is_refused() -> None:
-    token = SimpleTokens().issue(TokenSubject("ann", 6, 6, SECRET), 1000.0)
+    token = SimpleTokens().issue(TokenSubject("ann", 6, 6, [SECRET]), 1000.0)
     assert SimpleTokens().read_or_none(token, SECRET) is not None
     assert SimpleTokens().read_or_none(f"{token[:9]}\n{token[9:]}", SECRET) is None
 
@@ -191,7 +191,7 @@ def test_a_token_does_not_match_a_newer_password_or_a_missing_user(
 
 def test_a_simple_token_that_is_too_long_is_not_read() -> None:
     for length, is_read in ((4000, True), (8000, False)):
-        token = SimpleTokens().issue(TokenSubject("n" * length, 6, 6, SECRET), 1000.0)
+        token = SimpleTokens().issue(TokenSubject("n" * length, 6, 6, [SECRET]), 1000.0)
         assert (SimpleTokens().read_or_none(token, SECRET) is not None) == is_read
 
 
@@ -254,7 +254,7 @@ async def test_a_rotation_of_the_secret_ends_the_logins_that_an_old_disk_can_sig
     create_secret_file(file)
     setup.cluster.security = read_security(file)
     await setup.add_user("ann", "right")
-    from_backup = SimpleTokens().issue(TokenSubject("ann", 6, 6, SECRET), setup.now_s)
+    from_backup = SimpleTokens().issue(TokenSubject("ann", 6, 6, [SECRET]), setup.now_s)
     old = await setup.log_in("ann", "right")
     begin_rotation(file)
     new = await setup.log_in("ann", "right")
@@ -263,6 +263,24 @@ async def test_a_rotation_of_the_secret_ends_the_logins_that_an_old_disk_can_sig
     assert (await setup.identity(new)).user == "ann"
     assert await refused(setup.identity(from_backup)) == (16, INVALID_TOKEN)
     assert await refused(setup.identity(old)) == (16, INVALID_TOKEN)
+
+
+@pytest.mark.parametrize("is_finished", [False, True])
+async def test_a_login_during_a_rotation_works_at_a_gateway_that_has_only_one_of_the_secrets(
+    tmp_path: Path, is_finished: bool
+) -> None:
+    setup, file = Setup(), tmp_path / "secret"
+    create_secret_file(file)
+    before = file.read_bytes()
+    setup.cluster.security = read_security(file)
+    await setup.add_user("ann", "right")
+    begin_rotation(file)
+    token = await setup.log_in("ann", "right")
+    if is_finished:
+        finish_rotation(file)
+    else:
+        file.write_bytes(before)
+    assert (await setup.another().identity_of(Caller(token))).user == "ann"
 
 
 class RestoredCluster:
@@ -303,7 +321,7 @@ async def test_a_restored_cluster_gets_a_token_secret_at_the_first_successful_lo
     passwords = Passwords(CHEAP)
     cluster: Any = RestoredCluster(await passwords.hash("right"))
     gateway = Authenticator(cluster, "simple", passwords=passwords, clock=lambda: 1000.0)
-    forged = SimpleTokens().issue(TokenSubject("ann", 5, 5, b""), 1000.0)
+    forged = SimpleTokens().issue(TokenSubject("ann", 5, 5, [b""]), 1000.0)
     with pytest.raises(ApiError) as caught:
         await gateway.identity_of(Caller(forged))
     assert caught.value.message == INVALID_TOKEN
