@@ -10,6 +10,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 from metastore.base import file_locks
@@ -28,11 +29,24 @@ _LAUNCH = (
 )
 # The variables that root passes to the node of another user, who can read them.
 _PASSED_VARIABLES = ("PATH", "LANG", "LC_", "TZ", "PYTHON", "LD_LIBRARY_PATH")
+FORK_LOCK_S_MAX = 5.0  # how long a fork and the spawning of a node wait for each other
+
 # Makes forks wait while `Popen` has the write ends of its pipes. A child that inherited them would
 # block the start for as long as it lives. Reentrant, because gevent's `Popen` itself forks.
 _NO_FORKS = threading.RLock()
+# A server that forks without Python's hooks can leave the lock to a thread that its child lacks.
+_delay_forks = partial(_NO_FORKS.acquire, timeout=FORK_LOCK_S_MAX)
+
+
+def _allow_forks() -> None:
+    # The wait may have timed out. uWSGI's `py-call-osafterfork` also runs only the child's hooks.
+    with suppress(RuntimeError):
+        _NO_FORKS.release()
+
+
+# The parent's hooks are not Python functions, in which the error of a signal handler would be lost.
 os.register_at_fork(
-    before=_NO_FORKS.acquire, after_in_parent=_NO_FORKS.release, after_in_child=_NO_FORKS.release
+    before=_delay_forks, after_in_parent=_NO_FORKS.release, after_in_child=_allow_forks
 )
 
 
@@ -78,7 +92,8 @@ class Launcher:
         owner = self.check_folder()
         user = permissions.node_user(self.folder)
         launch = Launch(start, replaces, self.wait_s, owner, self._import_path)
-        with _NO_FORKS:
+        try:
+            _delay_forks()
             process = subprocess.Popen(
                 [self._python, "-P", "-c", _LAUNCH, LAUNCHER, str(self.folder)],
                 env=self._variables(launch, is_for_other_user=bool(user)),
@@ -89,6 +104,8 @@ class Launcher:
                 start_new_session=True,
                 **user,
             )
+        finally:
+            _allow_forks()
         try:
             last_line = process.communicate()[1].strip().rpartition(b"\n")[2]
         except BaseException:
