@@ -5,6 +5,8 @@ from dataclasses import replace
 import pytest
 
 from integration.simulator.cluster import SimulatedNodes, member_of
+from integration.simulator.lifecycle.fleet import Fleet, listed_at
+from integration.simulator.lifecycle.options import draw_lifecycle
 from integration.simulator.simulation import Simulation
 
 MOVED_TO = 102  # another machine
@@ -92,3 +94,29 @@ def test_a_member_that_has_moved_back_gets_a_snapshot() -> None:
     cluster.give_new_disk(member.node_id).start()
     simulation.run_for(1.0)
     cluster.settle()
+
+
+def test_a_voter_moves_although_a_member_with_an_old_list_hears_its_replaced_disk() -> None:
+    options = replace(draw_lifecycle(1), settings={"engine": "memory"}, slowness_s=0.0)
+    fleet = Fleet(simulation := Simulation(1), options, lambda line: None)
+    members = [listed_at(n, 10 * n) for n in range(1, 6)]
+    servers = [fleet.create(member, members) for member in members]
+    for server in servers:
+        fleet.start(server)
+    simulation.run_for(5.0)
+    stale, old = [server for server in servers if not server.leads][:2]
+    fleet.kill(stale)
+    fleet.kill(old)
+    fleet.start(new := fleet.create(listed_at(old.member_id, old.machine + 1)))
+    assert simulation.run_until(lambda: new in fleet.voters(), 30.0)
+    simulation.run_for(2.0)
+    fleet.kill(new)
+    others = [server.machine for server in servers if server not in (stale, old)]
+    for links in (fleet._raft_links, fleet._client_links):
+        links.partition([stale.machine, old.machine], others)
+    fleet.start(stale)
+    fleet.start(old)
+    simulation.run_for(5.0)
+    fleet.move(new, old.machine + 2)
+    simulation.run_for(15.0)
+    assert new.real.waits_for() == ""
