@@ -96,6 +96,28 @@ def test_a_member_that_has_moved_back_gets_a_snapshot() -> None:
     cluster.settle()
 
 
+def test_a_node_that_has_missed_its_promotion_hears_of_the_move_of_its_leader() -> None:
+    cluster = SimulatedNodes(simulation := Simulation(1), size=1)
+    cluster.start()
+    cluster.settle()
+    one, two = cluster.nodes[1], cluster.join(2)
+
+    def is_promoting() -> bool:
+        has_log = two.loop is not None and two.real.core.last_index > 0
+        return has_log and one.real.core.last_index > one.real.core.commit_index
+
+    assert simulation.run_until(is_promoting, 30.0)
+    cluster.links.partition([1], [2])
+    simulation.run_for(0.5)
+    assert [len(node.real.core.configuration.voters) for node in (one, two)] == [2, 1]
+    one.kill()
+    moved = replace(member_of(MOVED_TO), node_id=1)
+    address = str(moved.addresses)
+    one.settings = replace(one.settings, members=(moved,), address=address, listen=address)
+    one.start()
+    cluster.settle()
+
+
 def test_a_voter_moves_although_a_member_with_an_old_list_hears_its_replaced_disk() -> None:
     options = replace(draw_lifecycle(1), settings={"engine": "memory"}, slowness_s=0.0)
     fleet = Fleet(simulation := Simulation(1), options, lambda line: None)
