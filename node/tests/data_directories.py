@@ -8,11 +8,12 @@ from pathlib import Path
 from queue import Queue
 
 import pytest
+from msgspec.structs import replace
 
 from integration.support.hardware.open_directories import copy_open_directory
 from metastore.engines.contract import LogRecord
 from metastore.node.member_record import MemberRecord
-from metastore.node.storage.identity import open_data_directory
+from metastore.node.storage.identity import Identity, open_data_directory
 from metastore.node.storage.recovery import recover
 from metastore.node.tests.bootstrap import initial_members
 from metastore.offline.restore import opened_engine
@@ -86,7 +87,7 @@ def make_directory(
         pytest.importorskip("rocksdict")
     directory = open_data_directory(path, CLUSTER_ID, NODE_ID, engine)
     with opened_engine(path, directory.identity) as (store, log):
-        recover(log, store, members)
+        recover(log, store, [_with_directory(one, directory.identity) for one in members])
         directory.note_log()
         for count, entry in enumerate(entries(), 1):
             log.append([entry], (TERM, NODE_ID, entry.index), None)
@@ -100,6 +101,13 @@ def make_directory(
             copy_open_directory(path, crashed)
     directory.close()
     return path
+
+
+def _with_directory(member: MemberRecord, identity: Identity) -> MemberRecord:
+    """Lists the own directory as a bootstrap does, unless the test has named another one."""
+    if member.node_id != identity.node_id or member.directory_id:
+        return member
+    return replace(member, directory_id=identity.directory_id)
 
 
 def make_backup(path: Path, folder: Path, engine: str = "memory") -> Path:
