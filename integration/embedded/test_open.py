@@ -102,6 +102,15 @@ def test_a_killed_node_is_started_again_and_locks_stay_held(programs: Programs) 
         assert not programs.open().lock("job").acquire(timeout_s=0)
 
 
+def test_a_thread_that_waits_for_its_lock_through_another_client_is_warned(
+    programs: Programs, caplog: pytest.LogCaptureFixture
+) -> None:
+    with metastore.open(programs.folder) as one, metastore.open(programs.folder) as two:
+        with one.lock("jobs"), pytest.raises(metastore.TimedOut), two.lock("jobs", timeout_s=3):
+            pass
+        assert "possible deadlock" in caplog.text
+
+
 def test_the_node_depends_on_neither_the_session_nor_the_directory_of_its_program(
     programs: Programs,
 ) -> None:

@@ -59,14 +59,19 @@ def test_the_nested_blocks_of_a_semaphore_end_their_own_acquisitions(client: Cli
         assert (outer.is_held, inner.is_held) == (True, False)
 
 
+@pytest.mark.parametrize("options", [{}, {"ttl_s": 60}, {"timeout_s": 5}])
 @pytest.mark.parametrize("is_own", [False, True])
 def test_a_caller_that_waits_for_itself_is_warned(
-    simulated: SimulatedCluster, client: Client, caplog: pytest.LogCaptureFixture, is_own: bool
+    simulated: SimulatedCluster,
+    client: Client,
+    caplog: pytest.LogCaptureFixture,
+    is_own: bool,
+    options: dict[str, Any],
 ) -> None:
     holder = (client if is_own else simulated.client()).lock("jobs").acquire()
     operator = simulated.client().pipeline()
     simulated.at(2, lambda: operator.delete(holder.key) and None)
-    with client.lock("jobs"):
+    with client.lock("jobs", **options):
         assert caplog.text.count("possible deadlock") == is_own
 
 
