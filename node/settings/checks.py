@@ -34,6 +34,7 @@ from metastore.transport.errors import BadAddress
 from metastore.transport.protocol.member_ops import TEXT_CHARACTERS_MAX, Role
 
 TICK_MS = 100  # the default for `tick_ms`; `heartbeat_ms` is used instead if it is shorter
+_ADDRESS = "--address or METASTORE_ADDRESS"  # an application that calls `open` has no flags
 
 
 def complete(settings: Settings, origins: Origins) -> Settings:
@@ -199,12 +200,12 @@ def _check_reachable(settings: Settings, origins: Origins) -> None:
             expected = "addresses with a host and a port to connect to"
             raise invalid(origins, "members", str(member), expected)
     if not is_reachable(settings.own_member):
-        expected = "an address that others can connect to, with a host and a port; set --address"
+        expected = f"an address that others can connect to, with a host and a port; set {_ADDRESS}"
         raise invalid(origins, "address", settings.address, expected)
     # When the node registers, its address replaces that of `metastore member add`.
     is_remote = bool(settings.join) and not any(map(is_loopback, settings.join))
     if is_remote and "address" not in origins and is_loopback(settings.own_member.peer):
-        expected = "an address that the nodes in join can connect to; set --address"
+        expected = f"an address that the nodes in join can connect to; set {_ADDRESS}"
         raise invalid(origins, "address", settings.address, expected)
 
 
@@ -301,7 +302,7 @@ def _member_on_this_machine(members: Sequence[ListedMember], origins: Origins) -
     if len(found) == 1:
         return found[0]
     reason = f"{_of(found)} all match" if found else "no member has the name or an address of"
-    expected = f"one member on this machine, but {reason} this machine; specify it with --address"
+    expected = f"one member on this machine, but {reason} this machine; specify it with {_ADDRESS}"
     error = NodeSettingsInvalid if found else NotAMember
     raise error(origins.get("members", "default"), "members", _of(members), expected)
 
@@ -319,7 +320,7 @@ def _routed_host(settings: Settings, origins: Origins) -> str:
     stored = routed_host.read(settings.data_dir)
     if stored and this_machine.has_address(stored):
         return stored
-    expected = "a node that this machine can resolve and has a route to, or --address"
+    expected = f"a node that this machine can resolve and has a route to; or else set {_ADDRESS}"
     hosts = ",".join(other.host for other in others)
     raise NetworkMissing(origins.get("join", "default"), "join", hosts, expected)
 

@@ -83,7 +83,7 @@ def test_a_node_does_not_guess_which_member_it_is(
     tmp_path: Path, host_name: str, hosts: str, reason: str
 ) -> None:
     error = placed_on(tmp_path, host_name, hosts, "--members=a,b,c")
-    assert error.endswith(f"{reason}; specify it with --address")
+    assert error.endswith(f"{reason}; specify it with --address or METASTORE_ADDRESS")
 
 
 @pytest.mark.parametrize(
