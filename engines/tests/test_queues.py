@@ -411,3 +411,18 @@ def test_a_peek_predicts_the_next_claim_and_changes_nothing(machine: Timed, seed
         assert outlook.free_count == len(messages)
         if len(messages) < wanted and free_slots != 0:
             assert outlook.due_ms == due_ms
+
+
+def test_a_peek_behind_many_claims_stays_short_and_asks_for_one_claim(machine: Timed) -> None:
+    def peek() -> int:
+        outlook = at_once(machine.state.queues.peek(QUEUE, rules.QUEUE_LIMIT_MAX, 0, 1))
+        assert machine.state.keys.meter.work_left > -rules.PAGE_BYTES
+        return outlook.free_count
+
+    index_keys = (ready_key(b"%020d" % number, 0) for number in range(rules.QUEUE_LIMIT_MAX - 1))
+    keys = [QUEUE + kind + index_key for index_key in index_keys for kind in (b"", TAKEN)]
+    for at in range(0, len(keys), rules.OPERATIONS_MAX):
+        machine.run(*(schema.put(key, b"1") for key in keys[at : at + rules.OPERATIONS_MAX]))
+    assert peek() == 1
+    assert machine.bodies() == []
+    assert peek() == 0

@@ -32,7 +32,7 @@ NOT_RULES = {
         REVISIONS_MAX CACHED_KEYS_MAX KEYS_AT_ONCE LOADED_AT_ONCE""",
     "checked before the log": """
         CHANGES_MAX PRIORITY_MAX TEXT_CHARACTERS_MAX _NESTED_TXN_ITEMS""",
-    "only for read-only requests": "FREE_COUNTS",
+    "only for read-only requests": "FREE_COUNTS PEEK_WORK_MAX",
     "only in messages": "CROWDED_SHARE PROBLEM_CHARACTERS_MAX SHOWN_BYTES_MAX",
     "part of a layout or an encoding": """
         CREATE FIRST_VERSION IGNORES KEY LEASE MOD RANK_DIGITS VALUE VERSION _HAS_STAMP _IS_IMPLICIT

@@ -7,7 +7,7 @@ worker does not claim, and a wait can move to another node at any time.
 """
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from typing import Final, Generic, NamedTuple, TypeVar
 
@@ -16,6 +16,7 @@ from metastore.engines.queues import Outlook
 from metastore.engines.records import KEY, MOD
 from metastore.engines.store import Store
 from metastore.engines.watched_ranges import WatchedRanges
+from metastore.engines.watches import COMPARISONS_MAX
 from metastore.transport.protocol.envelope import WaitedQueue, WaitRequest
 from metastore.transport.protocol.queue_keys import waited_range
 
@@ -27,20 +28,36 @@ LAG_S_MAX: Final = 1.0
 LAG_POLL_S: Final = 0.01
 # While a message is delayed, the clock of the leader can jump, or another node can become leader.
 CLOCK_CHECK_S: Final = 60.0
+LOOKS_S_PER_TURN: Final = 0.02  # the remaining lines are looked at in the next turn
+# After a look that takes SLOW_LOOK_S or longer, a queue rests for REST_FACTOR times as long. So one
+# queue can neither use up the node's time nor delay the others.
+SLOW_LOOK_S: Final = 0.001
+REST_FACTOR: Final = 4
+REST_S_MAX: Final = 0.2  # a look is also slow if the machine is suspended during it
 
 Owner = TypeVar("Owner")
 
 
 class Wait(NamedTuple):
-    request: WaitRequest
+    revision: int  # of the worker's last claim
+    now_ms: int  # the leader's time at `opened_s`
     opened_s: float
+
+
+class Lines(Generic[Owner]):
+    """The lines of one queue. Its workers usually agree on the limit, so there is only one."""
+
+    def __init__(self) -> None:
+        self.by_limit: dict[int | None, Line[Owner]] = {}
+        self.rests_until_s = -math.inf
 
 
 class Line(Generic[Owner]):
     """The workers that wait for one queue with the same concurrency limit."""
 
-    def __init__(self, queue: WaitedQueue, newest: Wait) -> None:
+    def __init__(self, queue: WaitedQueue, group: Lines[Owner], newest: Wait) -> None:
         self.queue = queue
+        self.group = group
         self.newest = newest  # tells the leader's time
         self.asleep: dict[Owner, None] = {}  # the longest wait first, so that workers take turns
         self.awake: dict[Owner, float] = {}  # worker -> when its time to claim ends
@@ -49,7 +66,7 @@ class Line(Generic[Owner]):
 
     def time_of(self, leader_ms: int) -> float:
         """Converts a time of the leader to this node's clock."""
-        return self.newest.opened_s + (leader_ms - self.newest.request.now_ms) / 1000
+        return self.newest.opened_s + (leader_ms - self.newest.now_ms) / 1000
 
 
 class QueueWaits(Generic[Owner]):
@@ -58,31 +75,34 @@ class QueueWaits(Generic[Owner]):
     def __init__(self, store: Store, clock: Callable[[], float]) -> None:
         self._store = store
         self._clock = clock
-        self._waits: dict[Owner, Wait] = {}
-        self._lines: WatchedRanges[dict[int | None, Line[Owner]]] = WatchedRanges()  # by limit
-        self._check_s: dict[Line[Owner], float] = {}  # when to look at a line again
+        self._waits: dict[Owner, tuple[Wait, list[Line[Owner]]]] = {}
+        self._lines: WatchedRanges[Lines[Owner]] = WatchedRanges()
+        # When to look at a line again. The line that has waited longest for its look comes first.
+        self._check_s: dict[Line[Owner], float] = {}
         self.next_s = math.inf  # no line needs a look before this time
         self.queues_count = 0  # the total over all waits
 
     def add(self, owner: Owner, request: WaitRequest) -> None:
-        wait = self._waits[owner] = Wait(request, self._clock())
+        wait = Wait(request.revision, request.now_ms, self._clock())
+        _, lines = self._waits[owner] = wait, []
         self.queues_count += len(request.queues)
         for queue in request.queues:
-            if (by_limit := self._lines.get(waited := waited_range(queue.prefix))) is None:
-                self._lines.put(waited, by_limit := {})
-            line = by_limit.setdefault(queue.limit, Line(queue, wait))
+            if (group := self._lines.get(waited := waited_range(queue.prefix))) is None:
+                self._lines.put(waited, group := Lines())
+            line = group.by_limit.setdefault(queue.limit, Line(queue, group, wait))
             line.newest, line.asleep[owner] = wait, None
+            lines.append(line)
             self._check_now(line)
 
     def remove(self, owner: Owner) -> None:
         """Ends a wait, if the owner has one. A message that it has not claimed wakes another."""
-        if (wait := self._waits.pop(owner, None)) is not None:
-            self.queues_count -= len(wait.request.queues)
-            for line in filter(None, map(self._line_or_none, wait.request.queues)):
-                line.asleep.pop(owner, None)
-                if line.awake.pop(owner, None) is not None:
-                    self._check_now(line)
-                self._drop_if_empty(line)
+        _, lines = self._waits.pop(owner, (None, []))
+        self.queues_count -= len(lines)
+        for line in lines:
+            line.asleep.pop(owner, None)
+            if line.awake.pop(owner, None) is not None:
+                self._check_now(line)
+            self._drop_if_empty(line)
 
     def on_events(self, events: Sequence[Event], first: int, *, has_gap: bool) -> None:
         """Notes the changes from the revision `first` on. After a large delete or a snapshot, the
@@ -90,13 +110,20 @@ class QueueWaits(Generic[Owner]):
         if not self._waits:
             return
         span = (events[0][0][MOD], events[-1][0][MOD]) if events else None
-        if has_gap or span != (first, self._store.revision):
-            changed = list(self._lines)
-        else:
-            changed = [found for record, _ in events for found in self._lines.find(record[KEY])]
-        for by_limit in changed:
-            for line in by_limit.values():
+        is_complete = not has_gap and span == (first, self._store.revision)
+        for group in self._changed_by(events) if is_complete else self._lines:
+            for line in group.by_limit.values():
                 self._check_now(line)
+
+    def _changed_by(self, events: Sequence[Event]) -> Iterable[Lines[Owner]]:
+        """Returns all queues if it takes too long to find those of the events."""
+        changed: dict[Lines[Owner], None] = {}
+        self._lines.comparisons = 0
+        for record, _ in events:
+            if self._lines.comparisons > COMPARISONS_MAX:
+                return self._lines
+            changed.update(dict.fromkeys(self._lines.find(record[KEY])))
+        return changed
 
     def wake(self) -> list[tuple[Owner, tuple[int, ...]]]:
         """Returns the waits to wake, each with the positions of its queues that have messages."""
@@ -104,19 +131,33 @@ class QueueWaits(Generic[Owner]):
             return []
         if (now := self._clock()) < self.next_s:
             return []
-        lines = [line for line, check_s in self._check_s.items() if check_s <= now]
         # All lines come first, because a worker that prefers one queue must hear of each message.
-        for line in lines:
-            self._look_at(line, now)
+        lines = self._look_at_due_lines(now)
         woken = [self._wake(one, line, now) for line in lines for one in self._choose(line, now)]
         for line in lines:
             self._plan(line, now)
         self.next_s = min(self._check_s.values(), default=math.inf)
         return woken
 
+    def _look_at_due_lines(self, now: float) -> list[Line[Owner]]:
+        """Returns the lines that this turn had the time for."""
+        lines, began_s = [], now
+        for line in [line for line, check_s in self._check_s.items() if check_s <= now]:
+            if began_s > now + LOOKS_S_PER_TURN or now < line.group.rests_until_s:
+                self._check_s[line] = line.group.rests_until_s
+                line.outlook = Outlook(1)  # a worker that another queue wakes checks this one, too
+                continue
+            del self._check_s[line]
+            self._look_at(line, now)
+            lines.append(line)
+            if (took_s := (ended_s := self._clock()) - began_s) >= SLOW_LOOK_S:
+                line.group.rests_until_s = ended_s + min(REST_FACTOR * took_s, REST_S_MAX)
+            began_s = ended_s
+        return lines
+
     def _look_at(self, line: Line[Owner], now: float) -> None:
         age_s = now - line.newest.opened_s
-        now_ms = line.newest.request.now_ms + int(age_s * 1000)
+        now_ms = line.newest.now_ms + int(age_s * 1000)
         count_max = len(line.asleep) + len(line.awake)
         line.outlook = self._store.peek_queue(*line.queue, now_ms, count_max)
         if line.outlook.due_ms is not None and now >= line.newest.opened_s + CLOCK_CHECK_S:
@@ -128,8 +169,8 @@ class QueueWaits(Generic[Owner]):
 
     def _choose(self, line: Line[Owner], now: float) -> list[Owner]:
         def may_wake(owner: Owner) -> bool:
-            request, opened_s = self._waits[owner]
-            return request.revision <= self._store.revision or now >= opened_s + LAG_S_MAX
+            (revision, _, opened_s), _ = self._waits[owner]
+            return revision <= self._store.revision or now >= opened_s + LAG_S_MAX
 
         return list(islice(filter(may_wake, line.asleep), self._missing_count(line)))
 
@@ -137,14 +178,12 @@ class QueueWaits(Generic[Owner]):
         return max(0, line.outlook.free_count + line.late_count - len(line.awake))
 
     def _wake(self, owner: Owner, line: Line[Owner], now: float) -> tuple[Owner, tuple[int, ...]]:
-        lines = list(map(self._line_or_none, self._waits[owner].request.queues))
+        _, lines = self._waits[owner]
         line.awake[owner] = now + PATIENCE_S
-        for other in filter(None, lines):
+        for other in lines:
             other.asleep.pop(owner, None)
             self._drop_if_empty(other)
-        return owner, tuple(
-            at for at, other in enumerate(lines) if other and other.outlook.free_count
-        )
+        return owner, tuple(at for at, other in enumerate(lines) if other.outlook.free_count)
 
     def _plan(self, line: Line[Owner], now: float) -> None:
         times = list(line.awake.values())
@@ -155,22 +194,18 @@ class QueueWaits(Generic[Owner]):
         if times:
             self._check_s[line] = min(times)
         else:
-            self._check_s.pop(line, None)
             self._drop_if_empty(line)
 
     def _check_now(self, line: Line[Owner]) -> None:
         self._check_s[line] = self.next_s = -math.inf
 
-    def _line_or_none(self, queue: WaitedQueue) -> Line[Owner] | None:
-        return (self._lines.get(waited_range(queue.prefix)) or {}).get(queue.limit)
-
     def _drop_if_empty(self, line: Line[Owner]) -> None:
-        if line.asleep or line.awake or self._line_or_none(line.queue) is not line:
+        by_limit = line.group.by_limit
+        if line.asleep or line.awake or by_limit.get(line.queue.limit) is not line:
             return
-        by_limit = self._lines.get(waited := waited_range(line.queue.prefix)) or {}
         del by_limit[line.queue.limit]
         if not by_limit:
-            self._lines.remove(waited)
+            self._lines.remove(waited_range(line.queue.prefix))
         self._check_s.pop(line, None)
         if not self._check_s:
             self.next_s = math.inf

@@ -5,10 +5,11 @@ The fake connection replaces the clients' socket. Received frames are stored for
 """
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+from metastore.base.clock import now
 from metastore.base.decoding import unpack
 from metastore.engines.contract import LogRecord
 from metastore.engines.memory.store import MemoryStore
@@ -58,11 +59,11 @@ class Wire:
 class Bench:
     """A store, its watches, and the clients' end of the connection."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, clock: Callable[[], float] = now) -> None:
         self.store = MemoryStore(directory, node_id=1)
         self.wire = Wire()
         self.watching = WatchService(
-            self.store, self.wire.reply, lambda: None, progress_ticks=PROGRESS_TICKS
+            self.store, self.wire.reply, lambda: None, progress_ticks=PROGRESS_TICKS, clock=clock
         )
 
     def commit(self, *operations: Operation) -> None:

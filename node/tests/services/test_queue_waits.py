@@ -3,12 +3,15 @@ tests with whole clusters."""
 
 import math
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from metastore.engines.mvcc import EVENTS_MAX
-from metastore.node.services import watch_service
-from metastore.node.tests.watchers import Bench
+from metastore.engines.queues import Outlook
+from metastore.node.services import queue_waits, watch_service
+from metastore.node.services.queue_waits import LOOKS_S_PER_TURN, REST_FACTOR, REST_S_MAX
+from metastore.node.tests.watchers import Bench, commit
 from metastore.transport.protocol.envelope import Canceled, WaitedQueue, WaitRequest, Woken
 from metastore.transport.protocol.queue_keys import TAKEN, ready_key
 from metastore.transport.protocol.schema import delete_range, put
@@ -16,9 +19,30 @@ from metastore.transport.protocol.schema import delete_range, put
 ONE, TWO = b"one/#", b"two/#"
 
 
+class Clock:
+    """Moves only when the store peeks at a queue in `peek_s`."""
+
+    def __init__(self) -> None:
+        self.now_s = 0.0
+        self.peek_s: dict[bytes, float] = {}
+
+
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
-    return Bench(tmp_path)
+def clock() -> Clock:
+    return Clock()
+
+
+@pytest.fixture
+def bench(tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> Bench:
+    made = Bench(tmp_path, lambda: clock.now_s)
+    peek = made.store.peek_queue
+
+    def timed_peek(queue: bytes, *arguments: Any) -> Outlook:
+        clock.now_s += clock.peek_s.get(queue, 0.0)
+        return peek(queue, *arguments)
+
+    monkeypatch.setattr(made.store, "peek_queue", timed_peek)
+    return made
 
 
 def wait(bench: Bench, client: bytes, *prefixes: bytes, limit: int | None = None) -> None:
@@ -66,6 +90,55 @@ def test_a_delete_that_is_too_large_for_events_frees_its_slots(bench: Bench) -> 
     assert woken(bench) == {}
     bench.commit(delete_range(ONE + TAKEN, ONE + b"taken0"))
     assert woken(bench) == {b"A": (0,)}
+
+
+def test_a_queue_whose_looks_are_slow_rests_and_delays_no_other(bench: Bench, clock: Clock) -> None:
+    clock.peek_s[ONE] = 0.01
+    for limit in range(1, 101):
+        wait(bench, b"%d" % limit, ONE, limit=limit)
+    wait(bench, b"A", TWO)
+    add_message(bench, TWO)
+    assert (woken(bench), clock.now_s) == ({b"A": (0,)}, 0.01)
+    add_message(bench, ONE)
+    assert woken(bench) == {}
+    assert bench.watching.waits.next_s == pytest.approx((1 + REST_FACTOR) * 0.01)
+    for limit in (*range(2, 101), 1):  # each line gets its turn
+        clock.now_s += 1
+        assert woken(bench) == {b"%d" % limit: (0,)}
+        bench.cancel(1, b"%d" % limit)
+
+
+def test_a_suspension_during_a_look_causes_only_a_short_rest(bench: Bench, clock: Clock) -> None:
+    clock.peek_s[ONE] = 3600
+    wait(bench, b"A", ONE)
+    assert woken(bench) == {}
+    add_message(bench, ONE)
+    clock.now_s += REST_S_MAX
+    assert woken(bench) == {b"A": (0,)}
+
+
+def test_a_turn_looks_at_some_queues_and_a_woken_worker_checks_the_others(
+    bench: Bench, clock: Clock
+) -> None:
+    prefixes = [b"%d/#" % number for number in range(100)]
+    clock.peek_s = dict.fromkeys(prefixes, LOOKS_S_PER_TURN / 39.5)
+    add_message(bench, prefixes[50])
+    wait(bench, b"A", *prefixes)
+    assert bench.watching.flush()
+    assert woken(bench) == {b"A": (50, *range(80, 100))}
+
+
+def test_events_that_take_too_long_to_match_still_wake_a_worker(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(queue_waits, "COMPARISONS_MAX", 10)
+    wait(bench, b"A", ONE)
+    assert woken(bench) == {}
+    for number in range(100):
+        commit(bench.store, put(b"%d" % number, b""))
+    add_message(bench, ONE)
+    assert woken(bench) == {b"A": (0,)}
+    assert bench.watching.waits._lines.comparisons == 11
 
 
 def test_each_queue_of_a_wait_counts_as_a_watch(
