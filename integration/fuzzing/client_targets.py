@@ -188,6 +188,7 @@ MEMBER_REQUESTS = tuple(
     )
 )
 
+_WAITED = (envelope.WaitedQueue(b"a/#", None), envelope.WaitedQueue(b"b/#", 3))
 CLIENT_FRAMES = (
     envelope.Hello(1).encode(),
     envelope.Hello(2, 12345, other_than=3).encode(),
@@ -200,6 +201,7 @@ CLIENT_FRAMES = (
         5, envelope.ReadLevel.LINEARIZABLE, REQUESTS[0], may_be_forwarded=True
     ).encode(),
     envelope.WatchRequest(5, b"a", b"b", 1, envelope.ALL_FLAGS, 10).encode(),
+    envelope.WaitRequest(5, _WAITED, 8, 1 << 40).encode(),
     envelope.Credit(5, 3).encode(),
     envelope.ProgressRequest(5).encode(),
     envelope.Cancel(5).encode(),
@@ -216,6 +218,7 @@ NODE_FRAMES = (
     envelope.ProvisionalResults(3, 0, 0, b"", (envelope.Quorum(1, (b"f", b"g")),)).encode(),
     envelope.Watched(5, 8).encode(),
     envelope.Events(5, 8, _EVENTS, True).encode(),
+    envelope.Woken(5, (0, 1)).encode(),
     envelope.Canceled(5, 4, "compacted").encode(),
 )
 _BACKUPS = (
