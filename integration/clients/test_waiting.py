@@ -272,7 +272,6 @@ class Row:
     woken: object
     timed_out: object
     closed: tuple[type[MetastoreError], ...] = (Unavailable,)
-    watches_count: int = 1
 
 
 NO_TIMEOUT = object()
@@ -296,7 +295,7 @@ ROWS = {
     "once": Row(once, other_run, False, TimedOut, (ClientClosed,)),
     "barrier_wait": Row(barrier_wait, missing_party, True, False),
     "take": Row(take, empty_queue, NEWS, None),
-    "take_many": Row(take_many, empty_queue, [NEWS], [], watches_count=2),
+    "take_many": Row(take_many, empty_queue, [NEWS], []),
 }
 # These wait as "take" does, but other events wake them.
 OTHER_WAKE_UPS = {
@@ -340,7 +339,7 @@ class Scene:
         """Makes the call without a timeout, acts when it waits, and returns its outcome."""
 
         def act() -> object:
-            self.wait_for_watches(row.watches_count)
+            self.wait_for_watches(1)
             return action()
 
         with ThreadPoolExecutor(1) as pool:
