@@ -11,9 +11,9 @@ from metastore.engines.mvcc import EVENTS_MAX
 from metastore.engines.queues import Outlook
 from metastore.node.services import queue_waits, watch_service
 from metastore.node.services.queue_waits import LOOKS_S_PER_TURN, REST_FACTOR, REST_S_MAX
-from metastore.node.tests.watchers import Bench, commit
+from metastore.node.tests.watchers import Bench, commit, install
 from metastore.transport.protocol.envelope import Canceled, WaitedQueue, WaitRequest, Woken
-from metastore.transport.protocol.queue_keys import TAKEN, ready_key
+from metastore.transport.protocol.queue_keys import PAUSED, READY, ready_key
 from metastore.transport.protocol.schema import delete_range, put
 
 ONE, TWO = b"one/#", b"two/#"
@@ -83,12 +83,21 @@ def test_a_worker_that_loses_the_permission_for_one_queue_passes_its_turn_on(ben
     assert woken(bench) == {b"B": (0,)}
 
 
-def test_a_delete_that_is_too_large_for_events_frees_its_slots(bench: Bench) -> None:
-    bench.commit(*(put(ONE + TAKEN + b"%d" % number, b"") for number in range(EVENTS_MAX + 1)))
+def test_a_delete_that_is_too_large_for_events_wakes_a_worker(bench: Bench) -> None:
+    bench.commit(*(put(b"earlier/%d" % number, b"") for number in range(2 * EVENTS_MAX)))
+    bench.commit(put(ONE + PAUSED, b""))
     add_message(bench, ONE)
-    wait(bench, b"A", ONE, limit=1)
+    wait(bench, b"A", ONE)
     assert woken(bench) == {}
-    bench.commit(delete_range(ONE + TAKEN, ONE + b"taken0"))
+    bench.commit(delete_range(b"earlier/", ONE + READY))
+    assert woken(bench) == {b"A": (0,)}
+
+
+def test_a_snapshot_with_a_message_wakes_a_worker(bench: Bench, tmp_path: Path) -> None:
+    wait(bench, b"A", ONE)
+    assert woken(bench) == {}
+    add_message(leader := Bench(tmp_path / "leader"), ONE)
+    install(leader.store, bench.store, tmp_path / "received")
     assert woken(bench) == {b"A": (0,)}
 
 
