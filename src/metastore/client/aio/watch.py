@@ -123,7 +123,11 @@ class Watch(BaseWatch, AsyncOnly):
         return event
 
     async def __aenter__(self) -> "Watch":
-        await self._open()
+        try:
+            await self._open()
+        except asyncio.CancelledError:
+            self._close()  # `__aexit__` will not run
+            raise
         return self
 
     async def __aexit__(self, *_: object) -> None:

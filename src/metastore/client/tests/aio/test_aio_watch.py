@@ -126,6 +126,21 @@ def test_cancelling_the_first_read_does_not_end_a_watch(cluster: Any) -> None:
     run(cluster, body)
 
 
+def test_cancelling_the_beginning_of_a_block_closes_its_watch(cluster: Any) -> None:
+    node = cluster.leader
+    node.answers_watches = False
+
+    async def body(client: aio.Client) -> None:
+        watch = client.watch("a")
+        entering = asyncio.create_task(watch.__aenter__())
+        await eventually(lambda: len(watches(node)) == 1)
+        entering.cancel()
+        await asyncio.wait([entering])
+        assert watch._was_closed()
+
+    run(cluster, body)
+
+
 def test_a_watch_resumes_after_a_broken_connection_and_yields_revisions(cluster: Any) -> None:
     node = cluster.leader
 
