@@ -4,8 +4,10 @@ from typing import Any
 
 import pytest
 
+from metastore.node.raft.messages import RequestPreVote, RequestVote
+from metastore.node.raft.model import RaftRole
 from metastore.node.tests.raft.raft_network import Network
-from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
+from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS, Server, grant
 
 pytestmark = pytest.mark.usefixtures("storage_mode")
 
@@ -37,4 +39,31 @@ def test_messages_slower_than_an_election_timeout_raise_the_term_by_at_most_two(
 
 
 def test_twin_without_pre_vote_slow_messages_raise_the_term_repeatedly() -> None:
-    assert terms_gone_through(0, pre_vote=False) > 10
+    assert terms_gone_through(0, pre_vote=False) > 20
+
+
+def ticks_until_pre_vote(server: Server) -> int:
+    count = 0
+    while server.core.role is not RaftRole.PRE_CANDIDATE:
+        server.tick()
+        count += 1
+    return count
+
+
+def ticks_as_candidate(server: Server) -> tuple[int, RequestVote]:
+    """Lets the server win a pre-vote, and returns how long it then waits for the votes."""
+    ticks_until_pre_vote(server)
+    server.step(grant(next(one for one in server.read() if type(one) is RequestPreVote)))
+    request = next(one for one in server.read() if type(one) is RequestVote)
+    return ticks_until_pre_vote(server), request
+
+
+def test_only_a_slow_vote_makes_the_next_election_longer() -> None:
+    server, usual_max = Server(1, pre_vote=True), 2 * ELECTION_TIMEOUT_TICKS
+    for _ in range(6):
+        count, request = ticks_as_candidate(server)
+        assert count < usual_max
+    server.tick(usual_max)
+    server.step(grant(request))
+    assert ticks_as_candidate(server)[0] > usual_max
+    assert ticks_as_candidate(server)[0] < usual_max
