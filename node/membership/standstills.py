@@ -9,6 +9,7 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Collection
 
+from metastore.node.member_record import Membership
 from metastore.node.membership.failure_detector import FailureDetector
 from metastore.node.membership.follower_reports import FollowerReports
 from metastore.node.raft.configuration import VoteResult, joint_vote
@@ -17,8 +18,9 @@ from metastore.node.raft.node import RaftCore
 
 # A leader gives way after two election timeouts, but not after less than this.
 GIVE_WAY_MS_MIN = 2_000
-# A node that has given way must not lead until its log has moved freely for this many timeouts.
-# Otherwise its priority would bring the leadership back at once.
+# The priority of a node that has given way would bring the leadership back at once. It counts again
+# when the node's log has moved freely for this many timeouts. A node whose entries were lost is no
+# successor meanwhile, because the leadership would circulate if all links lose them.
 PROBATION_TIMEOUTS = 60
 MEMORY_TIMEOUTS = 30  # for about this long, a slow majority makes its leader more patient
 APPENDS_KEPT = 3_000  # ticks with new entries; a longer lag is underestimated
@@ -36,6 +38,7 @@ class Standstills:
         self._ticks: dict[int, int] = {}  # only for the logs that stand still
         self._majority_ticks = 0.0  # the longest wait for a commit, which fades
         self._probation_ends = 0
+        self._were_entries_lost = False  # whether this node gave way for its links, not its disk
         # The last index of this leader's log and the tick at which it got there, oldest first.
         self._appends: deque[tuple[int, int]] = deque(maxlen=APPENDS_KEPT)
 
@@ -58,7 +61,7 @@ class Standstills:
         faded = self._majority_ticks * (1 - 1 / (MEMORY_TIMEOUTS * self._timeout_ticks))
         self._majority_ticks = max(faded, self.lag_ticks(core.commit_index))
         if self._is_own_disk_slow() and core.ticks < self._probation_ends:
-            self.begin_probation()
+            self._extend_probation()
 
     def lag_ticks(self, match_index: int) -> int:
         """Returns for how long the entry after `match_index` has waited on this leader. A log that
@@ -72,10 +75,15 @@ class Standstills:
         """Returns the other members whose logs have stood still for an election timeout."""
         return self._lasting(self._timeout_ticks) - {self._core.id}
 
-    def is_unfit(self) -> bool:
+    def is_unfit(self, membership: Membership) -> bool:
         """Returns whether this follower must tell its leader that it should not lead. The leader
         then also knows that its entries wait for this disk, and were not lost on their way."""
-        return self._is_own_disk_slow() or self._core.ticks < self._probation_ends
+        core = self._core
+        if self._is_own_disk_slow():
+            return True
+        own, leader = membership.get(core.id), membership.get(core.leader_id)
+        is_preferred = own is not None and leader is not None and own.priority > leader.priority
+        return core.ticks < self._probation_ends and (is_preferred or self._were_entries_lost)
 
     def must_give_way(self, detector: FailureDetector, reports: FollowerReports) -> bool:
         """Returns whether writes wait only because this node leads. That is so if its disk is much
@@ -84,8 +92,8 @@ class Standstills:
         core = self._core
         if core.role is not RaftRole.LEADER or not self._ticks:
             return False
-        is_outrun = core.commit_index > core.stable_index
-        if is_outrun and self._ticks_of(core.id) >= self._limit_ticks + 2 * self._majority_ticks:
+        patience_ticks = self._limit_ticks + 2 * self._majority_ticks
+        if self._is_outrun() and self._ticks_of(core.id) >= patience_ticks:
             return True
         # Another leader would have to send a snapshot, too, and would begin again.
         waiting = [
@@ -99,10 +107,17 @@ class Standstills:
         return self._is_majority(others) and not self._is_majority(alive - unreached)
 
     def begin_probation(self) -> None:
+        self._were_entries_lost = not self._is_outrun()
+        self._extend_probation()
+
+    def _extend_probation(self) -> None:
         self._probation_ends = self._core.ticks + PROBATION_TIMEOUTS * self._timeout_ticks
 
     def _ticks_of(self, node_id: int) -> int:
         return self._ticks.get(node_id, 0)
+
+    def _is_outrun(self) -> bool:
+        return self._core.commit_index > self._core.stable_index
 
     def _is_own_disk_slow(self) -> bool:
         return self._ticks_of(self._core.id) >= self._timeout_ticks

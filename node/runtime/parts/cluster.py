@@ -105,7 +105,7 @@ class ClusterParts:
     def on_tick(self, *, is_stopping: bool) -> None:
         standstills, reports = self.standstills, self.follower_reports
         standstills.on_tick()
-        reports.on_tick(is_unfit=is_stopping or standstills.is_unfit())
+        reports.on_tick(is_unfit=is_stopping or standstills.is_unfit(self.members.membership))
         self.members.on_tick()
         if standstills.must_give_way(self.members.failure_detector, reports):
             standstills.begin_probation()

@@ -84,6 +84,33 @@ def test_a_leader_with_a_slow_disk_gives_way_once_despite_its_priority(sync_s: f
     assert scene.elections() == 1
 
 
+def test_the_leadership_does_not_circulate_if_all_links_lose_entries() -> None:
+    scene = Scene()
+    with scene.client(timeout_s=20.0) as client:
+        client.put("key", "small")
+        scene.links.bytes_max = {
+            (one, other): 1_400 for one in scene.nodes for other in scene.nodes
+        }
+        with pytest.raises(OutcomeUnknown):
+            client.put("key", LARGE)
+    assert scene.elections() == 1
+
+
+def test_nodes_that_have_given_way_for_one_slow_sync_are_still_successors() -> None:
+    scene = Scene()
+    with scene.client(timeout_s=3.0) as client:
+        client.put("key", LARGE)
+        for _ in range(2):
+            leader = scene.leader_or_none()
+            assert leader is not None
+            scene.slow_down(2.5, leader.node_id)
+            client.put("key", LARGE)
+            scene.slow_down(0.001, leader.node_id)
+            scene.simulation.run_for(5.0)
+        client.admin.move_leader()
+    assert scene.elections() == 3
+
+
 @pytest.mark.parametrize("slow", [(0, 1), (1, 2), (0, 1, 2)])
 @pytest.mark.parametrize("sync_s", [7.5, HUNG_S])
 def test_a_leader_stays_if_a_majority_is_slow(slow: tuple[int, ...], sync_s: float) -> None:
