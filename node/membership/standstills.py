@@ -1,8 +1,9 @@
-"""Measures for how long each member's log has stood still while entries were waiting for it.
+"""Makes a leader give way if its own log stands still while the majority's logs advance, or if the
+majority's logs stand still while their disks are idle.
 
 Heartbeats are small and touch no disk, so they pass a hanging disk and a link that loses large
-packets. A member therefore counts as working only while its log advances. This decides who may
-lead. Safety does not depend on this module.
+packets. A member therefore counts as working only while its log advances whenever entries wait for
+it. This decides who may lead. Safety does not depend on this module.
 """
 
 from bisect import bisect_right
@@ -16,8 +17,7 @@ from metastore.node.raft.configuration import VoteResult, joint_vote
 from metastore.node.raft.model import RaftRole
 from metastore.node.raft.node import RaftCore
 
-# A leader gives way after two election timeouts, but not after less than this.
-GIVE_WAY_MS_MIN = 2_000
+GIVE_WAY_MS_MIN = 2_000  # a leader outlasts a shorter standstill, whatever its election timeout
 # The priority of a node that has given way would bring the leadership back at once. It counts again
 # when the node's log has moved freely for this many timeouts. A node whose entries were lost is no
 # successor meanwhile, because the leadership would circulate if all links lose them.
@@ -33,7 +33,9 @@ class Standstills:
     def __init__(self, core: RaftCore, tick_ms: int) -> None:
         self._core = core
         self._timeout_ticks = core.config.election_timeout_ticks
-        self._limit_ticks = max(2 * self._timeout_ticks, GIVE_WAY_MS_MIN // tick_ms)
+        self._disk_limit_ticks = max(self._timeout_ticks, GIVE_WAY_MS_MIN // tick_ms)
+        # A follower needs one timeout to report that the entries wait for its disk.
+        self._link_limit_ticks = max(2 * self._timeout_ticks, self._disk_limit_ticks)
         self._indexes: dict[int, int] = {}  # node ID -> the last index on its disk
         self._ticks: dict[int, int] = {}  # only for the logs that stand still
         self._majority_ticks = 0.0  # the longest wait for a commit, which fades
@@ -92,7 +94,7 @@ class Standstills:
         core = self._core
         if core.role is not RaftRole.LEADER or not self._ticks:
             return False
-        patience_ticks = self._limit_ticks + 2 * self._majority_ticks
+        patience_ticks = self._disk_limit_ticks + 2 * self._majority_ticks
         if self._is_outrun() and self._ticks_of(core.id) >= patience_ticks:
             return True
         # Another leader would have to send a snapshot, too, and would begin again.
@@ -103,7 +105,7 @@ class Standstills:
         ]
         alive = detector.alive()
         others = alive.difference(reports.nodes_with_backlog(), waiting, [core.id])
-        unreached = others & self._lasting(self._limit_ticks)
+        unreached = others & self._lasting(self._link_limit_ticks)
         return self._is_majority(others) and not self._is_majority(alive - unreached)
 
     def begin_probation(self) -> None:

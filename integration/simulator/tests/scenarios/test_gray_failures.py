@@ -84,6 +84,15 @@ def test_a_leader_with_a_slow_disk_gives_way_once_despite_its_priority(sync_s: f
     assert scene.elections() == 1
 
 
+def test_a_leader_whose_disk_hangs_is_replaced_as_soon_as_a_frozen_one() -> None:
+    scene = Scene(election_timeout_ms=5_000)
+    with scene.client(timeout_s=6.0) as client:
+        client.put("key", LARGE)
+        scene.slow_down(HUNG_S, scene.first)
+        client.put("key", LARGE)
+    assert scene.elections() == 1
+
+
 def test_the_leadership_does_not_circulate_if_all_links_lose_entries() -> None:
     scene = Scene()
     with scene.client(timeout_s=20.0) as client:
