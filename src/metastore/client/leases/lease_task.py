@@ -115,8 +115,13 @@ class LeaseTask:
     async def _resolve_doubt(self, deadline: float) -> None:
         """Makes one attempt, after which the lease is valid, lost or still in doubt."""
         lease, perform = self._lease, self._renewer.perform
-        sent_at = lease.now()
         try:
+            # A read needs no sync, so it reveals a loss even if every keep-alive takes too long.
+            if (listed := await list_keys(lease, perform, deadline)) is None:
+                return
+            reconcile(lease, listed)
+            lease.report_losses()
+            sent_at = lease.now()
             results = await perform([ops.lease_keep_alive(lease.id)], deadline)
             renewed = decode_only(results, KeepAlive)
             if renewed.ttl_s <= 0:
