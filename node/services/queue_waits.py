@@ -40,7 +40,6 @@ Owner = TypeVar("Owner")
 
 class Wait(NamedTuple):
     revision: int  # of the worker's last claim
-    now_ms: int  # the leader's time at `opened_s`
     opened_s: float
 
 
@@ -55,18 +54,22 @@ class Lines(Generic[Owner]):
 class Line(Generic[Owner]):
     """The workers that wait for one queue with the same concurrency limit."""
 
-    def __init__(self, queue: WaitedQueue, group: Lines[Owner], newest: Wait) -> None:
+    def __init__(self, queue: WaitedQueue, group: Lines[Owner]) -> None:
         self.queue = queue
         self.group = group
-        self.newest = newest  # tells the leader's time
-        self.asleep: dict[Owner, None] = {}  # the longest wait first, so that workers take turns
+        self.joined_s = 0.0  # when the newest wait began
+        # Worker -> the leader's clock minus this node's, according to that worker. The longest wait
+        # comes first, so that workers take turns.
+        self.asleep: dict[Owner, float] = {}
         self.awake: dict[Owner, float] = {}  # worker -> when its time to claim ends
         self.outlook = Outlook()
         self.late_count = 0  # the workers that have missed their time since the queue was empty
 
-    def time_of(self, leader_ms: int) -> float:
-        """Converts a time of the leader to this node's clock."""
-        return self.newest.opened_s + (leader_ms - self.newest.now_ms) / 1000
+    @property
+    def offset_s(self) -> float:
+        """The fastest clock counts, so a wrong one can cause empty claims, but delays no other
+        worker. It stops counting when its own worker is woken."""
+        return max(self.asleep.values(), default=0.0)
 
 
 class QueueWaits(Generic[Owner]):
@@ -83,14 +86,14 @@ class QueueWaits(Generic[Owner]):
         self.queues_count = 0  # the total over all waits
 
     def add(self, owner: Owner, request: WaitRequest) -> None:
-        wait = Wait(request.revision, request.now_ms, self._clock())
-        _, lines = self._waits[owner] = wait, []
+        now = self._clock()
+        _, lines = self._waits[owner] = Wait(request.revision, now), []
         self.queues_count += len(request.queues)
         for queue in request.queues:
             if (group := self._lines.get(waited := waited_range(queue.prefix))) is None:
                 self._lines.put(waited, group := Lines())
-            line = group.by_limit.setdefault(queue.limit, Line(queue, group, wait))
-            line.newest, line.asleep[owner] = wait, None
+            line = group.by_limit.setdefault(queue.limit, Line(queue, group))
+            line.joined_s, line.asleep[owner] = now, request.now_ms / 1000 - now
             lines.append(line)
             self._check_now(line)
 
@@ -156,11 +159,10 @@ class QueueWaits(Generic[Owner]):
         return lines
 
     def _look_at(self, line: Line[Owner], now: float) -> None:
-        age_s = now - line.newest.opened_s
-        now_ms = line.newest.now_ms + int(age_s * 1000)
+        now_ms = int((now + line.offset_s) * 1000)
         count_max = len(line.asleep) + len(line.awake)
         line.outlook = self._store.peek_queue(*line.queue, now_ms, count_max)
-        if line.outlook.due_ms is not None and now >= line.newest.opened_s + CLOCK_CHECK_S:
+        if line.outlook.due_ms is not None and now >= line.joined_s + CLOCK_CHECK_S:
             line.outlook = Outlook(max(1, line.outlook.free_count))  # the next wait brings the time
         late = [owner for owner, end_s in line.awake.items() if end_s <= now]
         for owner in late:
@@ -169,7 +171,7 @@ class QueueWaits(Generic[Owner]):
 
     def _choose(self, line: Line[Owner], now: float) -> list[Owner]:
         def may_wake(owner: Owner) -> bool:
-            (revision, _, opened_s), _ = self._waits[owner]
+            (revision, opened_s), _ = self._waits[owner]
             return revision <= self._store.revision or now >= opened_s + LAG_S_MAX
 
         return list(islice(filter(may_wake, line.asleep), self._missing_count(line)))
@@ -190,7 +192,8 @@ class QueueWaits(Generic[Owner]):
         if line.asleep and self._missing_count(line):
             times.append(now + LAG_POLL_S)
         if line.asleep and line.outlook.due_ms is not None:
-            times += (line.time_of(line.outlook.due_ms + 1), line.newest.opened_s + CLOCK_CHECK_S)
+            due_s = (line.outlook.due_ms + 1) / 1000 - line.offset_s
+            times += (due_s, line.joined_s + CLOCK_CHECK_S)
         if times:
             self._check_s[line] = min(times)
         else:

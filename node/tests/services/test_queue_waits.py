@@ -13,7 +13,7 @@ from metastore.node.services import queue_waits, watch_service
 from metastore.node.services.queue_waits import LOOKS_S_PER_TURN, REST_FACTOR, REST_S_MAX
 from metastore.node.tests.watchers import Bench, commit, install
 from metastore.transport.protocol.envelope import Canceled, WaitedQueue, WaitRequest, Woken
-from metastore.transport.protocol.queue_keys import PAUSED, READY, ready_key
+from metastore.transport.protocol.queue_keys import PAUSED, READY, ready_key, timed_key
 from metastore.transport.protocol.schema import delete_range, put
 
 ONE, TWO = b"one/#", b"two/#"
@@ -45,9 +45,11 @@ def bench(tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> Benc
     return made
 
 
-def wait(bench: Bench, client: bytes, *prefixes: bytes, limit: int | None = None) -> None:
+def wait(
+    bench: Bench, client: bytes, *prefixes: bytes, limit: int | None = None, now_ms: int = 0
+) -> None:
     queues = tuple(WaitedQueue(prefix, limit) for prefix in prefixes)
-    bench.ask(WaitRequest(1, queues, 0, 0).encode(), client)
+    bench.ask(WaitRequest(1, queues, 0, now_ms).encode(), client)
 
 
 def woken(bench: Bench) -> dict[bytes, tuple[int, ...]]:
@@ -98,6 +100,23 @@ def test_a_snapshot_with_a_message_wakes_a_worker(bench: Bench, tmp_path: Path) 
     assert woken(bench) == {}
     add_message(leader := Bench(tmp_path / "leader"), ONE)
     install(leader.store, bench.store, tmp_path / "received")
+    assert woken(bench) == {b"A": (0,)}
+
+
+@pytest.mark.parametrize(("wrong_ms", "early"), [(0, []), (10**9, [b"A", b"B"])])
+def test_a_wrong_clock_delays_no_message_and_costs_each_worker_at_most_one_claim(
+    bench: Bench, clock: Clock, wrong_ms: int, early: list[bytes]
+) -> None:
+    bench.commit(put(ONE + timed_key(b"%020d" % 1, 100_900), b"0"))
+    wait(bench, b"A", ONE, now_ms=100_000)
+    wait(bench, b"B", ONE, now_ms=wrong_ms)
+    for client in early:
+        assert woken(bench) == {client: (0,)}
+        bench.cancel(1, client)
+        wait(bench, client, ONE, now_ms=100_000)
+    assert woken(bench) == {}
+    clock.now_s = bench.watching.waits.next_s
+    assert clock.now_s == pytest.approx(0.901)
     assert woken(bench) == {b"A": (0,)}
 
 
