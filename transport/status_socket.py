@@ -8,7 +8,7 @@ because malformed input can leave it waiting for a reply that never comes.
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgpack
 import zmq
@@ -30,15 +30,25 @@ MALFORMED = "malformed"
 UNKNOWN_METHOD = "unknown_method"
 INTERNAL = "internal"
 PERMISSION_DENIED = "permission_denied"
-NO_LONGER_KNOWN = "metastore: the key of this connection is no longer allowed"
+UNAVAILABLE = "unavailable"
 REQUEST_HINT = 'send a msgpack map such as {"method": "raft_status"}'
 
 _log = logging.getLogger("metastore.transport.status_socket")
 
 
-def anybody(user: str) -> bool:
-    """Returns True for every key, for a server without encryption."""
-    return True
+class Refusal(NamedTuple):
+    """The error for a key that may not read the status."""
+
+    code: str
+    message: str
+
+
+UNKNOWN_KEY = Refusal(
+    PERMISSION_DENIED, "metastore: the key of this connection is no longer allowed"
+)
+LOADING = Refusal(
+    UNAVAILABLE, "metastore: this node cannot check tokens until it has loaded its data; try again"
+)
 
 
 class UnknownMethod(Exception):
@@ -52,7 +62,7 @@ class StatusServer:
     called if an exception ends the server's thread.
 
     With `curve`, connections are encrypted, and the ZAP handler checks their keys. In addition,
-    `is_known(public key)` is called for each request, because the key may have been removed since.
+    `refusal_or_none(public key)` is called for each request, because a key can be revoked later.
 
     The server's thread calls these functions, so they must not block. The constructor raises
     ListenFailed if the server cannot listen on `bind`. `open_router` describes `listener`.
@@ -65,12 +75,12 @@ class StatusServer:
         context: Context,
         died: Died,
         curve: CurveServer | None = None,
-        is_known: Callable[[str], bool] = anybody,
+        refusal_or_none: Callable[[str], Refusal | None] = lambda key: None,
         monitor_hook: MonitorHook = None,
         listener: int = -1,
     ) -> None:
         self._answer = answer
-        self._is_known = is_known
+        self._refusal_or_none = refusal_or_none
         self._router, self.address = open_router(
             context,
             bind,
@@ -99,10 +109,11 @@ class StatusServer:
             return
         # As in a REP socket, the envelope ends with the first empty frame. A DEALER may send none.
         envelope = parts[: parts.index(b"") + 1] if b"" in parts else parts[:1]
-        if self._is_known(key):
+        refusal = self._refusal_or_none(key)
+        if refusal is None:
             reply = self._reply_to(parts[len(envelope) :])
         else:  # reject unknown or revoked keys here, because the handshake accepts any key
-            reply = self._error(PERMISSION_DENIED, NO_LONGER_KNOWN)
+            reply = self._error(refusal.code, refusal.message)
         with suppress(zmq.ZMQError):  # drop the reply if the client is gone or is not reading
             self._router.send_multipart([*envelope, reply], zmq.NOBLOCK)
 

@@ -12,7 +12,7 @@ import zmq
 from metastore.testing.waiting import eventually
 from metastore.transport import limits
 from metastore.transport.encryption.curve_keys import STATUS_DOMAIN, CurveServer
-from metastore.transport.status_socket import StatusServer, UnknownMethod
+from metastore.transport.status_socket import UNKNOWN_KEY, Refusal, StatusServer, UnknownMethod
 from metastore.transport.tests import keyed
 from metastore.transport.zap import ZapHandler
 
@@ -139,14 +139,14 @@ def test_a_revoked_key_gets_permission_denied_on_its_open_connection(
 ) -> None:
     zap = ZapHandler(context, lambda domain, key: "", fail)
     curve = CurveServer(keyed.SERVER, STATUS_DOMAIN)
-    known = {keyed.KNOWN.public}
-    server = StatusServer("tcp://127.0.0.1:*", answer, context, fail, curve, known.__contains__)
+    refusals: dict[str, Refusal] = {}
+    server = StatusServer("tcp://127.0.0.1:*", answer, context, fail, curve, refusals.get)
     client = keyed.connect(context, server.address)
     heard = []
     for _ in range(2):
         client.send_multipart([b"", method("raft_status")])
         heard.append(msgpack.unpackb(client.recv_multipart()[-1]))
-        known.clear()
+        refusals[keyed.KNOWN.public] = UNKNOWN_KEY
     assert heard[0] == ANSWER
     assert heard[1]["error"]["code"] == "permission_denied"
     server.close()

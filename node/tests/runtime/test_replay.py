@@ -1,0 +1,86 @@
+"""A node authorizes nobody while it replays its log, because the rest may contain a revocation."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from metastore.node.access.node_keys import NodeSecurity
+from metastore.node.runtime.system_environment import status_refusal_or_none
+from metastore.node.tests.access.admitting import WEB, token_add
+from metastore.node.tests.driven_node import Runtime, ask, results
+from metastore.node.tests.leader_messages import append, normal
+from metastore.transport.encryption.secret import SecretFile, create_secret_file
+from metastore.transport.protocol import schema
+from metastore.transport.protocol.auth_ops import CredentialsGet, TokenHeader, TokenRevoke
+from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Reason
+from metastore.transport.status_socket import LOADING, UNKNOWN_KEY
+
+THREE = (1, 2, 3)
+KEYS_COUNT = 20
+
+
+@pytest.fixture
+def node(make_runtime: Callable[..., Runtime]) -> Runtime:
+    """A restarted follower without a leader. It has replayed the creation of the token WEB, and has
+    yet to replay a large delete and the revocation."""
+    requests = [
+        *([schema.put(b"old/%d" % number, b"")] for number in range(KEYS_COUNT)),
+        [token_add("web", WEB, 0)],
+        [schema.delete_range(b"old/", b"old0")],
+        [TokenRevoke("web", 0)],
+    ]
+    entries = [normal(index, schema.encode_request(one)) for index, one in enumerate(requests, 2)]
+    earlier = make_runtime(THREE)
+    earlier.step(append(entries, commit=entries[-1].index))
+    earlier.settle()
+    earlier.replication.raft_log.close()
+    earlier.store.close()
+
+    node = make_runtime(THREE)
+    node.effects.applying_s_per_turn = 0.0
+    node.effects.slice_keys = 2
+    while node.store.user_of_token(WEB) is None:
+        node.loop.turn()
+    return node
+
+
+@pytest.fixture(autouse=True)
+def one_entry_per_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("metastore.node.runtime.effects.APPLIED_AT_ONCE", 1)
+
+
+def finish_replay(node: Runtime) -> None:
+    while node.loop.has_more:
+        node.loop.turn()
+
+
+def test_a_local_read_of_a_gateway_waits_for_the_end_of_the_replay(node: Runtime) -> None:
+    read = schema.encode_request([TokenHeader(WEB), schema.range_(b"app/key")])
+    ask(node, 1, read, ReadLevel.LOCAL)
+    finish_replay(node)
+    (reply,) = node.answers()
+    assert Reason.UNKNOWN_TOKEN.name.encode() in reply.results
+
+
+def test_a_gateway_gets_no_old_credentials_during_the_replay_of_a_delete(node: Runtime) -> None:
+    node.loop.turn()
+    assert node.store.is_applying
+    ask(node, 1, schema.encode_request([CredentialsGet("web")]), ReadLevel.LOCAL)
+    assert results(node) == []
+    finish_replay(node)
+    assert results(node) == [1]
+
+
+def test_only_the_secret_gets_the_status_during_the_replay(node: Runtime, tmp_path: Path) -> None:
+    secret = create_secret_file(tmp_path / "secret")
+    security = NodeSecurity(SecretFile(tmp_path / "secret"), tmp_path)
+
+    def refusal_for(key: str) -> object:
+        return status_refusal_or_none(security, node.status_board, node.store.user_of_token, key)
+
+    assert refusal_for(secret.client.keys.public) is None
+    assert refusal_for(WEB) == LOADING
+    finish_replay(node)
+    assert refusal_for(WEB) == UNKNOWN_KEY
