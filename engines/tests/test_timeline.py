@@ -26,10 +26,13 @@ def test_a_new_timeline_never_goes_back(wall_ms: int, keeps_revision: bool, firs
     assert begun.began_us > pending.began_us
 
 
-def test_a_password_that_is_set_after_a_restore_is_newer_than_every_earlier_login() -> None:
+@pytest.mark.parametrize("keeps_revision", [False, True])
+def test_a_password_that_is_set_after_a_restore_is_newer_than_every_earlier_login(
+    keeps_revision: bool,
+) -> None:
     machine = guarded()
     last_of_old_timeline = revision_of(machine) + 100
-    machine.state.timeline = Timeline(7, is_pending=True)
+    machine.state.timeline = Timeline(7, is_pending=True, keeps_revision=keeps_revision)
     machine.lead(NewTimeline(9))
     machine.reload()
     machine.run(UserChangePassword("root", b"new"))
