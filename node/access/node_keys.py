@@ -36,6 +36,11 @@ from metastore.transport.zap import ZapHandler
 _NODES_ONLY = frozenset((PEER_DOMAIN, SNAPSHOT_DOMAIN))
 NOT_A_NODE = "its key was not derived from this cluster's secret"
 ROTATED_FILE = "rotated"  # has the fingerprint of the secret to which a peer has led this node
+_OUTDATED_FILE = (
+    "this node has finished the rotation, so give it the finished secret file, and use new URLs. "
+    "To make the old secret and URLs work again, stop all nodes, give each one the file with both "
+    "secrets, delete {} (and that file on the other nodes) if it exists, and start them"
+)
 
 
 class KeyedSockets(Protocol):
@@ -57,6 +62,7 @@ class NodeSecurity:
             # The file is outdated if this node has already finished its rotation.
             if self._rotated_file.read_bytes() == self.secrets[-1].fingerprint.encode():
                 self.secrets = self.secrets[-1:]
+        self._last_read: tuple[Secret, ...] = ()  # the file's secrets at the last `reload`
         self.sockets: KeyedSockets | None = None  # None until the sockets are bound
         self._log = logs.get_logger()
 
@@ -87,8 +93,15 @@ class NodeSecurity:
         if self.problem not in ("", problem):
             self._log.error("secret file cannot be used", problem=self.problem)
         secrets = self.file.secrets
+        if secrets == self._last_read:
+            return
+        self._last_read = secrets
         # An outdated file must not bring back a secret that this node has left.
-        self._use(secrets[1:] if secrets[1:] == self.secrets else secrets, via="file")
+        if secrets[1:] == self.secrets:
+            advice = _OUTDATED_FILE.format(self._rotated_file.absolute())
+            self._log.warning("ignoring the old secret in the secret file", advice=advice)
+        else:
+            self._use(secrets, via="file")
 
     def on_tick(self) -> None:
         """Finishes the rotation if a peer has finished it. Raises ListenFailed."""

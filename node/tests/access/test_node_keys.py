@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from metastore.node.access.node_keys import NOT_A_NODE, NodeSecurity
+from metastore.node.access.node_keys import NOT_A_NODE, ROTATED_FILE, NodeSecurity
 from metastore.node.tests.captured_logs import capture_logs
 from metastore.transport.encryption.curve_keys import (
     CLIENT_DOMAIN,
@@ -66,6 +66,26 @@ def test_a_restart_with_an_outdated_file_does_not_bring_back_the_old_secret(
     finish_rotation(path)
     begin_rotation(path)
     assert len(NodeSecurity(SecretFile(path), tmp_path).secrets) == 2
+
+
+def test_the_log_says_how_to_undo_a_finished_rotation(
+    security: NodeSecurity, tmp_path: Path
+) -> None:
+    path, old = security.file.path, security.secrets[0].client.keys.public
+    begin_rotation(path)
+    security.reload()
+    security.sockets = Mock(has_peer_with=lambda secret: True)
+    security.on_tick()
+    with capture_logs() as lines:
+        security.reload()
+        assert not lines, "in every rotation, a peer can finish before the last file arrives"
+        restarted = NodeSecurity(SecretFile(path), tmp_path)
+        restarted.reload()
+        restarted.reload()
+    (line,) = lines
+    assert f"delete {tmp_path / ROTATED_FILE} " in line["advice"]
+    (tmp_path / ROTATED_FILE).unlink()
+    assert NodeSecurity(SecretFile(path), tmp_path).is_node(old)
 
 
 def test_an_invalid_file_changes_nothing_and_is_logged_once(security: NodeSecurity) -> None:
