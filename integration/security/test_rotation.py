@@ -100,14 +100,14 @@ def test_a_url_of_the_rotation_works_at_once_and_an_older_one_until_the_end(
         return done.stdout
 
     old_url = run("token", "create", "web", "--read", "config/", "--write", "jobs/")
-    run("secret", "rotate", own_copy)
+    assert "token revoke NAME ID" in run("secret", "rotate", own_copy)
     with Client(old_url) as old, Client(run("token", "create", "web")) as new:
         new.put("jobs/1", "the node has only the old file")
         shutil.copy(own_copy, ring.file)
         eventually("the node has both", lambda: len(details(cluster, 1).get("secrets", ())) == 2)
         old.put("jobs/1", "during the rotation")
         assert "expires with the rotation" in run("token", "list")
-        run("secret", "finish", own_copy)
+        assert "token revoke NAME ID" in run("secret", "finish", own_copy)
         shutil.copy(own_copy, ring.file)
         eventually("it has finished", lambda: len(details(cluster, 1).get("secrets", ())) == 1)
         eventually(

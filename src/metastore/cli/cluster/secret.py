@@ -27,6 +27,9 @@ from metastore.transport.encryption.secret import (
 from metastore.transport.errors import SecretFileInvalid
 
 _FOLDER_UMASK = 0o022  # the user that runs the node must be able to enter the folder
+_REVOKE_OLD_TOKENS = (
+    "Revoke each token that `metastore token list` marks as expired: metastore token revoke NAME ID"
+)
 _file_argument = click.argument("file", type=TrustedPath(path_type=Path, readable=False))
 
 
@@ -84,9 +87,11 @@ def rotate(ctx: click.Context, file: Path) -> None:
     """
     file, command = _change(ctx, file, begin_rotation)
     click.echo(
-        f"Added a new secret to {file}. Next steps:\n  1. Copy the file to each node, and check "
-        "the nodes with: metastore status\n  2. Give each application a new URL: metastore token "
-        f"create NAME\n  3. Run: {command}"
+        f"Added a new secret to {file}. Next steps:\n"
+        "  1. Copy the file to each node, and check the nodes with: metastore status\n"
+        "  2. Give each application a new URL: metastore token create NAME\n"
+        f"  3. Run: {command}\n"
+        f"  4. {_REVOKE_OLD_TOKENS}"
     )
 
 
@@ -97,12 +102,18 @@ def finish(ctx: click.Context, file: Path) -> None:
     """Finish a rotation by removing the old secret from FILE.
 
     As soon as any node has read this file, the old secret and the URLs based on it stop working.
+    Afterwards, revoke the tokens that `metastore token list` marks as expired.
 
     \b
     metastore secret finish /etc/metastore/secret
     """
     file, _ = _change(ctx, file, finish_rotation)
-    click.echo(f"Removed the old secret from {file}. Copy the file to each node.")
+    click.echo(
+        f"Removed the old secret from {file}. Next steps:\n"
+        "  1. Copy the file to each node.\n"
+        f"  2. {_REVOKE_OLD_TOKENS}\n"
+        "Until an old token is revoked, anyone who obtains a new URL can make it work again."
+    )
 
 
 def _change(ctx: click.Context, file: Path, change: Callable[[Path], None]) -> tuple[Path, str]:
