@@ -21,6 +21,10 @@ pytestmark = pytest.mark.extended
 SLOW_NODE = """
 import os, signal, sys, time
 if "metastore.embedded.launcher" in sys.orig_argv:
+    if os.path.exists(frozen := os.path.join(os.path.dirname(__file__), "frozen")):
+        print("a warning", file=sys.stderr)
+        while os.path.exists(frozen):
+            time.sleep(0.05)
     from metastore.engines.lease_operations import LeaseOperations
     from metastore.node import opening
     from metastore.node.runtime.effects import Effects
@@ -112,6 +116,19 @@ def test_open_fails_if_the_node_waits_for_its_disk(
     begin(programs, phase)
     with pytest.raises(metastore.NodeStopped, match="shows no progress"):
         programs.open()
+
+
+def test_open_fails_if_the_launcher_is_frozen(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    gate = begin(programs, "frozen")
+    with monkeypatch.context() as patch:
+        patch.setattr(attachment, "START_S_MAX", 0.5)
+        patch.setattr(spawning, "LAUNCHER_GRACE_S", 0.5)
+        with pytest.raises(metastore.NodeStopped, match="may be paused"):
+            programs.open()
+    gate.unlink()
+    assert programs.open().get_text("key") == "value"
 
 
 def test_a_call_says_that_the_restarted_node_is_loading(programs: Programs) -> None:

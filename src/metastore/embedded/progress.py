@@ -7,6 +7,7 @@ Neither value needs disk space, read permission or a common clock.
 """
 
 import errno
+import io
 import math
 import os
 import selectors
@@ -108,16 +109,25 @@ class Observer:
             self._notify(f"waiting for the node for {self._folder}, which is loading its data")
         return True
 
-    def wait_for(self, connection: socket.socket) -> bool:
-        """Returns True once the connection is readable, or False after progress. Raises
+    def wait_for(self, source: socket.socket | int) -> bool:
+        """Returns True once the connection or pipe is readable, or False after progress. Raises
         TimeoutError."""
         # A timeout of the socket would look like a TimeoutError from a signal handler.
         with selectors.DefaultSelector() as selector:
-            selector.register(connection, selectors.EVENT_READ)
+            selector.register(source, selectors.EVENT_READ)
             while not selector.select(INTERVAL_S):
                 if self.sees_progress():
                     return False
         return True
+
+    def chunks_of(self, pipe: int) -> Iterator[bytes]:
+        """Yields the data from a pipe until its end. Raises TimeoutError."""
+        while True:
+            if not self.wait_for(pipe):
+                continue
+            if not (chunk := os.read(pipe, io.DEFAULT_BUFFER_SIZE)):
+                return
+            yield chunk
 
     def messages_of(self, connection: socket.socket) -> Iterator[Message | None]:
         """Yields the messages until the connection ends, and None after progress. Does not limit

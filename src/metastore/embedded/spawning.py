@@ -12,14 +12,19 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
+from typing import IO, cast
 
 from metastore.base import file_locks
 from metastore.client.errors import NodeStopped
 from metastore.embedded import files, messages, permissions
 from metastore.embedded.messages import Failed, Launch, Outdated, Start
+from metastore.embedded.progress import Observer
 
 START_LOCK_S_MAX = 2.0  # the maximum time to wait for another process to finish starting a node
 POLL_INTERVAL_S = 0.005  # how often a waiting process retries the start lock
+# The launcher itself waits for a node, and reports a more precise error. It gets this much extra
+# time, which covers the start of its interpreter on a busy machine.
+LAUNCHER_GRACE_S = 30.0
 LAUNCHER = "metastore.embedded.launcher"
 # PYTHONPATH could not carry a directory with a colon in its name.
 _LAUNCH = (
@@ -87,7 +92,7 @@ class Launcher:
 
     def run(self, start: Start, replaces: Outdated | None = None) -> Failed | None:
         """Returns None once a node is listening, or else the failure. Raises NodeStopped,
-        LaterRelease or OSError."""
+        LaterRelease or OSError, which is a TimeoutError if the launcher hangs."""
         self._check_python()
         owner = self.check_folder()
         user = permissions.node_user(self.folder)
@@ -107,7 +112,7 @@ class Launcher:
         finally:
             _allow_forks()
         try:
-            last_line = process.communicate()[1].strip().rpartition(b"\n")[2]
+            last_line = self._wait_for_exit(process).strip().rpartition(b"\n")[2]
         except BaseException:
             # The start continues, so that the next `open` finds a node. A thread reaps the process.
             with suppress(RuntimeError):
@@ -126,6 +131,14 @@ class Launcher:
             reason = last_line.decode(errors="replace") or ending
             raise NodeStopped(f"the node for {self.folder} cannot start: {reason}")
         return None
+
+    def _wait_for_exit(self, process: "subprocess.Popen[bytes]") -> bytes:
+        """Returns the launcher's stderr. Raises TimeoutError."""
+        observer = Observer(self.folder, self.wait_s + LAUNCHER_GRACE_S)
+        stderr = cast(IO[bytes], process.stderr)
+        output = b"".join(observer.chunks_of(stderr.fileno()))
+        _reap(process)
+        return output
 
     def _check_python(self) -> None:
         if not self._python:
