@@ -12,12 +12,13 @@ A single node makes this decision, and only once, because two nodes deciding ind
 different directories at the same address. See docs/decisions/0019.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import count
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from metastore.node.logs import Logger
 from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.membership.address_book import to_record
 from metastore.node.settings.schema import Settings
@@ -137,10 +138,49 @@ class InitialMembers:
         directories[own.node_id] = own.directory_id
         initial_members = with_directories(self._listed, directories)
         if missing := [member for member in initial_members if not member.directory_id]:
-            addresses = ", ".join(str(NodeAddress(*member.addresses)) for member in missing)
             return (
-                f"bootstrapping a new cluster requires {addresses} to be running without data, "
-                "according to the first member"
+                f"bootstrapping a new cluster requires {_addresses(missing)} to be running without "
+                "data, according to the first member"
             )
         self._on_complete(Enrolled(own.node_id, initial_members))
         return "the first member is bootstrapping the cluster"
+
+
+class UnheardBootstrap:
+    """Withholds the bootstrap of a first member that has restarted before the first election, until
+    all other members have shown again that they are empty.
+
+    Another directory may have run in its place, and bootstrapped a cluster that has data by now. A
+    member that has heard of neither would give this bootstrap a majority."""
+
+    def __init__(self, membership: Membership, own_id: int, logger: Logger) -> None:
+        self._membership = membership
+        self._missing = {m.node_id: m for m in membership.members if m.node_id != own_id}
+        self._log = logger
+        self._log_missing()
+
+    def on_applicant(self, applicant: Enrollment) -> str:
+        """Returns why the applicant must wait, or "" if it may learn of the bootstrap."""
+        node_id = id_for(applicant, self._membership)
+        # A node with `join` has no list, and takes no part in a bootstrap.
+        if applicant.list_digest and node_id in self._missing:
+            del self._missing[node_id]
+            self._log_missing()
+        if not self._missing:
+            return ""
+        return (
+            f"the first election requires {_addresses(self._missing.values())} to be running, "
+            "because of a restart of the first member"
+        )
+
+    def _log_missing(self) -> None:
+        if self._missing:
+            self._log.warning(
+                "waiting for all initial members",
+                missing=_addresses(self._missing.values()),
+                advice="start them, because this node has restarted before the first election",
+            )
+
+
+def _addresses(members: Iterable[MemberRecord]) -> str:
+    return ", ".join(str(NodeAddress(*member.addresses)) for member in members)

@@ -3,6 +3,7 @@
 import pytest
 from msgspec import structs
 
+from metastore.node import logs
 from metastore.node.member_record import decode_edits
 from metastore.node.membership.enrollment import (
     HAS_NO_DATA,
@@ -10,6 +11,7 @@ from metastore.node.membership.enrollment import (
     REQUEST_VALID_S,
     Enrolled,
     InitialMembers,
+    UnheardBootstrap,
     enrolled_or_none,
     id_for,
     list_digest,
@@ -17,6 +19,7 @@ from metastore.node.membership.enrollment import (
 from metastore.node.membership.failure_detector import GONE_TIMEOUTS
 from metastore.node.membership.planning import ChangeDenied, ChangePlan
 from metastore.node.raft.model import ChangeType, ConfigurationState
+from metastore.node.tests.captured_logs import capture_logs
 from metastore.node.tests.membership.member_cluster import MemberCluster
 from metastore.node.tests.membership.member_plans import REMOVED_5, made, one, planned, refusal
 from metastore.node.tests.membership.member_records import (
@@ -28,6 +31,7 @@ from metastore.node.tests.membership.member_records import (
     three,
 )
 from metastore.node.tests.raft.raft_server import ELECTION_TIMEOUT_TICKS
+from metastore.transport.addresses import NodeAddress
 from metastore.transport.protocol.member_ops import Enrollment
 
 LISTED = [record(node_id, directory_id=0) for node_id in (1, 2, 3)]
@@ -170,3 +174,14 @@ def test_a_delayed_request_does_not_take_a_place_that_was_just_reserved() -> Non
     assert owner_after_request(EMPTY + 1) == EMPTY
     cluster.run(GONE_TIMEOUTS * ELECTION_TIMEOUT_TICKS)  # the first node never joins
     assert owner_after_request(EMPTY + 1) == EMPTY + 1
+
+
+def test_a_restarted_first_member_names_the_members_for_which_it_waits() -> None:
+    second, third = (str(NodeAddress(*places(node_id))) for node_id in (2, 3))
+    with capture_logs() as lines:
+        unheard = UnheardBootstrap(three(), 1, logs.get_logger())
+        # Neither a repeated request nor a node with `join` changes anything.
+        for sender in (applicant(3, 3), applicant(3, 3), applicant(2)):
+            assert f"requires {second} to be running" in unheard.on_applicant(sender)
+        assert unheard.on_applicant(applicant(2, 2)) == ""
+    assert [line["missing"] for line in lines] == [f"{second}, {third}", second]
