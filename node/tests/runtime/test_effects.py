@@ -34,7 +34,8 @@ from metastore.node.tests.bootstrap import bootstrapped_by
 from metastore.node.tests.driven_node import CLIENT, Runtime
 from metastore.node.tests.leader_messages import append, normal, put
 from metastore.transport.protocol import envelope, schema
-from metastore.transport.protocol.envelope import ErrorCode
+from metastore.transport.protocol.auth_ops import RoleAdd
+from metastore.transport.protocol.envelope import Canceled, ErrorCode, WatchRequest
 
 MakeRuntime = Callable[..., Runtime]
 THREE = (1, 2, 3)
@@ -155,11 +156,12 @@ def test_new_entries_are_sent_before_committed_ones_are_applied(make_runtime: Ma
 # --- snapshots
 
 
-def received_file(folder: Path, index: int) -> SnapshotReceived:
-    """Returns the report about a snapshot of another node's state at `index`."""
+def received_file(folder: Path, index: int, first: bytes = put(b"from-2")) -> SnapshotReceived:
+    """Returns the report about a snapshot of another node's state at `index`. `first` is the
+    first request that the other node has applied."""
     other = MemoryStore(folder / "other", node_id=2)
     other.skip(1, 1, bootstrapped_by(1, 2, 3, 5).encode())
-    other.apply([normal(i, put(b"from-2")) for i in range(2, index + 1)])
+    other.apply([normal(2, first), *(normal(i, put(b"from-2")) for i in range(3, index + 1))])
     done: Queue[Exception | None] = Queue()
     meta = other.save_snapshot(done.put)
     assert done.get(timeout=10) is None
@@ -218,6 +220,20 @@ def test_a_snapshot_replaces_the_state_before_it_is_recorded_in_the_log(
     assert node.store.applied.configuration == node.membership.encode()
     assert node.store.applied.term == 2
     assert node.happened == ["installed"]
+
+
+def test_a_snapshot_that_changes_permissions_cancels_denied_watches_before_any_event(
+    make_runtime: MakeRuntime, tmp_path: Path
+) -> None:
+    node = make_runtime(THREE)
+    node.cluster.split_brain_guard.update = lambda: None  # the guard would cancel all watches
+    watch = WatchRequest(1, b"from-2", credit=100)
+    node.services.watches.on_frame(CLIENT, watch, is_replaying=False)
+    node.serving.admission.why_not_watch = lambda *_: "denied"
+    received = received_file(tmp_path, 20, schema.encode_request([RoleAdd("web")]))
+    node.step(node.snapshot_installer.to_message(received))
+    node.services.watches.flush()
+    assert node.answers()[1:] == [Canceled(1, 0, "denied")]
 
 
 def test_large_entries_are_applied_in_parts_too(
