@@ -1,6 +1,9 @@
 """This node's member list, and what it says about the node itself."""
 
+from collections.abc import Sequence
+
 from metastore.node.member_record import Membership
+from metastore.node.settings.values import ListedMember
 from metastore.node.storage.identity import Identity
 from metastore.transport.peers.peer_header import BootstrapId, names_directory
 
@@ -73,3 +76,14 @@ class OwnMembership:
     def log_bootstrap(self) -> BootstrapId | None:
         """Returns the bootstrap of this node's log, or None if the node has no log."""
         return self.store_bootstrap if self.applied.index else None
+
+    def not_yet_joined(self, listed: Sequence[ListedMember]) -> list[ListedMember]:
+        """Returns the `listed` nodes that are not members, if the store has never had that many.
+
+        A missing address alone proves nothing, because its node may have moved or been removed."""
+        membership = self.newest
+        active_ids = membership.active_ids
+        if len(active_ids) + len(membership.removed) >= len(listed):
+            return []
+        peers = {member.peer for member in membership.members if member.node_id in active_ids}
+        return [one for one in listed if one.peer not in peers]

@@ -10,6 +10,7 @@ from metastore.node.membership.address_book import AddressBook, own_record
 from metastore.node.membership.own_membership import OwnMembership
 from metastore.node.raft.model import ConfigurationState
 from metastore.node.settings.sources import load
+from metastore.node.settings.values import ListedMember
 from metastore.node.storage.identity import Identity
 from metastore.node.tests.membership.member_records import join
 from metastore.transport.peers.peer_header import RESTORED_DIRECTORY_ID_MAX
@@ -288,3 +289,11 @@ def test_an_initial_member_does_not_count_as_the_directory_that_replaced_it() ->
     assert own.log_bootstrap == initial.bootstrap
     own.follow(initial.changed(initial.configuration, put=[first], index=9))
     assert own.voter_index == 9
+
+
+def test_neither_a_moved_nor_a_removed_member_counts_as_not_yet_joined() -> None:
+    listed = [ListedMember(n, *record(n).addresses, "voter") for n in (1, 2, 3, 4)]
+    moved = first_membership([record(1), record(2), record(3, place="moved")], index=1)
+    assert OwnMembership(1, THREE).not_yet_joined(listed) == listed[3:]
+    assert OwnMembership(1, replace(THREE, removed=(4,))).not_yet_joined(listed) == []
+    assert OwnMembership(1, moved).not_yet_joined(listed[:3]) == []
