@@ -83,7 +83,10 @@ class Fleet:
         return [server for server in self.nodes.values() if server.is_in(self.membership)]
 
     def voters(self) -> list[Server]:
-        """Returns the listed voters that have a log, without which a node does not vote."""
+        """Returns the listed voters that have a log, without which a node does not vote.
+
+        This excuses the stall of a majority that needs an initial member that has missed the
+        bootstrap (docs/operations/runbooks/lost-quorum.md)."""
         ids = self.membership.voter_ids
         return [one for one in self.listed() if one.member_id in ids and one.known.index]
 
