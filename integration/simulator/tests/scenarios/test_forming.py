@@ -1,5 +1,5 @@
-"""The rule for new clusters in docs/python/guarantees.md: give every machine the full list, and
-replace a data directory only after all have joined, and only with an empty one."""
+"""The rule for new clusters in docs/python/guarantees.md, and the status that tells an operator
+when all machines have joined."""
 
 import pytest
 
@@ -67,7 +67,8 @@ def test_a_new_cluster_is_not_healthy_while_a_member_has_missed_the_bootstrap() 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_an_operator_who_follows_the_rule_gets_one_store(seed: int) -> None:
     """The operator replaces disks once the status has been healthy, even a majority of them.
-    `Deployment.write` notices a second store."""
+    `Deployment.write` notices a second store. Some seeds go beyond the rule, and begin with two
+    stores."""
     simulation = Simulation(seed)
     rng = simulation.rng("operator")
     deployment = Deployment(simulation, rng.choice((2, 3, 3, 4, 5)))
