@@ -8,17 +8,24 @@ import pytest
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.runtime.system_environment import status_refusal_or_none
 from metastore.node.tests.access.admitting import WEB, token_add
-from metastore.node.tests.driven_node import Runtime, ask, results
+from metastore.node.tests.driven_node import Runtime, ask, errors, results
 from metastore.node.tests.leader_messages import append, normal
 from metastore.transport.encryption.secret import SecretFile, create_secret_file
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.auth_ops import CredentialsGet, TokenHeader, TokenRevoke
-from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.failures import Reason
+from metastore.transport.protocol.auth_ops import (
+    CredentialsGet,
+    TokenGet,
+    TokenHeader,
+    TokenRevoke,
+    UserHeader,
+)
+from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
+from metastore.transport.protocol.operations import Operation
 from metastore.transport.status_socket import LOADING, UNKNOWN_KEY
 
 THREE = (1, 2, 3)
 KEYS_COUNT = 20
+READ = schema.range_(b"app/key")
 
 
 @pytest.fixture
@@ -56,20 +63,31 @@ def finish_replay(node: Runtime) -> None:
         node.loop.turn()
 
 
-def test_a_local_read_of_a_gateway_waits_for_the_end_of_the_replay(node: Runtime) -> None:
-    read = schema.encode_request([TokenHeader(WEB), schema.range_(b"app/key")])
-    ask(node, 1, read, ReadLevel.LOCAL)
+@pytest.mark.parametrize("is_deleting", [False, True])
+@pytest.mark.parametrize(
+    "operations",
+    [
+        [TokenHeader(WEB), READ],
+        [UserHeader("web", 2, 0), READ],
+        [TokenGet(WEB)],
+        [CredentialsGet("web")],
+    ],
+)
+def test_a_gateway_cannot_check_a_caller_during_the_replay(
+    node: Runtime, operations: list[Operation], is_deleting: bool
+) -> None:
+    if is_deleting:
+        node.loop.turn()
+    assert node.store.is_applying == is_deleting
+    ask(node, 1, schema.encode_request(operations), ReadLevel.LOCAL)
     finish_replay(node)
-    (reply,) = node.answers()
-    assert Reason.UNKNOWN_TOKEN.name.encode() in reply.results
+    assert [error.code for error in errors(node)] == [ErrorCode.UNAVAILABLE]
+    ask(node, 2, schema.encode_request(operations), ReadLevel.LOCAL)
+    assert results(node) == [2]
 
 
-def test_a_gateway_gets_no_old_credentials_during_the_replay_of_a_delete(node: Runtime) -> None:
-    node.loop.turn()
-    assert node.store.is_applying
-    ask(node, 1, schema.encode_request([CredentialsGet("web")]), ReadLevel.LOCAL)
-    assert results(node) == []
-    finish_replay(node)
+def test_a_local_read_without_a_user_does_not_wait_for_the_replay(node: Runtime) -> None:
+    ask(node, 1, schema.encode_request([READ]), ReadLevel.LOCAL)
     assert results(node) == [1]
 
 
