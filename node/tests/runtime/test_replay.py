@@ -1,4 +1,4 @@
-"""A node authorizes nobody while it replays its log, because the rest may contain a revocation."""
+"""The replay of the log at a start does not bring back access that was revoked."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -14,6 +14,7 @@ from metastore.transport.encryption.secret import SecretFile, create_secret_file
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import (
     CredentialsGet,
+    RoleAdd,
     TokenGet,
     TokenHeader,
     TokenRevoke,
@@ -31,12 +32,14 @@ READ = schema.range_(b"app/key")
 @pytest.fixture
 def node(make_runtime: Callable[..., Runtime]) -> Runtime:
     """A restarted follower without a leader. It has replayed the creation of the token WEB, and has
-    yet to replay a large delete and the revocation."""
+    yet to replay a large delete, a new role, the revocation and a put."""
     requests = [
         *([schema.put(b"old/%d" % number, b"")] for number in range(KEYS_COUNT)),
         [token_add("web", WEB, 0)],
         [schema.delete_range(b"old/", b"old0")],
+        [RoleAdd("other")],
         [TokenRevoke("web", 0)],
+        [schema.put(b"last", b"")],
     ]
     entries = [normal(index, schema.encode_request(one)) for index, one in enumerate(requests, 2)]
     earlier = make_runtime(THREE)
@@ -83,6 +86,17 @@ def test_a_gateway_cannot_check_a_caller_during_the_replay(
     finish_replay(node)
     assert [error.code for error in errors(node)] == [ErrorCode.UNAVAILABLE]
     ask(node, 2, schema.encode_request(operations), ReadLevel.LOCAL)
+    assert results(node) == [2]
+
+
+def test_a_gateway_waits_exactly_until_the_last_change_of_permissions(node: Runtime) -> None:
+    lookup = schema.encode_request([CredentialsGet("web")])
+    while node.store.user_of_token(WEB) is not None:
+        ask(node, 1, lookup, ReadLevel.LOCAL)
+        assert errors(node)
+        node.loop.turn()
+    assert node.is_replaying
+    ask(node, 2, lookup, ReadLevel.LOCAL)
     assert results(node) == [2]
 
 
