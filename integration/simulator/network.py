@@ -85,6 +85,7 @@ class SimulatedPeers:
         self.on_arrival: Callable[[], None] = lambda: None
         self.is_frozen: Callable[[], bool] = lambda: False
         self.address = address
+        self.delivered_s = 0.0  # when a message of this process last arrived, even after its end
         self._network = network
         self._header = Header(*ids)
         self._verifier = PeerVerifier(*ids[:3], {})
@@ -373,6 +374,7 @@ class PeerNetwork:
             # also lead to the new process.
             current = self.receiver_or_none(receiver.address)
             if current is not None:
+                source.delivered_s = self.now
                 current.arrive(source, header, payload)
 
         self._simulation.after(delay_s, deliver, f"message {link[0]} > {link[1]}")

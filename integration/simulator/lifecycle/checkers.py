@@ -25,6 +25,7 @@ from metastore.node.storage.recovery import BOOTSTRAP_TERM
 from metastore.transport.peers.peer_header import BootstrapId
 
 REMEMBERED_S = 3.0  # how long a running node can report a message as recent
+LATE_MESSAGE_S = 2.6  # the documented three seconds, less one tick of rounding on each node
 
 
 def is_majority(servers: Collection[Server], membership: Membership) -> bool:
@@ -123,6 +124,8 @@ class LifecycleCheckers(StandingCheckers):
         server = self._servers[node.node_id]
         if isinstance(error, CopiedDirectory) and self._has_late_witness(server):
             return
+        if isinstance(error, CopiedDirectory) and _has_late_message(server):
+            return
         if isinstance(error, OtherBootstrap) and self._has_abandoned_bootstrap(server):
             return
         if not isinstance(error, RemovedFromCluster | LostData):
@@ -143,3 +146,10 @@ class LifecycleCheckers(StandingCheckers):
             for other in self._servers.values()
             if other is not moved
         )
+
+
+def _has_late_message(moved: Server) -> bool:
+    """A message from the former address that arrives long after the move looks like a running
+    original, so the moved node stops as a copy (docs/operations/members.md)."""
+    former = (one for one in moved.transports if one.address != moved.settings.binds.peer)
+    return any(one.delivered_s > moved.moved_s + LATE_MESSAGE_S for one in former)

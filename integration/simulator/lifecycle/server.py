@@ -3,13 +3,14 @@
 import math
 from collections.abc import Callable
 from dataclasses import replace
+from typing import cast
 
 from msgspec.structs import force_setattr
 
 from integration.simulator.machine.disk import PowerLost
 from integration.simulator.machine.environment import Networks
 from integration.simulator.machine.node import SimulatedNode, Watchers
-from integration.simulator.network import ProcessorConditions
+from integration.simulator.network import ProcessorConditions, SimulatedPeers
 from integration.simulator.quorums import Seat
 from integration.simulator.simulation import Simulation
 from metastore.node.member_record import Membership
@@ -38,6 +39,7 @@ class Server(SimulatedNode):
         self.member_id = settings.node_id
         # The simulated times of its last move, and of the start and end of its last freeze.
         self.moved_s = self.froze_s = self.woke_s = -math.inf
+        self.transports: set[SimulatedPeers] = set()  # one for each of its processes so far
         self.replay_turn_s = 0.0  # the longest pause between two turns of a replay
         self.has_small_appends = False
         self.known = Membership()  # the newest committed member list that its last process had
@@ -71,6 +73,7 @@ class Server(SimulatedNode):
 
     def _after_turn(self, loop: NodeLoop) -> None:
         self.known = loop.node.cluster.own_membership.newest
+        self.transports.add(cast(SimulatedPeers, loop.node.sockets.peers))
         delay_s = self.replay_turn_s if loop.node.is_replaying else 0.0
         self._processor.wake_s_max = WAKE_S_MAX + delay_s
         if self.has_small_appends:
