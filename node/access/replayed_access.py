@@ -7,10 +7,11 @@ replay, as a client with a token does.
 
 from functools import cached_property
 
+from metastore.engines.contract import EntryUnreadable
+from metastore.engines.state import decode_entry
 from metastore.engines.store import Store
 from metastore.node.raft.model import NO_LIMIT, Entry, EntryType
 from metastore.node.raft.node import RaftCore
-from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import AuthChange
 
 
@@ -41,10 +42,7 @@ def _changes_access(entry: Entry) -> bool:
     if entry.type is not EntryType.NORMAL:
         return False
     try:
-        batch = schema.decode_batch(entry.data)
-        if schema.decode_internal_or_none(batch) is not None:
-            return False
-        requests = map(schema.decode_request, schema.split_time(batch)[0])
-        return any(isinstance(one, AuthChange) for operations in requests for one in operations)
-    except schema.MalformedRequest:
+        requests, _, _ = decode_entry(entry)
+    except EntryUnreadable:
         return True  # applying this entry will stop the node
+    return any(isinstance(one, AuthChange) for operations in requests for one in operations)
