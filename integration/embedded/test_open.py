@@ -7,7 +7,6 @@ import shutil
 import signal
 import socket
 import stat
-import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -200,7 +199,7 @@ def test_an_interrupted_open_leaves_the_starting_node_running(
     def interrupt(*_: object, **__: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(subprocess.Popen, "communicate", interrupt)
+    monkeypatch.setattr(spawning.Launcher, "_wait_for_exit", interrupt)
     with pytest.raises(KeyboardInterrupt):
         programs.open()
     eventually("the node has started", (programs.folder / files.LAST_START).exists)
