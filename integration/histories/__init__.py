@@ -12,4 +12,5 @@ The simulator and the runs of scripts/faults use it.
     order_search     searches for that order
     model            the sequential store: how an operation changes a state
     findings         describes violations
+    availability     checks progress, calm and true verdicts while a gray fault lasts
 """
