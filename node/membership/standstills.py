@@ -1,14 +1,24 @@
-"""Makes a leader give way if its own log stands still while the majority's logs advance, or if the
-majority's logs stand still while their disks are idle.
+"""Decides when a leader gives way, because writes wait only for its disk or its links.
 
 Heartbeats are small and touch no disk, so they pass a hanging disk and a link that loses large
-packets. A member therefore counts as working only while its log advances whenever entries wait for
-it. This decides who may lead. Safety does not depend on this module.
+packets. This module watches the logs instead. A log *stands still* while it lacks entries and gains
+none. The *limit* is two seconds, or an election timeout if that is longer.
+
+* A member whose log has stood still for half the limit is no successor.
+* A leader gives way if its log stands still for the limit while the majority commits without it.
+  It waits longer by twice the slowest recent commit, so it stays if the other disks are slow, too.
+  A commit from before the standstill counts for at most the limit.
+* A leader gives way if the logs that it needs for a majority stand still for the limit, although
+  their disks are idle.
+* A node that has given way is on probation, so that the leadership does not return at once.
+
+Safety does not depend on this module.
 """
 
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Collection
+from enum import StrEnum
 
 from metastore.node.member_record import Membership
 from metastore.node.membership.failure_detector import FailureDetector
@@ -17,13 +27,17 @@ from metastore.node.raft.configuration import VoteResult, joint_vote
 from metastore.node.raft.model import RaftRole
 from metastore.node.raft.node import RaftCore
 
-GIVE_WAY_MS_MIN = 2_000  # a leader outlasts a shorter standstill, whatever its election timeout
-# The priority of a node that has given way would bring the leadership back at once. It counts again
-# when the node's log has moved freely for this many timeouts. A node whose entries were lost is no
-# successor meanwhile, because the leadership would circulate if all links lose them.
+LIMIT_MS_MIN = 2_000  # an ordinary hiccup of a disk is shorter
 PROBATION_TIMEOUTS = 60
-MEMORY_TIMEOUTS = 30  # for about this long, a slow majority makes its leader more patient
+MEMORY_TIMEOUTS = 30  # the memory of a slow commit fades to about a third in this time
 APPENDS_KEPT = 3_000  # ticks with new entries; a longer lag is underestimated
+
+
+class Cause(StrEnum):
+    """The part of a leader for which writes wait."""
+
+    DISK = "disk"
+    LINKS = "links"
 
 
 class Standstills:
@@ -33,37 +47,51 @@ class Standstills:
     def __init__(self, core: RaftCore, tick_ms: int) -> None:
         self._core = core
         self._timeout_ticks = core.config.election_timeout_ticks
-        self._disk_limit_ticks = max(self._timeout_ticks, GIVE_WAY_MS_MIN // tick_ms)
-        # A follower needs one timeout to report that the entries wait for its disk.
-        self._link_limit_ticks = max(2 * self._timeout_ticks, self._disk_limit_ticks)
+        self._limit_ticks = max(self._timeout_ticks, LIMIT_MS_MIN // tick_ms)
         self._indexes: dict[int, int] = {}  # node ID -> the last index on its disk
-        self._ticks: dict[int, int] = {}  # only for the logs that stand still
-        self._majority_ticks = 0.0  # the longest wait for a commit, which fades
-        self._probation_ends = 0
-        self._were_entries_lost = False  # whether this node gave way for its links, not its disk
+        self._ticks: dict[int, int] = {}  # node ID -> the length of its standstill, if it has one
+        self._commit_ticks = 0.0  # the duration of the slowest recent commit
+        self._probation: Cause | None = None
+        self._probation_began = 0
         # The last index of this leader's log and the tick at which it got there, oldest first.
         self._appends: deque[tuple[int, int]] = deque(maxlen=APPENDS_KEPT)
 
     def on_tick(self) -> None:
+        self._measure_standstills()
+        self._measure_commits()
+        self._maybe_end_probation()
+
+    def _measure_standstills(self) -> None:
         core = self._core
         indexes = {}
         if core.role is RaftRole.LEADER:
             indexes = {node_id: peer.match_index for node_id, peer in core.progress.items()}
-            if not self._appends or self._appends[-1][0] != core.last_index:
-                self._appends.append((core.last_index, core.ticks))
-        else:
-            self._appends.clear()
         indexes[core.id] = core.stable_index
         self._ticks = {
-            node_id: self._ticks_of(node_id) + 1
+            node_id: self._ticks.get(node_id, 0) + 1
             for node_id, index in indexes.items()
             if index < core.last_index and index == self._indexes.get(node_id)
         }
         self._indexes = indexes
-        faded = self._majority_ticks * (1 - 1 / (MEMORY_TIMEOUTS * self._timeout_ticks))
-        self._majority_ticks = max(faded, self.lag_ticks(core.commit_index))
-        if self._is_own_disk_slow() and core.ticks < self._probation_ends:
-            self._extend_probation()
+
+    def _measure_commits(self) -> None:
+        core = self._core
+        if core.role is not RaftRole.LEADER:
+            self._appends.clear()
+        elif not self._appends or self._appends[-1][0] != core.last_index:
+            self._appends.append((core.last_index, core.ticks))
+        remembered = self._commit_ticks * (1 - 1 / (MEMORY_TIMEOUTS * self._timeout_ticks))
+        if core.id not in self._ticks:
+            remembered = min(remembered, self._limit_ticks)
+        self._commit_ticks = max(remembered, self.lag_ticks(core.commit_index))
+
+    def _maybe_end_probation(self) -> None:
+        """A probation begins again with each slow sync."""
+        core = self._core
+        if core.id in self._stuck():
+            self._probation_began = core.ticks
+        elif core.ticks >= self._probation_began + PROBATION_TIMEOUTS * self._timeout_ticks:
+            self._probation = None
 
     def lag_ticks(self, match_index: int) -> int:
         """Returns for how long the entry after `match_index` has waited on this leader. A log that
@@ -73,59 +101,64 @@ class Standstills:
         position = bisect_right(appends, match_index, key=lambda append: append[0])
         return self._core.ticks - appends[position][1] if position < len(appends) else 0
 
-    def stuck(self) -> set[int]:
-        """Returns the other members whose logs have stood still for an election timeout."""
-        return self._lasting(self._timeout_ticks) - {self._core.id}
+    # On a leader
 
-    def is_unfit(self, membership: Membership) -> bool:
-        """Returns whether this follower must tell its leader that it should not lead. The leader
-        then also knows that its entries wait for this disk, and were not lost on their way."""
-        core = self._core
-        if self._is_own_disk_slow():
-            return True
-        own, leader = membership.get(core.id), membership.get(core.leader_id)
-        is_preferred = own is not None and leader is not None and own.priority > leader.priority
-        return core.ticks < self._probation_ends and (is_preferred or self._were_entries_lost)
+    def stuck_followers(self) -> set[int]:
+        return self._stuck() - {self._core.id}
 
-    def must_give_way(self, detector: FailureDetector, reports: FollowerReports) -> bool:
-        """Returns whether writes wait only because this node leads. That is so if its disk is much
-        slower than the majority, or if it cannot reach the logs of a majority that could work
-        without it."""
+    def cause_or_none(self, detector: FailureDetector, reports: FollowerReports) -> Cause | None:
+        """Returns why this node must give way, or None if it need not."""
+        if self._core.role is not RaftRole.LEADER or not self._ticks:
+            return None
+        if self._is_outrun():
+            return Cause.DISK
+        if self._are_entries_lost(detector.alive(), reports.nodes_with_backlog()):
+            return Cause.LINKS
+        return None
+
+    def _is_outrun(self) -> bool:
         core = self._core
-        if core.role is not RaftRole.LEADER or not self._ticks:
-            return False
-        patience_ticks = self._disk_limit_ticks + 2 * self._majority_ticks
-        if self._is_outrun() and self._ticks_of(core.id) >= patience_ticks:
-            return True
+        is_behind = core.stable_index < core.commit_index
+        return is_behind and core.id in self._lasting(self._limit_ticks + 2 * self._commit_ticks)
+
+    def _are_entries_lost(self, alive: set[int], unfit: Collection[int]) -> bool:
+        core = self._core
         # Another leader would have to send a snapshot, too, and would begin again.
-        waiting = [
+        need_snapshots = [
             node_id
             for node_id, peer in core.progress.items()
             if peer.pending_snapshot or peer.next_index < core.first_index
         ]
-        alive = detector.alive()
-        others = alive.difference(reports.nodes_with_backlog(), waiting, [core.id])
-        unreached = others & self._lasting(self._link_limit_ticks)
-        return self._is_majority(others) and not self._is_majority(alive - unreached)
+        idle = alive.difference(unfit, need_snapshots, [core.id])
+        unreached = idle & self._lasting(self._limit_ticks)
+        return self._is_majority(idle) and not self._is_majority(alive - unreached)
 
-    def begin_probation(self) -> None:
-        self._were_entries_lost = not self._is_outrun()
-        self._extend_probation()
+    def begin_probation(self, cause: Cause) -> None:
+        self._probation = cause
+        self._probation_began = self._core.ticks
 
-    def _extend_probation(self) -> None:
-        self._probation_ends = self._core.ticks + PROBATION_TIMEOUTS * self._timeout_ticks
+    # On a follower
 
-    def _ticks_of(self, node_id: int) -> int:
-        return self._ticks.get(node_id, 0)
+    def is_unfit(self, membership: Membership) -> bool:
+        """Returns whether this follower must tell its leader that it should not lead. The leader
+        then does not blame its own links for this follower's standstill."""
+        core = self._core
+        if core.id in self._stuck():
+            return True
+        if self._probation is Cause.DISK:
+            # After one slow sync, this node is still needed as a successor. Only its priority must
+            # not bring the leadership back.
+            own, leader = membership.get(core.id), membership.get(core.leader_id)
+            return own is not None and leader is not None and own.priority > leader.priority
+        # Otherwise, the leadership would circulate if all links lose entries.
+        return self._probation is Cause.LINKS
 
-    def _is_outrun(self) -> bool:
-        return self._core.commit_index > self._core.stable_index
+    def _stuck(self) -> set[int]:
+        """The other half of the limit leaves a follower time to report its slow disk."""
+        return self._lasting(self._limit_ticks / 2)
 
-    def _is_own_disk_slow(self) -> bool:
-        return self._ticks_of(self._core.id) >= self._timeout_ticks
-
-    def _lasting(self, ticks_min: int) -> set[int]:
-        return {n for n, ticks in self._ticks.items() if ticks >= ticks_min}
+    def _lasting(self, ticks_min: float) -> set[int]:
+        return {node_id for node_id, ticks in self._ticks.items() if ticks >= ticks_min}
 
     def _is_majority(self, node_ids: Collection[int]) -> bool:
         configuration, votes = self._core.configuration, dict.fromkeys(node_ids, True)

@@ -99,7 +99,7 @@ class ClusterParts:
         apply old entries, and those whose log stands still."""
         unfit = [node_id for node_id, _ in self._resources.store.quarantined]
         unfit += self.follower_reports.nodes_with_backlog()
-        unfit += self.standstills.stuck()
+        unfit += self.standstills.stuck_followers()
         return unfit
 
     def on_tick(self, *, is_stopping: bool) -> None:
@@ -107,8 +107,8 @@ class ClusterParts:
         standstills.on_tick()
         reports.on_tick(is_unfit=is_stopping or standstills.is_unfit(self.members.membership))
         self.members.on_tick()
-        if standstills.must_give_way(self.members.failure_detector, reports):
-            standstills.begin_probation()
-            self.members.give_way()
+        if cause := standstills.cause_or_none(self.members.failure_detector, reports):
+            standstills.begin_probation(cause)
+            self.members.give_way(cause)
         self._held_refusals.on_tick()
         self.split_brain_guard.on_tick()
