@@ -106,7 +106,9 @@ def _false_verdicts(writes: Sequence[Write], samples: Sequence[Sample]) -> Itera
         overdue = [node for node, since_s in useless_since.items() if at_s >= since_s + NOTICE_S]
         if sample.health is Health.HEALTHY and overdue:
             yield f"the verdict at {at_s:.1f} s is healthy, but node {overdue[0]} is of no use"
-        if sample.health is Health.UNAVAILABLE and _are_prompt(writes, at_s):
+        # During an election, `unavailable` is true even if the election is over in a moment.
+        has_election = len({one.term for one in samples if abs(one.at_s - at_s) <= NEAR_S}) > 1
+        if sample.health is Health.UNAVAILABLE and not has_election and _are_prompt(writes, at_s):
             yield f"the verdict at {at_s:.1f} s is unavailable, but writes commit promptly"
 
 

@@ -14,6 +14,7 @@
     disasters   restores and recoveries of these machines
     folder      a folder whose processes are starved while they hold locks
     lifecycle/  a second kind of run, in which members, addresses and disks change
+    gray/       a third kind of run, in which disks and links are slow or half broken
     checkers    the checks after every step; quorums.py has those of counted majorities
     seeds       runs many seeds, and makes a failing run smaller
     simulated   SimulatedCluster: a simulated cluster that a test drives with a blocking client

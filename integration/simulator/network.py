@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache, partial
-from typing import Any
+from typing import Any, TypeAlias
 
 from integration.simulator.simulation import Simulation
 from metastore.transport import limits
@@ -286,13 +286,16 @@ def machine_of(address: str) -> int:
     return high * 250 + low
 
 
+# Gets the size in bytes of a message between peers, and sends the message now, later or never.
+Shape: TypeAlias = Callable[[int, Callable[[], None]], None]
+
+
 class Links:
     """Which machines can send to which other machines. A cut affects one direction."""
 
     def __init__(self) -> None:
         self._cut: set[tuple[int, int]] = set()
-        # The links that lose the peer messages above a size, as with a wrong MTU.
-        self.bytes_max: dict[tuple[int, int], int] = {}
+        self.shapes: dict[tuple[int, int], Shape] = {}  # the links that are half broken
 
     def cut(self, source: int, target: int) -> None:
         self._cut.add((source, target))
@@ -308,7 +311,7 @@ class Links:
 
     def heal(self) -> None:
         self._cut.clear()
-        self.bytes_max.clear()
+        self.shapes.clear()
 
     def reconnect(self, machine: int) -> None:
         self._cut = {link for link in self._cut if machine not in link}
@@ -364,10 +367,7 @@ class PeerNetwork:
         header: bytes,
         payload: bytes,
     ) -> None:
-        delay_s = self._delay_s(source.address, receiver.address)
         link = (machine_of(source.address), machine_of(receiver.address))
-        if len(payload) > self._links.bytes_max.get(link, len(payload)):
-            return
 
         def deliver() -> None:
             # The process that listens at the address now gets the message. A real connection would
@@ -377,7 +377,14 @@ class PeerNetwork:
                 source.delivered_s = self.now
                 current.arrive(source, header, payload)
 
-        self._simulation.after(delay_s, deliver, f"message {link[0]} > {link[1]}")
+        def send() -> None:
+            delay_s = self._delay_s(source.address, receiver.address)
+            self._simulation.after(delay_s, deliver, f"message {link[0]} > {link[1]}")
+
+        if shape := self._links.shapes.get(link):
+            shape(len(payload), send)
+        else:
+            send()
 
     def reset(self, source: int, target: int) -> None:
         """Ends the connection that the machine `source` has opened to the machine `target`. The
@@ -387,6 +394,13 @@ class PeerNetwork:
             delay_s = self._resets.uniform(0.0, self._conditions.delay_s_max)
             notify = partial(transport.on_reset, address_of(target, "peer"))
             self._simulation.after(delay_s, notify, f"reset {source} > {target}")
+
+    def reopen(self, source: int, node_id: int) -> None:
+        """Tells the machine `source` that its connection to a node is established again."""
+        transport = self.receiver_or_none(address_of(source, "peer"))
+        if transport is not None:
+            transport.opened.add(node_id)
+            transport.on_arrival()
 
     def reset_all_to(self, target: int) -> None:
         """Ends the connections to a machine, as its kernel does when the process has ended."""
@@ -526,7 +540,8 @@ class SimulatedClients:
 
 class ClientNetwork:
     """The connections of all clients. Clients call `connect`. SimulatedClients register themselves
-    with `listen`."""
+    with `listen`. The machines in `hanging` are behind a proxy that accepts the connections of
+    clients and keeps them open, but passes nothing."""
 
     def __init__(self, simulation: Simulation, conditions: NetworkConditions, links: Links) -> None:
         self._simulation = simulation
@@ -535,6 +550,15 @@ class ClientNetwork:
         self._rng = simulation.rng("client network")
         self._listening: dict[str, SimulatedClients] = {}
         self._connected_count = 0
+        self.hanging: set[int] = set()
+
+    def end_hangs(self) -> None:
+        """Restarts the hanging proxies, which ends their connections."""
+        for server in self._listening.values():
+            if machine_of(server.address) in self.hanging:
+                for channel in list(server.channels.values()):
+                    self._break(channel)
+        self.hanging.clear()
 
     def connect(self, client_name: str, endpoint: str, machine: int = OUTSIDE) -> ClientChannel:
         """Returns a connection that is being established. The connection breaks if no node listens
@@ -585,6 +609,8 @@ class ClientNetwork:
         """Calls `deliver` when the message arrives. `direction` is 0 for messages to the node, and
         1 for messages to the client."""
         node, now = machine_of(channel.endpoint), self._simulation.now
+        if node in self.hanging and channel.machine == OUTSIDE:
+            return
         ends = (node, channel.machine) if direction else (channel.machine, node)
         arrival_s = max(now + self._delay_s(), channel.arrivals[direction])
         channel.arrivals[direction] = arrival_s

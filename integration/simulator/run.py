@@ -7,6 +7,7 @@ run, step for step.
 import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace
+from typing import TypeAlias
 
 from integration.simulator.checkers import Violation
 from integration.simulator.clients.load import Load, LoadOptions
@@ -14,6 +15,7 @@ from integration.simulator.cluster import SimulatedNodes
 from integration.simulator.deployment import Deployment
 from integration.simulator.disasters import Disasters
 from integration.simulator.folder import Folder
+from integration.simulator.gray.options import GrayOptions
 from integration.simulator.lifecycle.fleet import Fleet
 from integration.simulator.lifecycle.options import LifecycleOptions
 from integration.simulator.machine.node import SimulatedNode
@@ -26,6 +28,8 @@ from integration.support.store_contents import records_of
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.records import KeyValue
 from metastore.node.raft.model import RaftRole
+
+AnyOptions: TypeAlias = Options | LifecycleOptions | GrayOptions
 
 
 def check_replicas(cluster: SimulatedNodes) -> None:
@@ -56,7 +60,7 @@ class RunResult:
     """The result of a run. `violation` is "" if no rule was broken."""
 
     seed: int | str
-    options: Options | LifecycleOptions
+    options: AnyOptions
     violation: str = ""
     steps: int = 0
     simulated_s: float = 0.0

@@ -10,10 +10,14 @@ import signal
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
+from integration.simulator.gray.options import GrayOptions, draw_gray
+from integration.simulator.gray.run import GrayRun
 from integration.simulator.lifecycle.options import LifecycleOptions, draw_lifecycle
 from integration.simulator.lifecycle.run import LifecycleRun
 from integration.simulator.options import Options, draw
-from integration.simulator.run import Run, RunResult, Trace
+from integration.simulator.run import AnyOptions, Run, RunResult, Trace
+
+_FLAGS = {Options: "", LifecycleOptions: " --lifecycle", GrayOptions: " --gray"}
 
 
 @dataclass(slots=True)
@@ -63,15 +67,21 @@ def play_lifecycle(seed: int | str) -> RunResult:
     return LifecycleRun(seed, options=draw_lifecycle(seed)).play()
 
 
+def play_gray(seed: int | str) -> RunResult:
+    return GrayRun(seed, options=draw_gray(seed)).play()
+
+
 def play_with(
     seed: int | str,
-    options: Options | LifecycleOptions,
+    options: AnyOptions,
     skip: Collection[int] = (),
     trace: Trace | None = None,
 ) -> RunResult:
     """Plays the kind of run that the options describe."""
     if isinstance(options, LifecycleOptions):
         return LifecycleRun(seed, options=options, skip=skip, trace=trace).play()
+    if isinstance(options, GrayOptions):
+        return GrayRun(seed, options=options, skip=skip, trace=trace).play()
     return Run(seed, options=options, skip=skip, trace=trace).play()
 
 
@@ -97,7 +107,7 @@ def failures(outcomes: Iterable[RunResult]) -> Iterator[str]:
     """Yields a paragraph of text for each failed run."""
     for outcome in outcomes:
         if outcome.violation:
-            kind = " --lifecycle" if isinstance(outcome.options, LifecycleOptions) else ""
+            kind = _FLAGS[type(outcome.options)]
             lines = (
                 f"seed {outcome.seed}: {outcome.violation}",
                 outcome.options.describe(),
@@ -126,9 +136,7 @@ class Shrinking:
         self._report = report
         self._attempts = 0
 
-    def run(
-        self, options: Options | LifecycleOptions | None = None
-    ) -> tuple[RunResult, frozenset[int]]:
+    def run(self, options: AnyOptions | None = None) -> tuple[RunResult, frozenset[int]]:
         """Returns the smallest failing outcome that was found, and the numbers of the faults left
         out. Raises ValueError if the seed does not fail."""
         outcome = self._play(frozenset(), options or draw(self._seed))
@@ -139,7 +147,7 @@ class Shrinking:
         outcome = self._shorter(outcome, skip)
         return outcome, skip
 
-    def _play(self, skip: Collection[int], options: Options | LifecycleOptions) -> RunResult:
+    def _play(self, skip: Collection[int], options: AnyOptions) -> RunResult:
         self._attempts += 1
         return play_with(self._seed, options, skip)
 
@@ -163,7 +171,7 @@ class Shrinking:
 
     def _shorter(self, outcome: RunResult, skip: frozenset[int]) -> RunResult:
         options = outcome.options
-        if isinstance(options, LifecycleOptions):
+        if not isinstance(options, Options):
             return outcome
         for changed in (
             replace(options, clients=1),

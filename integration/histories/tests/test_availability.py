@@ -67,4 +67,5 @@ def test_the_verdict_is_unavailable_only_while_writes_wait() -> None:
         return Health.UNAVAILABLE if 20 <= at_s <= 22 else Health.HEALTHY
 
     assert broken(health=health) == ["truth"]
+    assert not broken(health=health, term=lambda at_s: at_s // 22, hiccups=lambda at_s: at_s // 22)
     assert not broken(writes=[*PROMPT, Write(15, 22)], health=health)

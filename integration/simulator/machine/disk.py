@@ -5,7 +5,9 @@ RocksDB engine. node.py creates one disk for each machine. The disk takes all ra
 the stream that it receives.
 """
 
+import math
 import random
+from collections.abc import Callable
 from copy import deepcopy
 from pathlib import Path
 
@@ -32,7 +34,10 @@ HICCUP_SHARE, HICCUP_S = 0.01, 0.05
 
 class SimulatedDisk:
     """`files` is for the engines, and `binding` is for the RocksDB engine. `slowness_s` is the
-    additional time in seconds that the slowest group of operations takes."""
+    additional time in seconds that the slowest group of operations takes.
+
+    The gray faults affect only the syncs of the log. A sync takes `sync_s()` seconds longer, writes
+    at most `bytes_per_s`, and does not end while `is_hanging`."""
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
@@ -41,6 +46,9 @@ class SimulatedDisk:
         self._bindings: list[SimulatedBinding] = []
         self.files = SimulatedFiles(self._tree, self._faults)
         self.slowness_s = 0.0
+        self.sync_s: Callable[[], float] = lambda: 0.0
+        self.bytes_per_s = math.inf
+        self.is_hanging = False
         self.space_bytes = 64 << 30  # see Environment.disk_bytes
 
     def binding(self, path: Path, *, read_only: bool = False) -> SimulatedBinding:
@@ -156,6 +164,9 @@ class SimulatedDisk:
         """Removes all planned faults. The disk is neither full nor slow, and the power stays on."""
         self._faults.calm()
         self.slowness_s = 0.0
+        self.sync_s = lambda: 0.0
+        self.bytes_per_s = math.inf
+        self.is_hanging = False
 
     def lie(self) -> None:
         """Lets all syncs report success without making anything durable. Used to test whether the

@@ -72,6 +72,7 @@ from metastore.transport.protocol.member_ops import Probe, ProbeReply
 from metastore.transport.protocol.operations import Stamp
 
 PAUSE_S = 0.3  # seconds before the node contacts all addresses again
+HANG_POLL_S = 0.1
 WALL_START_MS = 1_800_000_000_000  # since 1970
 _HELLO, _JOIN = 1, 2  # request ids
 
@@ -228,6 +229,9 @@ class Disk(FileSpace, Protocol):
 
     files: SimulatedFiles
     space_bytes: int
+    sync_s: Callable[[], float]
+    bytes_per_s: float
+    is_hanging: bool
 
     def latency_s(self) -> float:
         """Returns the duration in seconds of the next group of writes and its sync."""
@@ -295,6 +299,7 @@ class SimulatedDiskThread:
         self._report = report
         self._disk = disk
         self._process = process
+        self._clock = clock
         self._on_appending = on_appending
         self._on_durable = on_durable
         self._jobs: list[Append | Compact] = []
@@ -317,7 +322,33 @@ class SimulatedDiskThread:
         if self._jobs and not self._is_busy:
             self._is_busy = True
             self._group, self._jobs = self._jobs, []
-            self._process.after(self._disk.latency_s(), self._work, "writes")
+            self._process.after(self._disk.latency_s(), self._begin_sync, "writes")
+
+    def _begin_sync(self) -> None:
+        """Delays the group by a slow sync, which the node measures as it would a real one."""
+        disk = self._disk
+        appends = [job for job in self._group if isinstance(job, Append)]
+        if not any(map(self._needs_sync, appends)):
+            return self._work()
+        size_bytes = sum(len(entry.data) for job in appends for entry in job.message.entries)
+        sync_s = disk.sync_s() + size_bytes / disk.bytes_per_s
+        if not sync_s and not disk.is_hanging:
+            return self._work()
+        self.latencies._running_since = self._clock()
+        self._process.after(sync_s, self._end_sync, "syncs")
+
+    def _needs_sync(self, job: Append) -> bool:
+        """A new commit index alone is written without a sync."""
+        state = job.message.hard_state
+        is_vote = state is not None and (state.term, state.voted_for) != self._writer._term_and_vote
+        return is_vote or bool(job.message.entries or job.snapshot or job.force_sync)
+
+    def _end_sync(self) -> None:
+        if self._disk.is_hanging:
+            return self._process.after(HANG_POLL_S, self._end_sync, "still syncs")
+        self.latencies.add(self.latencies.running_s())
+        self.latencies._running_since = None
+        self._work()
 
     def _work(self) -> None:
         jobs, self._group = self._group, []

@@ -1,11 +1,13 @@
 """Disks and links that are slow or half broken, while all heartbeats still pass."""
 
 from contextlib import nullcontext
+from itertools import permutations
 
 import pytest
 
 from integration.simulator.clients.environment import simulated_client
 from integration.simulator.cluster import SimulatedNodes
+from integration.simulator.gray.links import DroppingLink
 from integration.simulator.network import OUTSIDE
 from integration.simulator.simulation import Simulation
 from metastore import Client, OutcomeUnknown
@@ -37,7 +39,8 @@ class Scene(SimulatedNodes):
 
     def lose_large_messages(self, *node_ids: int) -> None:
         """Affects the links from the first leader to these nodes."""
-        self.links.bytes_max |= {(self.first, node_id): 1_400 for node_id in node_ids}
+        for node_id in node_ids:
+            self.links.shapes[self.first, node_id] = DroppingLink(self, self.first, node_id)
 
     def elections(self) -> int:
         return max(node.real.core.term for node in self.running()) - self.first_term
@@ -97,9 +100,8 @@ def test_the_leadership_does_not_circulate_if_all_links_lose_entries() -> None:
     scene = Scene()
     with scene.client(timeout_s=20.0) as client:
         client.put("key", "small")
-        scene.links.bytes_max = {
-            (one, other): 1_400 for one in scene.nodes for other in scene.nodes
-        }
+        for link in permutations(scene.nodes, 2):
+            scene.links.shapes[link] = DroppingLink(scene, *link)
         with pytest.raises(OutcomeUnknown):
             client.put("key", LARGE)
     assert scene.elections() == 1
