@@ -271,7 +271,7 @@ def _of_queues_and_counters(rng: random.Random, lease: int) -> Operation:
             Claim(queue, rng.randint(1, 12), lease, rng.choice((None, 30))),
             Settle(queue, index_key, lease, 1 << 62, rng.choice(list(Ending)), delay_ms, b""),
             Cancel(queue, message_id),
-            Hit(b"l/", b"%d" % rng.randint(0, 3), 1, 9_000, rng.choice((None, 2)), 3),
+            Hit(b"l/", b"%d" % rng.randint(0, 3), 1, 9_000, rng.choice((None, 2)), 3, 0),
             Add(b"n", 1, 0),
         )
     )

@@ -28,7 +28,7 @@ class Limited(Machine):
         self, name: bytes = b"n", amount: int = 1, limit: int | None = None, most: int = 1000
     ) -> Any:
         """Returns (is_allowed, count, previous_count, left_ms), or the code of an error."""
-        result = self.one(Hit(b"l/", name, amount, 1000, limit, most))
+        result = self.one(Hit(b"l/", name, amount, 1000, limit, most, 0))
         return result[0] or tuple(result[2:])
 
 
@@ -139,10 +139,10 @@ def test_foreign_values_and_jumping_clocks_never_stop_a_replica() -> None:
 
 def test_a_forged_counter_is_not_written_and_deleted_in_one_revision() -> None:
     machine = Limited()
-    machine.run(Hit(b"l/", b"a", 1, 1_000, None, 10))
+    machine.run(Hit(b"l/", b"a", 1, 1_000, None, 10, 0))
     machine.run(schema.put(b"l/a", b"0 9999999999999999 9999999999999999 0 0"))
     machine.now_ms += 1_200
-    machine.run(Hit(b"l/", b"a", 1, 1_000, 5, 10))
+    machine.run(Hit(b"l/", b"a", 1, 1_000, 5, 10, 0))
     assert machine.state.keys.repeated_changes == 0
     assert b"l/a" in set(machine.keys())
 
@@ -150,8 +150,8 @@ def test_a_forged_counter_is_not_written_and_deleted_in_one_revision() -> None:
 @pytest.mark.parametrize("is_hit_again", [True, False])
 def test_counters_expire_after_a_clock_that_was_ahead_is_corrected(is_hit_again: bool) -> None:
     machine = Limited()
-    old = [Hit(b"l/", b"old%d" % number, 1, 1_000, None, 5) for number in range(5)]
-    new = Hit(b"l/", b"new", 1, 1_000, None, 5)
+    old = [Hit(b"l/", b"old%d" % number, 1, 1_000, None, 5, 0) for number in range(5)]
+    new = Hit(b"l/", b"new", 1, 1_000, None, 5, 0)
     machine.now_ms += 86_400_000
     machine.run(*old)
     machine.now_ms -= 86_400_000
@@ -166,7 +166,7 @@ def test_counters_expire_after_a_clock_that_was_ahead_is_corrected(is_hit_again:
 
 def test_a_new_length_applies_from_the_next_window_and_allows_no_burst() -> None:
     machine = Limited()
-    machine.one(Hit(b"l/", b"n", 10, 500, 10, 9))
+    machine.one(Hit(b"l/", b"n", 10, 500, 10, 9, 0))
     assert machine.hit(b"n", limit=10) == (False, 10, 0, 500)
     machine.now_ms += 600
     assert machine.hit(b"n", amount=3, limit=10) == (False, 0, 10, 900)
@@ -175,6 +175,6 @@ def test_a_new_length_applies_from_the_next_window_and_allows_no_burst() -> None
 
 def test_a_shorter_window_also_applies_to_a_counter_that_is_above_the_new_limit() -> None:
     machine = Limited()
-    machine.one(Hit(b"l/", b"n", 900, 100_000, 1000, 9))
+    machine.one(Hit(b"l/", b"n", 900, 100_000, 1000, 9, 0))
     machine.now_ms += 101_000
     assert machine.hit(b"n", limit=10) == (True, 1, 0, 1000)

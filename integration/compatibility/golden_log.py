@@ -124,7 +124,7 @@ def _refusals() -> Entries:
         *(op.LeaseGrant(1, 60), op.LeaseGrant(2, 9_000_000_001), op.LeaseRevoke(9)),
         *(op.Claim(b"", 1, 0, None), op.Claim(_QUEUE, 1, 9, None)),
         op.Settle(_QUEUE, b"other", 1, 1, op.Ending.DONE, 0, b""),
-        op.Hit(b"r/", b"~", 1, 1000, None, 9),
+        op.Hit(b"r/", b"~", 1, 1000, None, 9, 0),
     )
     for _ in range(2):
         yield _request(op.SessionHeader(1, 1, 0), *refused, op.Add(b"once", 1, 0))
@@ -134,6 +134,7 @@ def _refusals() -> Entries:
             op.SessionHeader(1, sequence, 0),
             *(put(b"b", b""), _enqueue(), op.LeaseGrant(0, 9), op.SharedLeaseGrant(0, 9)),
             *(op.Add(b"b", 1, Flag.EXEMPT), op.Claim(_QUEUE, 1, 1, None), delete_range(b"a")),
+            *(op.Hit(b"r/", b"a", 1, 1000, None, 9, flags) for flags in (0, Flag.EXEMPT)),
             *(op.LeaseKeepAlive(1), op.ListAlarms()),
         )
 
@@ -217,7 +218,7 @@ def _paused_queues() -> Entries:
 
 def _rate_limits() -> Entries:
     def hit(name: bytes, amount: int = 1, limit: int | None = None) -> op.Operation:
-        return op.Hit(b"r/", name, amount, 1000, limit, 25)
+        return op.Hit(b"r/", name, amount, 1000, limit, 25, 0)
 
     yield _request(*(hit(b"%d" % number) for number in range(26)))
     yield _request(put(b"r/1", b"foreign"), hit(b"1"), hit(b"2", (1 << 63) - 1), hit(b"3", 0))

@@ -61,7 +61,7 @@ STEPS = {
         op.ExtendedPut(b"expiring", b"1", 0, op.Flag.IF_ABSENT, 40),
     ),
     "add": _clients(op.Add(b"counter", -5, 0)),
-    "hit": _clients(*(op.Hit(b"limits/", b"ip", 2, 60_000, 3, 100) for _ in range(2))),
+    "hit": _clients(*(op.Hit(b"limits/", b"ip", 2, 60_000, 3, 100, 0) for _ in range(2))),
     "open sessions": _clients(op.SessionOpen(5), op.SessionOpen(6), op.SessionClose(6)),
     "use session": _clients(op.SessionHeader(5, 1, 0), op.Add(b"counter", 1, 0)),
     "repeat request": _clients(op.SessionHeader(5, 1, 0), op.Add(b"counter", 1, 0)),

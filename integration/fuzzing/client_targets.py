@@ -140,7 +140,7 @@ _RECIPE_OPERATIONS: tuple[Operation, ...] = (
     Claim(b"q/", 1, 7, 5),
     Settle(b"q/", ready_key(_MESSAGE_ID, _NOW_MS), 7, 1 << 62, Ending.RETRY, 1_000, b"note"),
     Cancel(b"q/", _MESSAGE_ID),
-    Hit(b"l/", b"a", 1, 1_000, 5, 100),
+    Hit(b"l/", b"a", 1, 1_000, 5, 100, 0),
     Add(b"n", 1, 0),
     ExtendedPut(b"s/", b"1", 0, Flag.SEQUENTIAL, 60),
 )

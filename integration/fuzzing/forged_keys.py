@@ -87,7 +87,7 @@ class Forger:
         else:
             yield schema.put(key, self._mutated(value), lease=lease)
         if key in COUNTERS:  # otherwise, a hit on another counter often deletes the forgery unread
-            yield Hit(*COUNTERS[key], 1, 1_000, rng.choice((None, 1 << 62)), 100)
+            yield Hit(*COUNTERS[key], 1, 1_000, rng.choice((None, 1 << 62)), 100, 0)
 
     def _mutated(self, data: bytes) -> bytes:
         rng = self.rng
@@ -125,7 +125,7 @@ class Forger:
             amount, limit = rng.choice((0, 1, 1, (1 << 63) - 1)), rng.choice((None, 5, 1 << 62))
             counters_max = rng.choice((2, 100, 100))
             yield Hit(
-                rng.choice(LIMITS), rng.choice(NAMES), amount, duration_ms, limit, counters_max
+                rng.choice(LIMITS), rng.choice(NAMES), amount, duration_ms, limit, counters_max, 0
             )
         elif kind < 11:
             delay_ms = rng.choice((0, 0, duration_ms))

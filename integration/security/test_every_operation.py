@@ -116,7 +116,7 @@ OPERATIONS: dict[type[Operation], Rule] = {
     Enqueue: Rule(Enqueue(b"a/q/", b"", 0, 0, 0, 0), OWNER),
     Settle: Rule(Settle(b"a/q/", ready_key(b"0" * 20, 0), 0, 0, Ending.DONE, 0, b""), OWNER),
     Cancel: Rule(Cancel(b"a/q/", b"0" * 20), OWNER),
-    Hit: Rule(Hit(b"a/l/", b"n", 1, 1000, None, 10), OWNER),
+    Hit: Rule(Hit(b"a/l/", b"n", 1, 1000, None, 10, 0), OWNER),
     Compact: Rule(Compact(1, False), NOBODY),
     LeaseGrant: Rule(LeaseGrant(0, 60), WRITERS),
     SharedLeaseGrant: Rule(SharedLeaseGrant(0, 60), WRITERS),

@@ -134,10 +134,10 @@ def expensive_writes(revision: int) -> Iterator[Request]:
     yield "puts if absent", [ExtendedPut(b"g/v/00", b"", 0, Flag.IF_ABSENT, 0)] * MANY
     keep = put(b"g/v/00", b"", ignore_value=True)
     yield "failing transactions", [txn([], [keep, put(b"g/x", b"", lease=LEASE + 1)])] * MANY
-    yield "hits of a large counter", [Hit(b"g/v/", b"00", 0, 1, None, 1)] * MANY
-    yield "hits with a large summary", [Hit(b"g/limits/", b"n", 0, 1, None, 1)] * MANY
+    yield "hits of a large counter", [Hit(b"g/v/", b"00", 0, 1, None, 1, 0)] * MANY
+    yield "hits with a large summary", [Hit(b"g/limits/", b"n", 0, 1, None, 1, 0)] * MANY
     for name in (b"first", b"second"):  # the second ones delete the counters of the first
-        hits = [Hit(b"g/flood/", b"%s%d" % (name, n), 1, 1, None, KEYS) for n in range(MANY)]
+        hits = [Hit(b"g/flood/", b"%s%d" % (name, n), 1, 1, None, KEYS, 0) for n in range(MANY)]
         yield "hits of new counters", hits
     release = Settle(QUEUE, place(0), 0, 1 << 62, Ending.RELEASE, 0, b"")
     for _ in range(3):

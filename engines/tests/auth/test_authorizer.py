@@ -148,7 +148,7 @@ DENIED_TO_U: dict[str, Operation] = {
     "enqueue where only reading is allowed": Enqueue(b"a", b"", 0, 0, 0, 0),
     "cancel where only reading is allowed": Cancel(b"a", b"0" * 20),
     "claim other keys": Claim(b"z", 1, 0, None),
-    "hit what may not be written": Hit(b"a", b"n", 0, 1000, None, 10),
+    "hit what may not be written": Hit(b"a", b"n", 0, 1000, None, 10, 0),
     "settle other keys": Settle(b"z", b"", 0, 0, Ending.DONE, 0, b""),
     "claim under a foreign lease": Claim(b"p1", 1, FOREIGN, None),
     "read another key": range_(b"z"),

@@ -74,7 +74,7 @@ def test_a_second_change_of_a_key_supersedes_the_first_in_a_new_revision(
         txn([], [put(LARGE_KEY, b"", ignore_value=True), put(b"x", b"", lease=404)]),
         Add(LARGE_KEY, 1, 0),
         ExtendedPut(LARGE_KEY, b"", 0, Flag.IF_ABSENT, 0),
-        Hit(b"q/", TAKEN + PLACE, 0, 1, None, 1),
+        Hit(b"q/", TAKEN + PLACE, 0, 1, None, 1, 0),
         Settle(b"q/", PLACE, 404, 1, Ending.DONE, 0, b""),
         range_(LARGE_KEY, count_only=True),
         range_(b"q/", b"r", count_only=True),
@@ -208,7 +208,7 @@ def test_the_name_of_a_queue_leaves_room_for_its_claims(store: Any) -> None:
 
 def test_the_longest_keys_of_a_rate_limit_are_within_the_limit(store: Any) -> None:
     prefix, name = b"p" * rules.HIT_PREFIX_BYTES_MAX, b"n" * rules.HIT_NAME_BYTES_MAX
-    run(store, Hit(prefix, name, 1, 1000, None, 9))
+    run(store, Hit(prefix, name, 1, 1000, None, 9, 0))
     assert max(len(key) for key, _ in items_of(store)) <= rules.KEY_BYTES_MAX
 
 

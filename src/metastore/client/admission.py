@@ -9,6 +9,7 @@ from metastore.transport.protocol.operations import (
     Enqueue,
     ExtendedPut,
     Flag,
+    Hit,
     Operation,
     Put,
     Txn,
@@ -20,7 +21,7 @@ def admitted_as(admission: int, operation: Operation) -> Operation:
     match operation:
         case Put(key=key, value=value, lease=lease, flags=0) if admission:
             return ExtendedPut(key, value, lease, admission, ttl_s=0)
-        case ExtendedPut() | Add() | Enqueue():
+        case ExtendedPut() | Add() | Enqueue() | Hit():
             return structs.replace(operation, flags=operation.flags & ~Flag.ADMISSION | admission)
         case Txn(compares=compares, success=success, failure=failure):
             steps: Any = tuple(admitted_as(admission, one) for one in success + failure)
