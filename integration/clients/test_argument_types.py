@@ -347,6 +347,7 @@ WRITES: dict[str, Row] = {
     "lock": lambda store, name: store.lock(name).acquire(),
     "semaphore": lambda store, name: store.semaphore(name, 2).acquire(),
     "election": lambda store, name: store.election(name, value=name).campaign(),
+    "rate_limit": lambda store, name: store.rate_limit(name, 1, per_s=1).acquire(),
     "barrier": lambda store, name: store.barrier(name, 1).wait(),
     "registry": lambda store, name: store.registry(name).register(name, name),
     "state_machine": lambda store, name: store.state_machine(name, Echo()).apply(1),

@@ -163,6 +163,17 @@ async def barrier_wait(client: Any, timeout_s: float | None) -> Any:
     return await result_of(client.barrier(NAME, 2, ttl_s=TTL_S).wait(timeout_s))
 
 
+async def rate_limit_acquire(client: Any, timeout_s: float | None) -> Any:
+    limit = client.rate_limit(NAME, 1, per_s=TTL_S)
+    limit._ttl_s = TTL_S
+    return await result_of(limit.acquire(timeout_s=timeout_s))
+
+
+async def rate_limit_block(client: Any, _: float | None) -> Any:
+    async with using(client.rate_limit(NAME, 1, per_s=TTL_S)):
+        return True
+
+
 async def take(client: Any, timeout_s: float | None, **options: Any) -> Any:
     message = await result_of(client.queue(NAME, ttl_s=TTL_S, **options).take(timeout_s))
     if message is None:
@@ -227,6 +238,11 @@ def other_run(peer: Any) -> Action:
 
 def missing_party(peer: Any) -> Action:
     return lambda: peer.barrier(NAME, 2).wait(0)
+
+
+def recent_permit(peer: Any) -> Action:
+    assert peer.rate_limit(NAME, 1, per_s=TTL_S).acquire()
+    return lambda: peer.delete(f"_rate_limits/permits/{NAME}")
 
 
 def empty_queue(peer: Any, **options: Any) -> Action:
@@ -294,6 +310,8 @@ ROWS = {
     "lead": Row(lead, other_leader, True, TimedOut, (ClientClosed,)),
     "once": Row(once, other_run, False, TimedOut, (ClientClosed,)),
     "barrier_wait": Row(barrier_wait, missing_party, True, False),
+    "rate_limit_acquire": Row(rate_limit_acquire, recent_permit, True, False),
+    "rate_limit_block": Row(rate_limit_block, recent_permit, True, NO_TIMEOUT),
     "take": Row(take, empty_queue, NEWS, None),
     "take_many": Row(take_many, empty_queue, [NEWS], []),
 }

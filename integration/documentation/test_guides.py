@@ -118,6 +118,16 @@ def test_the_examples_of_the_python_guides_run_without_an_error(
     names["store"].close()
 
 
+def test_the_examples_of_rate_limits_run_without_an_error(programs: Programs) -> None:
+    """They need their own process, because a Celery app changes global state."""
+    code = "".join(text for _, text in blocks("rate-limits.md", "python"))
+    process = programs.start(code + "send_text(7)\nwhile pages.count(): api.acquire()")
+    output = process.communicate(timeout=60)[0]
+    assert process.returncode == 0
+    assert "sending a text" in output
+    assert "fetching" in output
+
+
 CHAT_USERS = """
 from fastapi.testclient import TestClient
 

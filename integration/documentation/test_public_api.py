@@ -179,6 +179,7 @@ def test_a_repr_shows_the_name_and_the_state() -> None:
                 "<Registry 'r'>": client.registry("r"),
                 "<Registration b'r/#workers/w' held>": worker,
                 "<Counter 'c'>": client.counter("c"),
+                "<RateLimit 'a' limit=5 per_s=1>": client.rate_limit("a", 5, per_s=1),
                 "<Barrier 'b' parties=2>": client.barrier("b", 2),
                 "<ReplicatedMachine 'm' of a Nothing>": client.state_machine("m", Nothing()),
                 "<Mirror of b'config/' with 1 keys>": client.mirror("config/"),

@@ -263,3 +263,22 @@ def test_a_silent_holder_loses_its_lock_when_the_store_grows_to_three_nodes(
         store = programs.open(name, address=address, **options)
     assert is_free(store, 60)
     assert finish(program) == "lost"
+
+
+def test_a_frozen_worker_does_not_hold_up_a_rate_limit(programs: Programs) -> None:
+    code = """
+        api = store.rate_limit("api", 1, per_s=3600)
+        api._ttl_s = 2
+        with lock, api:
+            print(os.getpid(), flush=True)
+            print(api.acquire(), flush=True)
+    """
+    worker, _ = start(programs, code)
+    store, counter = programs.open(), "_rate_limits/permits/api"
+    eventually("it was refused", lambda: store.get(counter).version > 1, 60)
+    worker.send_signal(signal.SIGSTOP)
+    store.delete(counter)
+    is_granted = store.rate_limit("api", 100, per_s=1).acquire(timeout_s=20)
+    worker.send_signal(signal.SIGCONT)
+    assert is_granted
+    assert next_line(worker) == "True"

@@ -140,6 +140,20 @@ def test_a_refused_token_is_told_the_prefix_that_it_needs(
             clerk.election("other").leader()
 
 
+def test_a_rate_limit_needs_the_prefix_of_all_rate_limits(
+    cluster: LocalCluster, operator: Client
+) -> None:
+    def acquire(prefix: str) -> bool:
+        with client_of(cluster, add_token(operator, "crawler", write=prefix)) as crawler:
+            return crawler.namespace("shop/").rate_limit("api", 1, per_s=1).acquire()
+
+    needed = "shop/_rate_limits/"
+    for lacking in ("_rate_limits/", needed + "waiters/"):
+        with pytest.raises(PermissionDenied, match=f"the token needs --write '{needed}'"):
+            acquire(lacking)
+    assert acquire(needed)
+
+
 @pytest.mark.parametrize("recipe", [name for name in RECIPES if name not in RESERVED])
 def test_a_recipe_needs_the_permission_to_write_its_own_prefix_and_no_other(
     cluster: LocalCluster, operator: Client, recipe: str

@@ -27,6 +27,7 @@ from metastore.client.recipes.lease import AsyncLease as Lease
 from metastore.client.recipes.lock import AsyncLock as Lock
 from metastore.client.recipes.lock import AsyncSemaphore as Semaphore
 from metastore.client.recipes.mirror import AsyncMirror as Mirror
+from metastore.client.recipes.rate_limit import AsyncRateLimit as RateLimit
 from metastore.client.recipes.registry import AsyncRegistration as Registration
 from metastore.client.recipes.registry import AsyncRegistry as Registry
 from metastore.embedded.aio import open
@@ -49,6 +50,7 @@ __all__ = [
     "PeriodicJob",
     "Queue",
     "QueueMessage",
+    "RateLimit",
     "Registration",
     "Registry",
     "ReplicatedMachine",

@@ -2,6 +2,7 @@
 
     <namespace>_locks/<name>/<participant>   one key for each holder or waiter (participants.py)
     _semaphores/, _elections/, _barriers/    the same layout, so each kind has its own names
+    _rate_limits/waiters/                    the same layout, for the waiters of rate limits
     _barriers/<name>/state                   whether the barrier is open
     _elections/<name>/#failing, #clock       the problems of its leaders (reports.py)
 
@@ -29,11 +30,13 @@ from metastore.activity.reports import (
     streak_or_none,
 )
 
+RATE_LIMITS = b"_rate_limits/"
 PREFIX_OF_KIND = {
     "lock": b"_locks/",
     "semaphore": b"_semaphores/",
     "election": b"_elections/",
     "barrier": b"_barriers/",
+    "ratelimit": RATE_LIMITS + b"waiters/",
 }
 # The kinds whose waiters expect the holder to finish. A leader is meant to stay.
 BLOCKING_KINDS = ("lock", "semaphore")
@@ -44,8 +47,8 @@ class LockInfo:
     """The holders and the waiters of one name, each in the order of their arrival.
 
     Attributes:
-        kind: "lock", "semaphore", "election" or "barrier", or "etcd" if all participants are etcd
-            clients.
+        kind: "lock", "semaphore", "election", "barrier" or "ratelimit", or "etcd" if all
+            participants are etcd clients.
         prefix: The common prefix of the keys of the participants.
         failure_streak: The recent failures of an election's leader function, or None. Between two
             attempts, such an election can have no participant.
@@ -105,7 +108,7 @@ def _lock_info(
     kind, limit = ("etcd", 1) if label is None else (label.role, label.capacity)
     if not participants:
         kind = "election"
-    if kind == "barrier":
+    if kind in ("barrier", "ratelimit"):
         limit = 0
     namespace, name = b"", path
     # The lookbehind keeps the name of an etcd-compatible lock such as "app_locks/a" intact.

@@ -25,7 +25,7 @@ from metastore.client.errors import PermissionDenied
 @output_option
 @click.pass_context
 def locks(ctx: click.Context, prefix: str, output: str) -> None:
-    """List the holders and waiters of all locks, semaphores, elections and barriers.
+    """List the holders and waiters of all locks, semaphores, elections, barriers and rate limits.
 
     With PREFIX, list only those whose name starts with it. The name includes the namespace.
 

@@ -44,7 +44,7 @@ class LeaseInfo:
 
 
 def read_locks(client: HasBackend, prefix: bytes = b"") -> list[LockInfo]:
-    """Returns the locks, semaphores, elections and barriers that are in use, by name.
+    """Returns the locks, semaphores, elections, barriers and rate limits that are in use, by name.
 
     The prefix applies to the namespace of a lock joined with its name. Without a prefix, the call
     needs the permission to read all keys, and raises PermissionDenied otherwise.

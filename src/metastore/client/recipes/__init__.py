@@ -7,6 +7,7 @@
     registry                service discovery
     mirror                  a live, local copy of all keys with a prefix
     counter, barrier        an atomic counter, and a common starting point
+    rate_limit              spaces out the calls of all processes
     holder                  the base class of all objects that hold a key under a lease
     contender               the base class of all objects that wait in a lock's queue
     waiter, lock_queue      one attempt to reach the front of that queue, and the queue's keys

@@ -11,9 +11,9 @@ from types import FrameType
 from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar, Unpack
 
 from metastore.activity.locks import PREFIX_OF_KIND
-from metastore.client.arguments import check_flag, check_number, to_timeout
+from metastore.client.arguments import check_flag, check_number, to_timeout, to_wait_limit
 from metastore.client.coroutine_runner import run
-from metastore.client.errors import ClientMisused, InvalidRequest
+from metastore.client.errors import ClientMisused
 from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.acquisition import Acquisition, AsyncAcquisition, BaseAcquisition
 from metastore.client.recipes.backend import HasBackend
@@ -55,7 +55,7 @@ class BaseLock(ProcessBound, Generic[Held]):
         self._client, self._name, self._options = client, name, options
         self._reserved = b"" if etcd_compatible else PREFIX_OF_KIND[self._role]
         self._is_blocking = blocking
-        self._timeout_s = _wait_limit(blocking, to_timeout(options.get("timeout_s")))
+        self._timeout_s = to_wait_limit(blocking, to_timeout(options.get("timeout_s")))
         # The only field that changes. It has one item for each `__enter__` that has returned and
         # whose `__exit__` has not begun, oldest first, even if the acquisition is lost or released.
         # Threads use only atomic list operations on it. A forked child keeps the items of its
@@ -86,7 +86,7 @@ class BaseLock(ProcessBound, Generic[Held]):
     ) -> Held | None:
         timeout_s = to_timeout(timeout_s)
         if blocking is not None:
-            timeout_s = _wait_limit(blocking, timeout_s)
+            timeout_s = to_wait_limit(blocking, timeout_s)
         if timeout_s is None and (self._is_blocking or not blocking):
             timeout_s = self._timeout_s
         acquisition = self._new_acquisition(timeout_s)
@@ -154,13 +154,6 @@ def _statement_of(frame: FrameType) -> FrameType:
     while frame.f_code.co_name in methods and frame.f_back is not None:
         frame = frame.f_back
     return frame
-
-
-def _wait_limit(blocking: bool, timeout_s: float | None) -> float | None:
-    check_flag("blocking", blocking)
-    if not blocking and timeout_s is not None:
-        raise InvalidRequest("blocking=False and timeout_s are mutually exclusive")
-    return timeout_s if blocking else 0
 
 
 class Lock(BaseLock[Acquisition]):

@@ -51,7 +51,12 @@ const participant = (one) => line(who(one), one.since !== null && note(`for ${ag
 
 function lockRow({ namespace, name, kind, prefix, holders, waiters }) {
   const text = keyText(namespace) + keyText(name);
-  const kinds = { semaphore: "semaphore", barrier: "barrier", etcd: "etcd client" };
+  const kinds = {
+    semaphore: "semaphore",
+    barrier: "barrier",
+    ratelimit: "rate limit",
+    etcd: "etcd client",
+  };
   const folder = addressOf({ view: "keys", prefix: keyText(prefix) });
   const title = [linkTo(folder, text), Object.hasOwn(kinds, kind) && note(kinds[kind])];
   return { cells: [title, lines(holders, participant), lines(waiters, participant)] };

@@ -1,0 +1,178 @@
+"""Rate limits, which space out the calls of all processes (decision 0039).
+
+    _rate_limits/permits/<name>                 a counter of Hit, whose window is one interval
+    _rate_limits/permits~                       the start of Hit's index of these counters
+    _rate_limits/waiters/<name>/<participant>   a queue, as for a lock (lock_queue.py)
+
+The hit that opens a window is a permit, so the counter alone enforces the rate. The queue makes
+waiting fair and cheap, because only its first waiter sends hits.
+"""
+
+from datetime import timedelta
+
+from metastore.activity.locks import PREFIX_OF_KIND, RATE_LIMITS
+from metastore.client import ops
+from metastore.client.admission import exempt
+from metastore.client.arguments import (
+    check_number,
+    check_positive,
+    to_name,
+    to_seconds,
+    to_timeout,
+    to_wait_limit,
+)
+from metastore.client.coroutine_runner import run
+from metastore.client.process_bound import AsyncOnly, ProcessBound
+from metastore.client.recipes.backend import HasBackend
+from metastore.client.recipes.contender import TTL_S, Contender
+from metastore.client.recipes.lock_queue import QueueView
+from metastore.client.recipes.waiter import Waiter, naming_permission
+from metastore.client.results import HitResult, decode_only
+from metastore.client.watch import Event
+from metastore.transport.protocol.rules import HIT_NAME_BYTES_MAX
+
+PERMITS = RATE_LIMITS + b"permits"
+# The slash after PERMITS is part of a counter's name, because Hit refuses a leading "~".
+NAME_BYTES_MAX = HIT_NAME_BYTES_MAX - 1
+
+
+class _PermitRequest(Contender):
+    """One call of `acquire`.
+
+    It never becomes a holder, but gets its permit as a waiter and then leaves the queue. A folder's
+    node evicts only waiters, so a frozen holder could block the others for an hour.
+    """
+
+    _role = "ratelimit"
+    _is_loss_logged = False  # `acquire` reports a lost lease by raising an error
+
+    def __init__(self, client: HasBackend, name: bytes, interval_s: float, ttl_s: int) -> None:
+        super().__init__(client, name, PREFIX_OF_KIND[self._role], ttl_s=ttl_s)
+        namespace = self._backend.namespace
+        self._needed_prefix = namespace.whole_key(RATE_LIMITS)
+        prefix = namespace.whole_key(PERMITS)
+        self._counter_key = prefix + b"/" + name
+        # The consumers that empty a full store may need permits.
+        self._hit = exempt(ops.hit(prefix, b"/" + name, window_s=interval_s))
+        self._is_first = False
+        self._is_granted = False
+
+    async def acquire(self, timeout_s: float | None) -> bool:
+        await self._obtain_patiently(b"", timeout_s)
+        return self._is_granted
+
+    async def _wait(self, waiter: Waiter, view: QueueView, deadline: float) -> bool:
+        self._is_first = await waiter.wait(view, deadline)
+        if self._is_first:
+            await self._wait_for_permit(waiter, deadline)
+        return False
+
+    async def _wait_for_permit(self, waiter: Waiter, deadline: float) -> None:
+        keys = (self._counter_key, b"")
+        while True:
+            hit = await self._ask()
+            if self._is_granted:
+                return
+            due_at = self._backend.now() + hit.reset_in_s
+            # Unlike a sleep, a watch also ends when the client closes or the lease is lost.
+            is_reset = await waiter.watch(keys, hit.revision, _is_deletion, min(due_at, deadline))
+            if due_at > deadline and not is_reset:
+                return
+
+    async def _leave_unless_first(self, waiter: Waiter) -> bool:
+        """Always leaves. A waiter that has become the first after its deadline still asks once, so
+        that callers with short timeouts cannot keep each other from a permit that is due."""
+        if not self._is_first:
+            if await waiter.leave_unless_first():
+                return True
+            await self._ask()
+        await self._end(waiter.leased, ops.delete(waiter.leased.key))
+        return True
+
+    async def _ask(self) -> HitResult:
+        with naming_permission("write", self._needed_prefix):
+            hit = decode_only(await self._backend.perform([self._hit]), HitResult)
+        self._is_granted = hit.count == 1
+        return hit
+
+
+def _is_deletion(event: Event) -> bool:
+    return event.kind == "delete"
+
+
+class BaseRateLimit(ProcessBound):
+    """The common base of the threaded and asyncio rate limits."""
+
+    _ttl_s = TTL_S
+
+    def __init__(
+        self, client: HasBackend, name: str | bytes, limit: float, per_s: float | timedelta
+    ) -> None:
+        self._client = client
+        self._name = to_name(name)
+        check_number("the length of the name", len(self._name), maximum=NAME_BYTES_MAX, of="bytes")
+        period_s = to_seconds(per_s)
+        check_positive("limit", limit)
+        check_positive("per_s", period_s)
+        self._interval_s = period_s / limit
+        check_positive("per_s / limit", self._interval_s)
+        self._description = f"{name!r} limit={limit} per_s={period_s}"
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._description}>"
+
+    async def _acquire(self, blocking: bool, timeout_s: float | timedelta | None) -> bool:
+        request = _PermitRequest(self._client, self._name, self._interval_s, self._ttl_s)
+        return await request.acquire(to_wait_limit(blocking, to_timeout(timeout_s)))
+
+
+class RateLimit(BaseRateLimit):
+    """A rate limit that all processes share, used as `with client.rate_limit(...): ...`.
+
+    `with` waits for a permit, and the end of its block releases nothing. On the Raft leader's
+    clock, permits are at least `per_s / limit` seconds apart. Waiters get them in the order of
+    their arrival. Threads and forked processes can share a rate limit object.
+    """
+
+    def acquire(self, blocking: bool = True, timeout_s: float | timedelta | None = None) -> bool:
+        """Waits for a permit. Returns True if it got one, and False if none was available in time.
+
+        Args:
+            blocking: If False, returns False unless a permit is due and no other caller is waiting.
+            timeout_s: The maximum number of seconds to wait, or None to wait indefinitely. Cannot
+                be combined with `blocking=False`.
+
+        Raises:
+            Unavailable: The cluster did not reply in time, or the client was closed meanwhile.
+            OutcomeUnknown: A write got no reply in time, which may have wasted a permit.
+            LeaseLost: The lease was lost during the wait. On a folder with one node, the caller
+                joins the queue again instead.
+            RequestRefused: About 250,000 other names of this namespace are in use.
+            PermissionDenied: The token may not write `_rate_limits/`.
+        """
+        return run(self._acquire(blocking, timeout_s))
+
+    def __enter__(self) -> None:
+        self.acquire()
+
+    def __exit__(self, *_: object) -> None:
+        """Does nothing, because a permit is never returned."""
+
+
+class AsyncRateLimit(BaseRateLimit, AsyncOnly):
+    """The asyncio version of RateLimit. A waiter that is cancelled leaves the queue."""
+
+    async def acquire(
+        self, blocking: bool = True, timeout_s: float | timedelta | None = None
+    ) -> bool:
+        """Waits for a permit. Returns True if it got one, and False if none was available in time.
+
+        See `metastore.RateLimit.acquire` for details.
+        """
+        return await self._acquire(blocking, timeout_s)
+
+    async def __aenter__(self) -> None:
+        await self.acquire()
+
+    async def __aexit__(self, *_: object) -> None:
+        """Does nothing, because a permit is never returned."""

@@ -1,0 +1,190 @@
+"""Rate limits in simulated time: the interval, the queue of waiters, and the leader's clock."""
+
+import asyncio
+import math
+from datetime import timedelta
+from itertools import pairwise
+from typing import Any
+
+import pytest
+
+from integration.simulator.clients.agent import Agent
+from integration.simulator.machine import environment
+from integration.simulator.recipes.backend import SimulatedBackend, SimulatedLoop
+from integration.simulator.simulated import SimulatedCluster
+from metastore import Client, InvalidRequest, RequestRefused, aio
+from metastore.client.activity.locks import read_locks
+from metastore.client.recipes.contender import TTL_S
+from metastore.client.tests.failing_requests import keys_of
+
+HOUR_S = 3600
+DELAY_S = 0.1  # enough for the requests of one call
+
+
+@pytest.fixture
+def client(simulated: SimulatedCluster) -> Client:
+    return simulated.client()
+
+
+class Process:
+    """Another process, whose tasks wait for permits while the test continues."""
+
+    def __init__(self, simulated: SimulatedCluster, interval_s: float) -> None:
+        nodes = simulated._machines
+        self.agent = Agent(simulated.simulation, nodes.networks.clients, nodes.endpoints, "other")
+        self.permits: list[float] = []  # the times, in the order of the calls; 0 without a permit
+        self._simulated = simulated
+        self._loop = SimulatedLoop(simulated.simulation)
+        backend = SimulatedBackend(self.agent.turning, self.agent.renewer, lambda: None)
+        self._limit = aio.RateLimit(backend, "api", 1, interval_s)
+
+    def wait(self) -> "asyncio.Task[None]":
+        async def acquire(position: int) -> None:
+            async with self._limit:
+                self.permits[position] = self._simulated.now
+
+        task = self._loop.start(acquire(len(self.permits)))
+        self.permits.append(0)
+        self._simulated.run_for(DELAY_S)
+        return task
+
+
+def test_an_idle_time_allows_no_burst(simulated: SimulatedCluster, client: Client) -> None:
+    api = client.rate_limit("api", 30, per_s=timedelta(minutes=1))
+    assert api.acquire(blocking=False)
+    simulated.run_for(10)
+    assert api.acquire(blocking=False)
+    granted_at = simulated.now
+    assert not api.acquire(blocking=False)
+    assert not api.acquire(timeout_s=timedelta(seconds=1))
+    with api:
+        assert simulated.now - granted_at == pytest.approx(2, abs=DELAY_S)
+
+
+def test_waiters_get_permits_in_order_at_a_constant_cost(
+    simulated: SimulatedCluster, client: Client
+) -> None:
+    process, count = Process(simulated, 1), 40
+    revision = client.range("any").revision
+    for _ in range(count):
+        process.wait()
+    simulated.wait_for("all have a permit", lambda: all(process.permits))
+    gaps = [later - earlier for earlier, later in pairwise(process.permits)]
+    assert gaps == pytest.approx([1] * (count - 1), abs=DELAY_S)
+    assert client.range("any").revision - revision <= 4 * count
+    process.agent.close()
+
+
+@pytest.mark.parametrize(("is_dead", "delay_s_max"), [(True, TTL_S), (False, DELAY_S)])
+def test_waiters_that_die_or_are_cancelled_use_up_no_permits(
+    simulated: SimulatedCluster, client: Client, is_dead: bool, delay_s_max: float
+) -> None:
+    api, process = client.rate_limit("api", 100, per_s=HOUR_S), Process(simulated, 36)
+    assert api.acquire()
+    due_at = simulated.now + 36
+    tasks = [process.wait() for _ in range(5)]
+    listed = [(one.kind, one.name, len(one.waiters)) for one in read_locks(client, b"api")]
+    assert listed == [("ratelimit", b"api", 5)]
+    simulated.run_for(due_at - 1 - simulated.now)
+    for task in tasks:
+        task.cancel()
+    if is_dead:
+        process.agent.close()
+    assert api.acquire()
+    assert simulated.now - due_at <= delay_s_max
+    process.agent.close()
+
+
+def test_only_the_first_waiter_gets_a_permit_even_after_its_timeout(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    api, earlier = client.rate_limit("api", 1, per_s=HOUR_S), client.lease(60, 7)
+    client.put("_rate_limits/waiters/api/7", "", lease=earlier)
+    assert not api.acquire(blocking=False)
+    assert not api.acquire(timeout_s=1)
+
+    async def time_out_as_it_leaves(*_: object) -> bool:
+        earlier.revoke()
+        return False
+
+    monkeypatch.setattr("metastore.client.recipes.waiter.Waiter.watch", time_out_as_it_leaves)
+    assert api.acquire(timeout_s=1)
+    assert not client.range("_rate_limits/waiters/", prefix=True).items
+
+
+@pytest.mark.parametrize(("first_s", "second_s"), [(1, 5), (5, 1)])
+def test_the_rate_of_the_last_permit_applies(
+    simulated: SimulatedCluster, client: Client, first_s: int, second_s: int
+) -> None:
+    times = []
+    for per_s in (first_s, second_s, first_s):
+        with client.rate_limit("api", 1, per_s=per_s):
+            times.append(simulated.now)
+    gaps = [later - earlier for earlier, later in pairwise(times)]
+    assert gaps == pytest.approx([first_s, second_s], abs=DELAY_S)
+
+
+@pytest.mark.parametrize(("jump_s", "wait_s"), [(-HOUR_S, 10), (-2, 7), (HOUR_S, 5)])
+def test_a_clock_jump_delays_a_permit_by_at_most_one_interval(
+    simulated: SimulatedCluster,
+    client: Client,
+    monkeypatch: pytest.MonkeyPatch,
+    jump_s: int,
+    wait_s: int,
+) -> None:
+    api = client.rate_limit("api", 1, per_s=5)
+    assert api.acquire()
+    granted_at = simulated.now
+    start_ms = environment.WALL_START_MS + jump_s * 1000
+    simulated.at(1, lambda: monkeypatch.setattr(environment, "WALL_START_MS", start_ms))
+    assert api.acquire()
+    assert simulated.now - granted_at == pytest.approx(wait_s, abs=DELAY_S)
+    assert not api.acquire(blocking=False)
+
+
+def test_later_permits_delete_unused_names(simulated: SimulatedCluster, client: Client) -> None:
+    for number in range(20):
+        assert client.rate_limit(f"host{number}", 1, per_s=5).acquire()
+    simulated.run_for(5)
+    for _ in range(3):
+        assert client.rate_limit("api", 1, per_s=1).acquire()
+    assert not [key for key in keys_of(client) if b"host" in key]
+
+
+def test_names_and_namespaces_are_independent(client: Client) -> None:
+    limits = [
+        store.rate_limit(name, 1, per_s=HOUR_S)
+        for store in (client, client.namespace("shop/"))
+        for name in ("api", "api/1", "~", b"\xff" * 255)
+    ]
+    with client.lock("api"):
+        assert all(one.acquire(blocking=False) for one in limits)
+    assert not any(one.acquire(blocking=False) for one in limits)
+
+
+def test_a_full_store_grants_permits() -> None:
+    with SimulatedCluster(1, settings={"quota_bytes": 20_000}) as simulated:
+        client = simulated.client()
+        client.put("large", bytes(50_000))
+        simulated.run_for(1)
+        with pytest.raises(RequestRefused):
+            client.put("small", "")
+        assert client.rate_limit("api", 1, per_s=1).acquire()
+
+
+@pytest.mark.parametrize("wrong", [0, -1, math.inf, math.nan, True, "5", None, timedelta(0)])
+def test_a_limit_and_a_period_must_be_positive_and_finite(client: Client, wrong: Any) -> None:
+    with pytest.raises(InvalidRequest, match=r"^limit must be a number greater than 0"):
+        client.rate_limit("api", wrong, per_s=1)
+    with pytest.raises(InvalidRequest, match=r"^per_s must be a number greater than 0"):
+        client.rate_limit("api", 1, per_s=wrong)
+
+
+def test_other_invalid_arguments_change_nothing(client: Client) -> None:
+    with pytest.raises(InvalidRequest, match="per_s / limit must be"):
+        client.rate_limit("api", 1e-300, per_s=1)
+    with pytest.raises(InvalidRequest, match="at most 255"):
+        client.rate_limit("a" * 256, 1, per_s=1)
+    with pytest.raises(InvalidRequest, match="mutually exclusive"):
+        client.rate_limit("api", 1, per_s=1).acquire(blocking=False, timeout_s=1)
+    assert keys_of(client) == []
