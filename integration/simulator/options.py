@@ -23,7 +23,17 @@ BOOTSTRAPS = ("other bootstrap",)
 # Drawn from their own random numbers, so that runs of other seeds stay the same.
 ONE_REACHED, RESET = "one reached node", "reset"
 KINDS = (*KILLS, *CUTS, *SLEEPS, *DISKS, *CHANGES)
-RECIPES = ("lock", "semaphore", "lead", "queue", "counter", "barrier", "registry", "replica")
+RECIPES = (
+    "lock",
+    "semaphore",
+    "lead",
+    "queue",
+    "counter",
+    "barrier",
+    "registry",
+    "replica",
+    "rate limit",
+)
 
 MIXED_SHARE = 0.5  # the share of runs in which each start of a node has its own settings
 LONG_LEASES_SHARE = 0.1  # the share of runs that last until the time of leases is recorded

@@ -20,7 +20,7 @@ from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult
 from metastore.client.watch import BaseWatch, Event, Feed, make_watch_state
 from metastore.transport.protocol.envelope import ReadLevel
-from metastore.transport.protocol.operations import Operation
+from metastore.transport.protocol.operations import Hit, Operation
 
 
 class SimulatedBackend(Backend):
@@ -33,6 +33,7 @@ class SimulatedBackend(Backend):
         self.turning = turning
         self.renewer = renewer
         self.namespace = WHOLE_STORE
+        self.last_hit = (0.0, 0.0)  # when the last Hit was sent and answered, in simulated time
         self._on_request = on_request
         self._waiting: dict[asyncio.Event, Predicate] = {}
         turning.on_turn = self._wake
@@ -69,9 +70,13 @@ class SimulatedBackend(Backend):
         deadline = self.now() + (TIMEOUT_S if timeout_s is None else timeout_s)
         request = make_request(operations, deadline, level, use_sessions=True)
         ended = asyncio.Event()
+        loop = asyncio.get_running_loop()
+        sent_at = loop.time()
         self.turning.perform(request, lambda _: ended.set())
         self._on_request()
         await ended.wait()
+        if any(isinstance(operation, Hit) for operation in operations):
+            self.last_hit = (sent_at, loop.time())
         return results_of(request)
 
     def caller(self) -> object:

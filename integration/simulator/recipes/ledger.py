@@ -9,6 +9,7 @@ from typing import Literal
 from integration.simulator.simulation import Violation
 
 CANCELLED_TOKEN = 10**20 - 1  # above every revision
+CLOCK_RESOLUTION_S = 0.001  # the leader writes whole milliseconds into its entries
 
 
 @dataclass(order=True, slots=True)
@@ -52,6 +53,7 @@ class Ledger:
         self._trusts_clocks = trusts_clocks
         self._holders: defaultdict[str, list[tuple[int, Callable[[], bool]]]] = defaultdict(list)
         self._commands: list[int] = []  # the longest state of any replica
+        self._permits: list[tuple[float, float]] = []
 
     def on_held(self, name: str, token: int, is_held: Callable[[], bool], limit: int = 1) -> None:
         """Records a new holder of a lock, a leadership or a message."""
@@ -63,6 +65,15 @@ class Ledger:
         holders[:] = [*(holder for holder in holders if holder[1]()), (token, is_held)]
         if len(holders) > limit:
             raise Violation(f"{name} has the holders {[token for token, _ in holders]} at once")
+
+    def on_permit(self, earliest: float, latest: float, interval_s: float) -> None:
+        """Records a permit that the leader has granted between these times. The wall clocks of
+        simulated nodes are correct, so the rule holds even without `trusts_clocks`."""
+        for other_earliest, other_latest in self._permits:
+            gap_s_max = max(latest - other_earliest, other_latest - earliest)
+            if gap_s_max < interval_s - CLOCK_RESOLUTION_S:
+                raise Violation(f"two permits are at most {gap_s_max:.3f} s apart")
+        self._permits.append((earliest, latest))
 
     def on_cancel(self, message: str, is_cancelled: bool) -> None:
         """A cancellation that succeeds holds its message forever, so no worker may hold it too."""

@@ -26,6 +26,7 @@ from metastore.client.recipes.barrier import AsyncBarrier
 from metastore.client.recipes.counter import AsyncCounter
 from metastore.client.recipes.leader import AsyncCampaign, AsyncLeadership
 from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
+from metastore.client.recipes.rate_limit import AsyncRateLimit
 from metastore.client.recipes.registry import AsyncRegistration, AsyncRegistry
 from metastore.transport.protocol.queue_keys import (
     PAUSED,
@@ -35,6 +36,7 @@ PROCESSES = 3
 ATTEMPTS_MAX = 3
 SAVE_COMMANDS = 4  # so that a short run saves states
 LOCK_TIMEOUTS_S = (0, 0, 0.005, 0.05, None, None)
+PERMIT_INTERVAL_S = 0.5
 CANCELLED_SHARE = 0.3  # of the messages
 PAUSING_SHARE = 0.3  # of the rounds of an operator
 LONG_WORK_SHARE = 0.3  # of the holders of a lock or a leadership
@@ -99,6 +101,7 @@ class Workload:
         by_name = {
             "lock": self._lock,
             "semaphore": self._semaphore,
+            "rate limit": self._rate_limit,
             "lead": self._lead,
             "producer": self._producer,
             "queue": self._queue,
@@ -142,6 +145,16 @@ class Workload:
                     await self._work(0.5 * limit)
                 return
             await self._pause(0.1)
+
+    async def _rate_limit(self) -> None:
+        limit = AsyncRateLimit(self.backend, "rate limit", 1, PERMIT_INTERVAL_S)
+        limit._ttl_s = self.ttl_s
+        # The second call has no timeout, because only a caller that stays in the queue has a turn.
+        for timeout_s in (self._rng.choice(LOCK_TIMEOUTS_S), None):
+            if await limit.acquire(timeout_s=timeout_s):
+                self._ledger.on_permit(*self.backend.last_hit, PERMIT_INTERVAL_S)
+                return
+        raise Violation("`acquire` without a time limit has returned no permit")
 
     async def _lead(self) -> None:
         async def work(leadership: AsyncLeadership) -> None:
