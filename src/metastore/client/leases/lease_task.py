@@ -1,8 +1,9 @@
 """The coroutine that renews one lease, in the lease renewer's thread.
 
-Each step does one of three things:
+Each step does one of four things:
 
 * If a keep-alive is due, it renews the lease, repeats unconfirmed releases, and sweeps (sweep.py).
+* If the last sweep may have left a stray key, it sweeps again.
 * If the lease is in doubt, it asks the node whether the lease still exists (decision 0045).
 * Otherwise, it pauses. Other threads end the pause with `LeaseState.wake`.
 """
@@ -29,7 +30,7 @@ from metastore.client.results import BatchResult, KeepAlive, decode_only
 from metastore.transport.protocol.operations import Operation
 
 KEYS_POLL_S = 4.0  # check a lease's keys this often, even if its keep-alives are less frequent
-RETRY_S = 0.1  # delay before retrying a failed keep-alive
+RETRY_S = 0.1  # delay before retrying a failed keep-alive or an unfinished sweep
 # Extra time for the node to reply after this process was starved or the node was loading.
 GRACE_S = 5.0
 ATTEMPT_S = GRACE_S / 2
@@ -62,6 +63,7 @@ class LeaseTask:
         self._renewer = renewer
         self._background = background
         self._grace_ends_at = -math.inf  # a lease that is in doubt after this time is lost
+        self._is_sweep_unfinished = False  # whether the last sweep may have left a stray key
 
     async def run(self) -> None:
         """Renews the lease until it is lost, and then reports the loss."""
@@ -108,6 +110,9 @@ class LeaseTask:
                 step_ends_at, lease.is_due = min(now + lease.interval_s, lease.ends_at), False
                 lease.protection.refresh()
                 due_at = await self._renew_and_sweep()
+            elif self._is_sweep_unfinished:
+                step_ends_at = min(due_at, lease.ends_at)
+                await self._finish_sweep(step_ends_at)
             else:
                 step_ends_at = min(due_at, lease.ends_at)
                 await self._rest(step_ends_at)
@@ -140,6 +145,15 @@ class LeaseTask:
         if look_at <= lease.now() < until and lease.leased_keys and lease.is_granted:
             with suppress(Unavailable, OutcomeUnknown):
                 await self._sweep(min(until, lease.now() + KEYS_POLL_S))
+
+    async def _finish_sweep(self, deadline: float) -> None:
+        """Sends no keep-alive, because that would make the writes of a busy client older again."""
+        lease = self._lease
+        retry_at = lease.now() + RETRY_S
+        await pause(min(deadline, retry_at))
+        if retry_at <= lease.now() < deadline and not lease.has_older_write:
+            with suppress(Unavailable, OutcomeUnknown):
+                await self._sweep(deadline)
 
     async def _revoke_after(self, held: Sequence[LeasedKey]) -> None:
         """Ends a lease that the new timeline may have, as soon as no work relies on it. Its keys
@@ -189,8 +203,12 @@ class LeaseTask:
         except MetastoreError as error:
             LOG.warning("cannot list the keys of a lease: lease=%x error=%s", lease.id, error)
             self._renewer.stop_sharing(lease)
-            return
+            listed = None
+        # The deletions spare any key that can belong to a write in flight. That includes the claim
+        # of a cancelled `take` if the application has called `take` again at once.
+        may_spare_strays = lease.has_had_strays and lease.has_older_write
         deletions = [] if listed is None else reconcile(lease, listed)
+        self._is_sweep_unfinished = may_spare_strays and bool(deletions)
         # A key whose release was queued meanwhile is not a stray: the release operation needs it.
         if deletions and not lease.release_ops:
             await self._background.perform([[deletion] for deletion in deletions], deadline)

@@ -147,6 +147,28 @@ def test_a_claim_that_no_worker_has_received_is_no_attempt(simulated: SimulatedC
         assert message.attempts == 1
 
 
+@pytest.mark.parametrize("reply_s", [0.05, 1.5])
+def test_the_message_of_a_cancelled_take_returns_soon_although_the_next_take_is_in_flight(
+    simulated: SimulatedCluster, reply_s: float
+) -> None:
+    client: Any = simulated.client()
+    queue, perform = client.queue("mails"), client._perform
+    assert queue.take(0) is None
+    queue.put("only one")
+    fail_next(client, KeyboardInterrupt(), is_applied=True)
+    with pytest.raises(KeyboardInterrupt):
+        queue.take()
+
+    def perform_with_a_late_reply(*arguments: Any) -> Any:
+        client._perform = perform
+        results = perform(*arguments)
+        simulated.run_for(reply_s)
+        return results
+
+    client._perform = perform_with_a_late_reply
+    assert take(queue, reply_s + 0.2).attempts == 1
+
+
 def test_a_waiting_worker_gets_delayed_messages_when_they_are_due_without_polling(
     simulated: SimulatedCluster,
 ) -> None:
