@@ -12,13 +12,11 @@ from itertools import islice
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from metastore.engines.contract import Event
-from metastore.engines.queues import Outlook
+from metastore.engines.queues import NO_MESSAGES, Outlook
 from metastore.engines.records import KEY, MOD
 from metastore.engines.store import Store
-from metastore.engines.watched_ranges import WatchedRanges
-from metastore.engines.watches import COMPARISONS_MAX
 from metastore.transport.protocol.envelope import WaitedQueue, WaitRequest
-from metastore.transport.protocol.queue_keys import waited_range
+from metastore.transport.protocol.queue_keys import affected_queues
 
 # A woken worker that takes longer to claim is replaced by two others, because it may be frozen.
 PATIENCE_S: Final = 0.1
@@ -34,6 +32,8 @@ LOOKS_S_PER_TURN: Final = 0.02  # the remaining lines are looked at in the next 
 SLOW_LOOK_S: Final = 0.001
 REST_FACTOR: Final = 4
 REST_S_MAX: Final = 0.2  # a look is also slow if the machine is suspended during it
+# Limits the search for the queues of events, because one key can contain thousands of prefixes.
+PREFIX_BYTES_MAX: Final = 1 << 20
 
 Owner = TypeVar("Owner")
 
@@ -62,7 +62,7 @@ class Line(Generic[Owner]):
         # comes first, so that workers take turns.
         self.asleep: dict[Owner, float] = {}
         self.awake: dict[Owner, float] = {}  # worker -> when its time to claim ends
-        self.outlook = Outlook()
+        self.outlook = NO_MESSAGES
         self.late_count = 0  # the workers that have missed their time since the queue was empty
 
     @property
@@ -79,7 +79,7 @@ class QueueWaits(Generic[Owner]):
         self._store = store
         self._clock = clock
         self._waits: dict[Owner, tuple[Wait, list[Line[Owner]]]] = {}
-        self._lines: WatchedRanges[Lines[Owner]] = WatchedRanges()
+        self._lines: dict[bytes, Lines[Owner]] = {}  # by the prefix of the queue
         # When to look at a line again. The line that has waited longest for its look comes first.
         self._check_s: dict[Line[Owner], float] = {}
         self.next_s = math.inf  # no line needs a look before this time
@@ -90,8 +90,7 @@ class QueueWaits(Generic[Owner]):
         _, lines = self._waits[owner] = Wait(request.revision, now), []
         self.queues_count += len(request.queues)
         for queue in request.queues:
-            if (group := self._lines.get(waited := waited_range(queue.prefix))) is None:
-                self._lines.put(waited, group := Lines())
+            group = self._lines.setdefault(queue.prefix, Lines())
             line = group.by_limit.setdefault(queue.limit, Line(queue, group))
             line.joined_s, line.asleep[owner] = now, request.now_ms / 1000 - now
             lines.append(line)
@@ -114,18 +113,22 @@ class QueueWaits(Generic[Owner]):
             return
         span = (events[0][0][MOD], events[-1][0][MOD]) if events else None
         is_complete = not has_gap and span == (first, self._store.revision)
-        for group in self._changed_by(events) if is_complete else self._lines:
+        for group in self._changed_by(events) if is_complete else self._lines.values():
             for line in group.by_limit.values():
-                self._check_now(line)
+                if line.asleep:
+                    self._check_now(line)
 
     def _changed_by(self, events: Sequence[Event]) -> Iterable[Lines[Owner]]:
         """Returns all queues if it takes too long to find those of the events."""
         changed: dict[Lines[Owner], None] = {}
-        self._lines.comparisons = 0
+        prefix_bytes = 0
         for record, _ in events:
-            if self._lines.comparisons > COMPARISONS_MAX:
-                return self._lines
-            changed.update(dict.fromkeys(self._lines.find(record[KEY])))
+            for prefix in affected_queues(record[KEY]):
+                prefix_bytes += len(prefix)
+                if prefix_bytes > PREFIX_BYTES_MAX:
+                    return self._lines.values()
+                if prefix in self._lines:
+                    changed[self._lines[prefix]] = None
         return changed
 
     def wake(self) -> list[tuple[Owner, tuple[int, ...]]]:
@@ -136,7 +139,8 @@ class QueueWaits(Generic[Owner]):
             return []
         # All lines come first, because a worker that prefers one queue must hear of each message.
         lines = self._look_at_due_lines(now)
-        woken = [self._wake(one, line, now) for line in lines for one in self._choose(line, now)]
+        ready = [line for line in lines if line.outlook.free_count]
+        woken = [self._wake(one, line, now) for line in ready for one in self._choose(line, now)]
         for line in lines:
             self._plan(line, now)
         self.next_s = min(self._check_s.values(), default=math.inf)
@@ -184,7 +188,6 @@ class QueueWaits(Generic[Owner]):
         line.awake[owner] = now + PATIENCE_S
         for other in lines:
             other.asleep.pop(owner, None)
-            self._drop_if_empty(other)
         return owner, tuple(at for at, other in enumerate(lines) if other.outlook.free_count)
 
     def _plan(self, line: Line[Owner], now: float) -> None:
@@ -196,8 +199,6 @@ class QueueWaits(Generic[Owner]):
             times += (due_s, line.joined_s + CLOCK_CHECK_S)
         if times:
             self._check_s[line] = min(times)
-        else:
-            self._drop_if_empty(line)
 
     def _check_now(self, line: Line[Owner]) -> None:
         self._check_s[line] = self.next_s = -math.inf
@@ -208,7 +209,7 @@ class QueueWaits(Generic[Owner]):
             return
         del by_limit[line.queue.limit]
         if not by_limit:
-            self._lines.remove(waited_range(line.queue.prefix))
+            del self._lines[line.queue.prefix]
         self._check_s.pop(line, None)
         if not self._check_s:
             self.next_s = math.inf

@@ -13,7 +13,14 @@ from metastore.node.services import queue_waits, watch_service
 from metastore.node.services.queue_waits import LOOKS_S_PER_TURN, REST_FACTOR, REST_S_MAX
 from metastore.node.tests.watchers import Bench, commit, install
 from metastore.transport.protocol.envelope import Canceled, WaitedQueue, WaitRequest, Woken
-from metastore.transport.protocol.queue_keys import PAUSED, READY, ready_key, timed_key
+from metastore.transport.protocol.queue_keys import (
+    PAUSED,
+    READY,
+    TAKEN,
+    due_key,
+    ready_key,
+    timed_key,
+)
 from metastore.transport.protocol.schema import delete_range, put
 
 ONE, TWO = b"one/#", b"two/#"
@@ -157,16 +164,24 @@ def test_a_turn_looks_at_some_queues_and_a_woken_worker_checks_the_others(
 
 
 def test_events_that_take_too_long_to_match_still_wake_a_worker(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
+    bench: Bench, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(queue_waits, "COMPARISONS_MAX", 10)
-    wait(bench, b"A", ONE)
+    monkeypatch.setattr(queue_waits, "PREFIX_BYTES_MAX", 100)
+    clock.peek_s[TWO] = 0.0001
+    wait(bench, b"A", ONE, TWO)
     assert woken(bench) == {}
-    for number in range(100):
-        commit(bench.store, put(b"%d" % number, b""))
+    commit(bench.store, put(100 * READY, b""))
     add_message(bench, ONE)
     assert woken(bench) == {b"A": (0,)}
-    assert bench.watching.waits._lines.comparisons == 11
+    assert clock.now_s == 2 * clock.peek_s[TWO], "expected a second look at all queues"
+
+
+@pytest.mark.parametrize("prefix", [b"", b"pause", PAUSED, ONE + READY, TAKEN + ONE])
+def test_a_prefix_may_resemble_the_keys_of_another_queue(bench: Bench, prefix: bytes) -> None:
+    wait(bench, b"A", ONE + b"other", prefix)
+    assert woken(bench) == {}
+    bench.commit(put(prefix + due_key(b"%020d" % 1, 0, 0), b"0"))
+    assert woken(bench) == {b"A": (1,)}
 
 
 def test_each_queue_of_a_wait_counts_as_a_watch(
