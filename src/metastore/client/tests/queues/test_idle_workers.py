@@ -17,7 +17,9 @@ from metastore.client.queues.queue import AsyncQueue
 from metastore.client.watch import Watch, open_watch
 from metastore.node.services import queue_waits
 from metastore.node.services.queue_waits import LAG_S_MAX, PATIENCE_S
+from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import WaitedQueue
+from metastore.transport.protocol.operations import QuarantineChange
 
 SOON_S = PATIENCE_S / 2
 
@@ -64,6 +66,17 @@ class Crowd:
         wait = QueueWait(queues, 0, client._driver.now() - now_ms / 1000)
         client.get("key")  # finds the leader
         return open_watch(client._driver, wait, 10, WHOLE_STORE)
+
+    def quarantine(self, node_id: int) -> None:
+        node = self.cluster._node(node_id)
+        core = self.cluster._node(self.cluster.leader()).real.core
+        change = QuarantineChange(node_id, node.directory_id, True)
+        core.propose(schema.encode_internal(core.term, [change]))
+        quarantine = node.real.services.quarantine
+        self.cluster.wait_for("it is applied", lambda: quarantine.is_quarantined)
+
+    def waits_count(self, node_id: int) -> int:
+        return self.cluster._node(node_id).real.services.watches.waits.queues_count
 
     def time_until_taken(self, count: int = 1) -> float:
         began_at = self.cluster.now
@@ -177,6 +190,24 @@ def test_a_message_from_before_a_failover_reaches_a_worker(
     fail(crowd.cluster, crowd.cluster.leader())
     assert crowd.time_until_taken() < 5
     frozen.close()
+
+
+@pytest.mark.parametrize("is_leader", [True, False])
+def test_waits_leave_a_quarantined_node_whose_data_may_lack_a_message(
+    crowd: Crowd, is_leader: bool
+) -> None:
+    crowd.add(6)
+    node_id = crowd.cluster.leader()
+    if not is_leader:
+        crowd.producer.admin.move_leader(node_id % 3 + 1)
+    crowd.queue.put("before", delay_s=1)
+    assert crowd.waits_count(node_id) == 6
+    crowd.quarantine(node_id)
+    assert crowd.time_until_taken() < 1 + SOON_S
+    for count in range(2, 8):
+        crowd.queue.put("after")
+        assert crowd.time_until_taken(count) < SOON_S
+        assert crowd.waits_count(node_id) == 0
 
 
 def test_a_wait_for_a_revision_that_never_comes_is_woken_anyway(crowd: Crowd) -> None:
