@@ -1,5 +1,5 @@
 """Sends hostile or broken traffic to the sockets of a node: mutated frames, random frames, partial
-handshakes, frame lengths without the frames, and short connections.
+handshakes, frame lengths without the frames, short connections, and waits that never claim.
 
 The traffic never changes the members or the leader. Requests contain no such change that a node
 could apply, but may contain small writes of keys. Messages with a member's header contain only
@@ -22,14 +22,19 @@ from metastore.node.codec import MalformedMessage, decode_messages
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.errors import Malformed
 from metastore.transport.peers.peer_header import Header, encode_header
-from metastore.transport.protocol import envelope
+from metastore.transport.protocol import envelope, rules, schema
 from metastore.transport.protocol.member_ops import NodeOperation
+from metastore.transport.protocol.queue_keys import PAUSED, READY, TAKEN, ready_key, timed_key
 from metastore.transport.protocol.schema import MalformedRequest, decode_client_request
 
 CONNECTIONS = 8  # to each socket, kept open for a while
 HELD = 20  # raw connections that stay open without sending more
 WRITE_BYTES_MAX = 2000  # longest request that a node may apply; its data stay
 _FRAMES_MAX = 400  # in one message
+GOOD_QUEUE = b"good/queue/#"  # the attacker waits for this queue, too, but writes only to its own
+_OWN_QUEUES = (b"", b"\xff", b"a/#", b"a/#" + READY, 200 * READY)
+_READY_KEY = ready_key(b"%020d" % 1, 0)
+_QUEUE_KEYS = (_READY_KEY, TAKEN + _READY_KEY, timed_key(b"%020d" % 2, 1 << 41), READY, PAUSED)
 
 _GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x00"
 _READY = b"\x05READY\x0bSocket-Type\0\0\0\x06DEALER\x08Identity\0\0\0\0"
@@ -143,8 +148,26 @@ class Hostility:
         return self._mutator.mutate(made) if self._rng.random() < 0.9 else made
 
     def _of_client(self) -> Parts:
+        if self._rng.random() < 0.3:
+            return self._of_worker()
         made = self._changed(*((frame,) for frame in CLIENT_FRAMES), CLIENT_FRAMES)
         return tuple(frame for frame in made if _is_idempotent(frame)) or (b"",)
+
+    def _of_worker(self) -> Parts:
+        """Returns valid frames with extreme values, because few mutated waits are ever woken."""
+        rng = self._rng
+        prefixes = rng.choices((GOOD_QUEUE, *_OWN_QUEUES), k=rng.choice((1, 2, 5, 50)))
+        limits = (None, None, 1, rng.randint(1, rules.QUEUE_LIMIT_MAX))
+        queues = tuple(envelope.WaitedQueue(prefix, rng.choice(limits)) for prefix in prefixes)
+        revision, now_ms = rng.choices((0, 1 << 40, envelope.INT_64_MAX), k=2)
+        key = rng.choice(_OWN_QUEUES) + rng.choice(_QUEUE_KEYS)
+        write = rng.choice((schema.put(key, b"0"), schema.delete_range(key)))
+        request = schema.encode_request([write])
+        return (
+            envelope.Cancel(rng.randint(1, 3)).encode(),
+            envelope.WaitRequest(rng.randint(1, 3), queues, revision, now_ms).encode(),
+            envelope.Request(4, envelope.ReadLevel.LINEARIZABLE, request).encode(),
+        )
 
     def _of_peer(self) -> Parts:
         if self._member is not None and self._rng.random() < 0.5:

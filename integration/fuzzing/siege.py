@@ -1,8 +1,8 @@
 """Sends hostile traffic to nodes while a well-behaved client uses them, and checks the nodes.
 
 The nodes must keep running in the same term and must not need more memory or descriptors than
-before. This module starts no nodes. scripts/fuzz and integration/security/test_fuzz.py provide
-them.
+before. A message must still wake the client's wait. This module starts no nodes. scripts/fuzz and
+integration/security/test_fuzz.py provide them.
 """
 
 import time
@@ -18,12 +18,14 @@ import zmq
 
 from integration.fuzzing.attacking import Attack, Plan
 from integration.fuzzing.decoding import Finding
-from integration.fuzzing.hostility import Context, set_curve
+from integration.fuzzing.hostility import GOOD_QUEUE, Context, set_curve
 from metastore.base.decoding import unpack
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.peers.peer_header import Header
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.envelope import ErrorCode
+from metastore.transport.protocol.operations import Operation
+from metastore.transport.protocol.queue_keys import ready_key
 from metastore.transport.protocol.results import Code
 
 WARM_UP = 0.3  # share of the time
@@ -31,6 +33,7 @@ GROWTH_MIB_MAX = 64.0  # of a node after its warm-up
 DESCRIPTORS_MORE_MAX = 8
 CHECK_EVERY_S = 0.05
 ANSWER_S_MAX = 20.0
+MESSAGE_KEY = GOOD_QUEUE + ready_key(b"%020d" % 1, 0)
 STATUS_LAG_S_MAX = 2.0  # a node can reply before it has published its new state
 ELECTION_ERRORS = (ErrorCode.NOT_LEADER, ErrorCode.UNAVAILABLE, ErrorCode.OUTCOME_UNKNOWN)
 START_S_MAX = 60.0  # until an attacker has done its first harm
@@ -57,31 +60,32 @@ class Target:
 
 
 class _Asking:
-    """The well-behaved client of one node. Uses one socket for requests and one for the status."""
+    """The well-behaved client of one node. Has sockets for requests, waits and the status."""
 
     def __init__(self, context: Context, target: Target) -> None:
         self._target = target
         self._context = context
         self._number = 0
         self._client = self._connected(zmq.DEALER, "client")
+        self._worker = self._connected(zmq.DEALER, "client")
         self._exchange(envelope.Hello(1, target.cluster_id).encode())
         self._wait_for_leader()
         self._led_term = self.status()["term"]
 
     def close(self) -> None:
         self._client.close(0)
+        self._worker.close(0)
 
     def check(self) -> None:
+        self._check_write()
+        self._check_wait()
+
+    def _check_write(self) -> None:
         """Writes a key and reads it in the same request, because other clients write and delete
         keys, too.
         """
-        self._number += 1
         key, value = b"good/%d" % (self._number % 50), b"%d" % self._number
-        request = schema.encode_request((schema.put(key, value), schema.range_(key)))
-        frame = envelope.Request(
-            self._number + 1, envelope.ReadLevel.LINEARIZABLE, request
-        ).encode()
-        answer = self._exchange(frame)
+        answer = self._perform(schema.put(key, value), schema.range_(key))
         if isinstance(answer, envelope.Error) and self._is_caused_by_election(answer):
             return
         if not isinstance(answer, envelope.Results):
@@ -89,6 +93,38 @@ class _Asking:
         put, found = unpack(answer.results)
         if (put[0], found[0]) != (Code.OK, Code.OK) or found[2][0][1] != value:
             raise Finding(f"{self._target.name}: wrote {value!r} and read {found!r}")
+
+    def _check_wait(self) -> None:
+        """Waits for a message behind the waits of the attacker, who never claims it."""
+        wait = envelope.WaitRequest(self._number, (envelope.WaitedQueue(GOOD_QUEUE, None),), 0, 0)
+        self._worker.send(wait.encode())
+        deadline = time.monotonic() + ANSWER_S_MAX
+        # The write is repeated, because a mutated request can delete any key.
+        while isinstance(self._perform(schema.put(MESSAGE_KEY, b"0")), envelope.Results):
+            if self._has_ended(wait):
+                break
+            if time.monotonic() > deadline:
+                raise Finding(f"{self._target.name}: a message did not wake a waiting worker")
+        self._worker.send(envelope.Cancel(wait.request_id).encode())
+        self._perform(schema.delete_range(MESSAGE_KEY))
+
+    def _has_ended(self, wait: envelope.WaitRequest) -> bool:
+        """Returns whether the wait was woken, or canceled by a compaction or an election."""
+        while self._worker.poll(int(CHECK_EVERY_S * 1000)):
+            frame = envelope.decode_node_frame(self._worker.recv())
+            if frame.request_id != wait.request_id:
+                continue
+            if isinstance(frame, envelope.Woken):
+                return True
+            if isinstance(frame, envelope.Canceled):
+                return frame.compact_revision > 0 or not self._target.is_alone
+        return False
+
+    def _perform(self, *operations: Operation) -> Any:
+        self._number += 1
+        request = schema.encode_request(operations)
+        frame = envelope.Request(self._number + 1, envelope.ReadLevel.LINEARIZABLE, request)
+        return self._exchange(frame.encode())
 
     def _is_caused_by_election(self, error: envelope.Error) -> bool:
         """Returns whether the node has lost its leadership, as it can on a busy machine."""
