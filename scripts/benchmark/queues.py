@@ -12,6 +12,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from benchmark import idle_consumers
+
 import metastore
 from metastore import Client, ops
 
@@ -30,7 +32,10 @@ BEHIND = f"the same behind {DELAYED:,} delayed messages"
 
 def measure(engines: Sequence[str], rounds: int, seconds: float) -> dict[str, Any]:
     """Prints the rows of each engine, and returns their samples."""
-    return {engine: _measure(engine, rounds, seconds) for engine in engines}
+    return {
+        engine: _measure(engine, rounds, seconds) | idle_consumers.measure(engine, rounds, seconds)
+        for engine in engines
+    }
 
 
 def _measure(engine: Any, rounds: int, seconds: float) -> dict[str, list[float]]:

@@ -134,6 +134,8 @@ QUEUES = """
 {context}
 
 The empty messages per second that one program processes with `metastore.open`.
+Rows with idle consumers show one message at a time instead: the CPU time that it adds to the node
+and all consumer processes, and the median delay from `put` to the start of its function.
 
 {table}
 """
