@@ -13,8 +13,10 @@ from pathlib import Path
 from integration.support.hardware.small_disks import DiskRefused, SmallDisk
 from integration.support.node_processes import NodeProcesses
 from metastore.testing.node_process import NodeFailed
+from metastore.testing.ports import LOOPBACK
 from metastore.testing.proxies import Proxy
 from metastore.testing.waiting import eventually
+from metastore.transport.addresses import parse_node_address
 
 __all__ = ["Machines", "NodeFailed", "heal_all"]
 
@@ -46,6 +48,7 @@ class Machines(NodeProcesses):
         super().__init__(folder, count, OPTIONS, engine)
         self.peer_links: dict[tuple[int, int], Proxy] = {}
         self.client_links: dict[int, Proxy] = {}
+        self.snapshot_links: dict[int, Proxy] = {}  # by receiver
         self.disk: SmallDisk | None = None
         self.small = count
         self.why_not: dict[str, str] = {}
@@ -81,9 +84,24 @@ class Machines(NodeProcesses):
                 self.peer_port_seen_by[near, far] = link.port
             link = self.client_links[near] = Proxy(self.ports[near]["client"])
             self.client_port_shown[near] = link.port
+            self.snapshot_links[near] = Proxy(self.ports[near]["snapshot"])
+
+    def shown(self, node_id: int) -> str:
+        address = parse_node_address(super().shown(node_id))
+        port = self.snapshot_links[node_id].port
+        return str(address._replace(snapshot=f"tcp://{LOOPBACK}:{port}"))
+
+    def links_of(self, node_id: int) -> list[Proxy]:
+        """Returns the links between a node and its peers, and the link for snapshots to it."""
+        links = [link for pair, link in self.peer_links.items() if node_id in pair]
+        return [*links, self.snapshot_links[node_id]]
+
+    def _all_links(self) -> list[Proxy]:
+        kinds = (self.peer_links, self.client_links, self.snapshot_links)
+        return [link for links in kinds for link in links.values()]
 
     def heal_links(self) -> None:
-        heal_all([*self.peer_links.values(), *self.client_links.values()])
+        heal_all(self._all_links())
 
     def clock_file(self, node_id: int) -> Path:
         return self.folder / f"node-{node_id}.clock"
@@ -151,7 +169,7 @@ class Machines(NodeProcesses):
     def close(self) -> None:
         """Kills all processes and closes links and disks. Can be called after any failure."""
         self.end()
-        for link in (*self.peer_links.values(), *self.client_links.values()):
+        for link in self._all_links():
             link.close()
         if self.disk is not None:
             self.disk.close()

@@ -14,8 +14,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from integration.fault_runs.damage import Damage
+from integration.fault_runs.gray import GrayFault
 from integration.fault_runs.machines import Machines, NodeFailed, heal_all
 from integration.fault_runs.schedule import Fault, Storm, cut_pairs
+from integration.support.hardware.slow_syncs import NotSlowed
 from metastore import Client, MetastoreError
 from metastore.cli.local.status import agreed_leader, ask_all
 from metastore.testing.waiting import eventually
@@ -73,6 +75,8 @@ class Nemesis:
             "transfer": self._transfer,
             "rolling restart": self._restart_all,
             "damaged log": self._damage,
+            "slow syncs": self._degrade,
+            "lost large packets": self._degrade,
         }
 
     def weather(self, storm: Storm) -> None:
@@ -302,6 +306,18 @@ class Nemesis:
             if code != 0:
                 self.problems.append(f"node {node_id} was asked to stop, and ended with {code}")
             self._start_missing()
+        return _nothing
+
+    def _degrade(self, fault: Fault) -> Undo:
+        self.wait_until_working()
+        try:
+            gray = GrayFault(self._machines, self._client, fault, self._machines.leader())
+            self._record(str(gray))
+            self.problems += [f"{gray}: {violation}" for violation in gray.inflict_and_judge()]
+            self._record(f"healed after {gray.summary()}")
+            self.counts[fault.kind] += 1
+        except (NotSlowed, TimeoutError) as error:
+            self.problems.append(f"{fault.kind} could not be injected: {error}")
         return _nothing
 
     def _damage(self, fault: Fault) -> Undo:

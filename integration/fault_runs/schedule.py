@@ -23,6 +23,8 @@ WEIGHTS = {
     "transfer": 3,
     "rolling restart": 1,
     "damaged log": 1,
+    "slow syncs": 3,
+    "lost large packets": 1,
 }
 TARGETS = {
     "kill": {"one": 4, "leader": 4, "majority": 2, "all": 2},
@@ -31,8 +33,13 @@ TARGETS = {
     "lost replies": {"leader": 2, "one": 1, "all": 1},
     "clients cut off": {"leader": 2, "one": 1},
     "clock jump": {"one": 1, "all": 1},
+    "slow syncs": {"leader": 2, "follower": 1, "all": 1},
+    "lost large packets": {"leader": 2, "follower": 1},
 }
-ALONE = ("damaged log", "rolling restart")  # the other nodes must be healthy
+# These faults need a healthy cluster, and last as long as their checks need.
+ALONE = ("damaged log", "rolling restart", "slow syncs", "lost large packets")
+# By target. A sync of 15 s exceeds the bound for a write, so no write may wait for that disk.
+SYNCS_S = {"leader": (3.0, 15.0), "follower": (3.0, 15.0), "all": (0.3, 1.2)}
 JUMPS_S = (-86_400 * 365, -3600, -30, -1, 1, 30, 3600, 86_400 * 365 * 5)
 SECONDS = {
     "pause": (0.8, 10.0),
@@ -47,7 +54,7 @@ SECONDS_OTHERWISE = (0.3, 4.0)
 class Fault:
     """One fault. `delay_s` is the time from the beginning of the storm to the fault, and `seconds`
     its duration. `draw`, from [0, 1), selects a target that is known only at run time. `jump_s` is
-    the offset of a clock jump.
+    the offset of a clock jump, and `sync_s` the duration of a slow sync.
     """
 
     kind: str
@@ -56,6 +63,7 @@ class Fault:
     seconds: float
     draw: float
     jump_s: int = 0
+    sync_s: float = 0.0
 
     def __str__(self) -> str:
         what = f"{self.kind} ({self.target})" if self.target else self.kind
@@ -99,7 +107,8 @@ def _fault(rng: random.Random, delay_s: float, seconds_max: float) -> Fault:
     low, high = SECONDS.get(kind, SECONDS_OTHERWISE)
     # Short faults are more frequent than long ones.
     seconds = min(low * (high / low) ** rng.random(), max(low, seconds_max))
-    return Fault(kind, target, delay_s, seconds, rng.random(), rng.choice(JUMPS_S))
+    sync_s = rng.choice(SYNCS_S[target]) if kind == "slow syncs" else 0.0
+    return Fault(kind, target, delay_s, seconds, rng.random(), rng.choice(JUMPS_S), sync_s)
 
 
 def _weighted(rng: random.Random, weights: dict[str, int]) -> str:

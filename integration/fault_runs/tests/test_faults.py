@@ -6,7 +6,7 @@ import pytest
 
 from integration.fault_runs.run import Order, run
 
-SEED = 3459  # a leader is killed, paused and isolated in the first seconds
+SEED = 2467  # a leader is killed, paused and isolated in the first seconds
 
 
 @pytest.mark.rocksdb

@@ -39,6 +39,7 @@ class Proxy:
         self._client_sockets: set[socket.socket] = set()  # the sockets accepted from clients
         self._is_cut = False
         self._loses_replies = False
+        self._packet_bytes_max = CHUNK_BYTES
         # By socket of the target: what it has sent, until its first message is complete.
         self._openings: dict[socket.socket, bytes] = {}
         self.lost_bytes = 0  # bytes of replies that were dropped
@@ -63,10 +64,17 @@ class Proxy:
         with self._lock:
             self._loses_replies, self.lost_bytes = True, 0
 
+    def limit_packets(self, bytes_max: int) -> None:
+        """Closes each connection on which more than `bytes_max` bytes arrive at once, and drops
+        them. A link with a wrong MTU does the same, but only after TCP's timeout."""
+        with self._lock:
+            self._packet_bytes_max = bytes_max
+
     def heal(self) -> None:
         """Accepts and forwards again. If replies were dropped, the open connections are closed,
         because their byte streams are incomplete."""
         with self._lock:
+            self._packet_bytes_max = CHUNK_BYTES
             was_losing, self._is_cut, self._loses_replies = self._loses_replies, False, False
             if was_losing:
                 self._drop_all()
@@ -128,6 +136,8 @@ class Proxy:
         data = source.recv(CHUNK_BYTES)
         if not data:
             raise ConnectionResetError("closed by the peer")
+        if len(data) > self._packet_bytes_max:
+            raise ConnectionResetError("the packet is too large")
         if self._loses_replies and source not in self._client_sockets:
             kept = self._opening_part(source, data)
             self.lost_bytes += len(data) - len(kept)

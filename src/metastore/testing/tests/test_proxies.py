@@ -65,6 +65,21 @@ def test_a_cut_proxy_closes_its_connections_and_refuses_new_ones_until_restored(
     assert far.recv(100) == b"again"
 
 
+def test_a_proxy_with_a_packet_limit_forwards_only_small_packets_until_restored(
+    proxy: Proxy, target: socket.socket, sockets: list[socket.socket]
+) -> None:
+    near, far = connect(proxy, target, sockets)
+    proxy.limit_packets(len(b"small"))
+    near.sendall(b"small")
+    assert far.recv(100) == b"small"
+    near.sendall(b"larger")
+    assert is_over(far)
+    proxy.heal()
+    near, far = connect(proxy, target, sockets)
+    near.sendall(b"larger")
+    assert far.recv(100) == b"larger"
+
+
 def test_a_proxy_that_loses_replies_forwards_requests_and_closes_the_connection_when_restored(
     proxy: Proxy, target: socket.socket, sockets: list[socket.socket]
 ) -> None:
