@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmark import comparison
+from benchmark import comparison, slow_disks
 from benchmark.comparison import Samples
 from benchmark.failover import ELECTION_TIMEOUT_MS
 from benchmark.programs import rows as programs
@@ -100,6 +100,25 @@ election timeout of {timeout_ms:,} ms. The range of all failures is in brackets.
 Our client uses nodes without gateways. The client of etcd is aetcd, at a member that survives. Half
 load is half of the puts per second that 64 tasks of a Python program get from this system.
 
+## Slow disks
+
+{disks_context}
+
+The milliseconds that a put takes, with its retries, while strace delays each `fsync` and
+`fdatasync` of some nodes. The range of all rounds is in brackets.
+
+{disks}
+
+* One program puts one value after the other for 25 s, and the fault lasts until its last put ends.
+  The slowest put is the longest pause. The typical put is the median of the last 10 s, and shows
+  whether the cluster stays slow. The program gives up a put after 60 s, for example if no leader
+  is elected.
+* Each round has three new nodes with default timeouts. The load is too light to cause a snapshot,
+  which would stop a RocksDB node for about 30 syncs.
+* The client of etcd is aetcd, at a follower. If the leader is slow, it begins another attempt after
+  each 100 ms without a reply. If the followers are slow, that would make etcd slower, so it repeats
+  a put only after an error. The program with our asyncio client always waits for an error.
+
 ## Starting and catching up
 
 {starts_context}
@@ -180,6 +199,7 @@ def write(results: Results, root: Path) -> None:
         age=_age(results["age"]) if "age" in results else "",
         timeout_ms=ELECTION_TIMEOUT_MS,
         failover=_with_ranges(results["failover"]["systems"]),
+        disks=_disks(results["disks"]["systems"]),
         starts=_with_ranges(results["starts"]["systems"]),
         speed=_speed(results["speed"]["rows"]),
         size=_table(
@@ -282,6 +302,16 @@ def _with_ranges(systems: Mapping[str, Samples]) -> str:
     lines = [[row, *(cell(systems[name].get(row)) for name in TITLES)] for row in systems["memory"]]
     counts = [str(min(map(len, systems[name].values()))) for name in TITLES]
     return _table(TITLES.values(), [*lines, ["samples in each row", *counts]])
+
+
+def _disks(systems: Mapping[str, Samples]) -> str:
+    def cell(samples: Sequence[float]) -> str:
+        # The mean of two middle rounds could turn a put that never ended into a duration.
+        figures = statistics.median_high(samples), min(samples), max(samples)
+        return "{} ({} to {})".format(*map(slow_disks.shown, figures))
+
+    lines = [[row, *(cell(systems[name][row]) for name in TITLES)] for row in systems["memory"]]
+    return _table(TITLES.values(), lines)
 
 
 def _medians(systems: Mapping[str, Samples], titles: Mapping[str, str]) -> str:

@@ -102,20 +102,31 @@ class Calls:
         counts = await asyncio.gather(*(repeat() for _ in range(tasks)))
         return sum(counts) / (time.monotonic() - started_at)
 
-    async def put_until_acknowledged(self) -> None:
-        """Returns when the first attempt succeeds. A slow attempt stays open beside the next."""
+    async def put_until_acknowledged(self, attempt_s: float | None = ATTEMPT_S) -> None:
+        """Returns when the first attempt succeeds. An attempt that takes longer than `attempt_s`
+        stays open beside the next."""
         attempts: set[asyncio.Task[None]] = set()
-        while True:
-            attempts.add(asyncio.create_task(self._library.attempt()))
-            done, attempts = await asyncio.wait(
-                attempts, timeout=ATTEMPT_S, return_when=asyncio.FIRST_COMPLETED
-            )
-            if None in [attempt.exception() for attempt in done]:
-                break
-            if done:
-                await asyncio.sleep(AGAIN_S)
-        for attempt in attempts:
-            attempt.cancel()
+        try:
+            while True:
+                attempts.add(asyncio.create_task(self._library.attempt()))
+                done, attempts = await asyncio.wait(
+                    attempts, timeout=attempt_s, return_when=asyncio.FIRST_COMPLETED
+                )
+                if None in [attempt.exception() for attempt in done]:
+                    break
+                if done:
+                    await asyncio.sleep(AGAIN_S)
+        finally:
+            for attempt in attempts:
+                attempt.cancel()
+
+    async def put_within(self, seconds: float, overlaps: bool) -> bool:
+        """Returns whether a put was acknowledged in time. Needs a library for asyncio."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self.put_until_acknowledged(ATTEMPT_S if overlaps else None)
+                return True
+        return False
 
     async def start_load(self, per_second: float) -> None:
         """Puts at this rate until `stop_load`. A late task does not make up for lost time."""
