@@ -10,7 +10,8 @@ none. The *limit* is two seconds, or an election timeout if that is longer.
   A commit from before the standstill counts for at most the limit.
 * A leader gives way if the logs that it needs for a majority stand still for the limit, although
   their disks are idle.
-* A node that has given way is on probation, so that the leadership does not return at once.
+* A probation keeps the leadership from returning. After a slow sync, a node's priority does not
+  count. After it has given way for its links, the node is no successor.
 
 Safety does not depend on this module.
 """
@@ -51,15 +52,15 @@ class Standstills:
         self._indexes: dict[int, int] = {}  # node ID -> the last index on its disk
         self._ticks: dict[int, int] = {}  # node ID -> the length of its standstill, if it has one
         self._commit_ticks = 0.0  # the duration of the slowest recent commit
-        self._probation: Cause | None = None
-        self._probation_began = 0
+        self._probation_ends = dict.fromkeys(Cause, 0)  # ticks
         # The last index of this leader's log and the tick at which it got there, oldest first.
         self._appends: deque[tuple[int, int]] = deque(maxlen=APPENDS_KEPT)
 
     def on_tick(self) -> None:
         self._measure_standstills()
         self._measure_commits()
-        self._maybe_end_probation()
+        if self._core.id in self._stuck():
+            self.begin_probation(Cause.DISK)
 
     def _measure_standstills(self) -> None:
         core = self._core
@@ -84,14 +85,6 @@ class Standstills:
         if core.id not in self._ticks:
             remembered = min(remembered, self._limit_ticks)
         self._commit_ticks = max(remembered, self.lag_ticks(core.commit_index))
-
-    def _maybe_end_probation(self) -> None:
-        """A probation begins again with each slow sync."""
-        core = self._core
-        if core.id in self._stuck():
-            self._probation_began = core.ticks
-        elif core.ticks >= self._probation_began + PROBATION_TIMEOUTS * self._timeout_ticks:
-            self._probation = None
 
     def lag_ticks(self, match_index: int) -> int:
         """Returns for how long the entry after `match_index` has waited on this leader. A log that
@@ -134,8 +127,7 @@ class Standstills:
         return self._is_majority(idle) and not self._is_majority(alive - unreached)
 
     def begin_probation(self, cause: Cause) -> None:
-        self._probation = cause
-        self._probation_began = self._core.ticks
+        self._probation_ends[cause] = self._core.ticks + PROBATION_TIMEOUTS * self._timeout_ticks
 
     # On a follower
 
@@ -145,13 +137,11 @@ class Standstills:
         core = self._core
         if core.id in self._stuck():
             return True
-        if self._probation is Cause.DISK:
-            # After one slow sync, this node is still needed as a successor. Only its priority must
-            # not bring the leadership back.
-            own, leader = membership.get(core.id), membership.get(core.leader_id)
-            return own is not None and leader is not None and own.priority > leader.priority
-        # Otherwise, the leadership would circulate if all links lose entries.
-        return self._probation is Cause.LINKS
+        if core.ticks < self._probation_ends[Cause.LINKS]:
+            return True  # or the leadership would circulate if all links lose entries
+        own, leader = membership.get(core.id), membership.get(core.leader_id)
+        is_preferred = own is not None and leader is not None and own.priority > leader.priority
+        return is_preferred and core.ticks < self._probation_ends[Cause.DISK]
 
     def _stuck(self) -> set[int]:
         """The other half of the limit leaves a follower time to report its slow disk."""

@@ -71,7 +71,8 @@ def test_a_leader_whose_entries_are_lost_is_replaced(size: int) -> None:
         client.put("key", "small")
         scene.lose_large_messages(*scene.others)
         client.put("key", LARGE)
-    assert scene.elections() == 1
+    # The followers campaign at random times, so a split vote can cost a term without a leader.
+    assert scene.checkers.elections == 2, "the first leader and one successor"
 
 
 @pytest.mark.parametrize("sync_s", [2.5, HUNG_S])
@@ -84,6 +85,36 @@ def test_a_leader_with_a_slow_disk_gives_way_once_despite_its_priority(sync_s: f
         for _ in range(8):
             client.put("key", LARGE)
             scene.simulation.run_for(9.0)
+    assert scene.elections() == 1
+
+
+def test_a_follower_with_a_slow_disk_is_not_tried_despite_its_priority() -> None:
+    scene = Scene()
+    slow = scene.others[0]
+    scene.slow_down(2.5, slow)
+    with scene.client(timeout_s=10.0) as client:
+        client.put("key", LARGE)
+        scene.simulation.run_for(9.0)
+        client.admin.member_update(slow, priority=10)
+        scene.simulation.run_for(20.0)
+    assert scene.elections() == 0
+    scene.slow_down(0.001, slow)
+    scene.simulation.run_for(65.0)  # closing the client was the last slow write
+    assert scene.leader_or_none() is scene.nodes[slow]
+
+
+def test_a_past_stall_of_the_majority_does_not_keep_a_hung_leader() -> None:
+    scene = Scene()
+    with scene.client(timeout_s=40.0) as client:
+        client.put("key", LARGE)
+        for node_id in scene.others:
+            disk = scene.nodes[node_id].disk
+            disk.is_hanging = True
+            scene.simulation.after(30.0, disk.calm, "a disk recovers")
+        client.put("key", LARGE)
+        scene.simulation.run_for(1.0)
+        scene.slow_down(HUNG_S, scene.first)
+        client.put("key", LARGE, timeout_s=7.0)
     assert scene.elections() == 1
 
 

@@ -67,3 +67,15 @@ def test_only_a_slow_vote_makes_the_next_election_longer() -> None:
     server.step(grant(request))
     assert ticks_as_candidate(server)[0] > usual_max
     assert ticks_as_candidate(server)[0] < usual_max
+
+
+def test_a_leader_that_has_stepped_down_lets_the_others_try_more_than_once() -> None:
+    server = Server(1)
+    server.lead()
+    timeout_ticks, term = server.core.config.election_timeout_ticks, server.core.term + 1
+    server.core.step_down()
+    server.step(RequestVote(sender=2, to=1, term=term, last_log_index=0, last_log_term=0))
+    server.tick(5 * timeout_ticks)
+    assert server.core.role is RaftRole.FOLLOWER
+    server.tick(2 * timeout_ticks)
+    assert server.core.role is not RaftRole.FOLLOWER
