@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
 
 from integration.fault_runs.machines import Machines
 from integration.fault_runs.schedule import Fault
@@ -47,6 +48,7 @@ class GrayFault:
         self._began_at = time.monotonic()
         self._writes: list[Write] = []
         self._samples: list[Sample] = []
+        self._has_frozen = False  # whether a node has failed to report its status
 
     def __str__(self) -> str:
         fault = self._fault
@@ -66,15 +68,26 @@ class GrayFault:
             finally:
                 is_over.set()
         writer.result()
-        return violations(self._promise, self._writes, self._samples)
+        promise = self._promise
+        if self._is_known_limit():
+            promise = replace(promise, sync_s=math.inf)
+        return violations(promise, self._writes, self._samples)
+
+    def _is_known_limit(self) -> bool:
+        """A RocksDB snapshot freezes its process for dozens of syncs. If all disks are slow, no
+        majority is left meanwhile, so only the verdicts are judged."""
+        return (
+            self._has_frozen and self._fault.target == "all" and self._machines.engine == "rocksdb"
+        )
 
     def summary(self) -> str:
         """Describes what was observed, which shows how close the cluster came to the bounds."""
         first, last = self._samples[0], self._samples[-1]
         longest_s = max(min(one.acknowledged_s, last.at_s) - one.sent_s for one in self._writes)
+        limit = "; a node froze, so only the verdicts count" if self._is_known_limit() else ""
         return (
             f"{len(self._writes)} writes of up to {longest_s:.1f} s, term {first.term} to "
-            f"{last.term}, verdict {first.health.value!r} to {last.health.value!r}"
+            f"{last.term}, verdict {first.health.value!r} to {last.health.value!r}{limit}"
         )
 
     @contextmanager
@@ -104,6 +117,7 @@ class GrayFault:
         replies = ask_all([self._machines.address(one, "status") for one in node_ids], "status")
         statuses = parse_statuses(dict(zip(node_ids, replies, strict=True)))
         terms = [status.term for status in without_errors(statuses).values()]
+        self._has_frozen |= len(terms) < len(node_ids)
         terms += [sample.term for sample in self._samples[-1:]]  # in case no node replies
         health = evaluate(statuses).health
         self._samples.append(Sample(at_s, max(terms, default=0), health, self._useless))
