@@ -4,7 +4,7 @@
     python3 scripts/run_tests.py           static checks, in-process tests, a few simulator seeds
                                            and smoke tests with real processes; 4 to 8 minutes
     python3 scripts/run_tests.py --all     everything that CI runs; 15 to 30 minutes
-    python3 scripts/run_tests.py --long    also the long tests, coverage, mutations and 4,000 seeds
+    python3 scripts/run_tests.py --long    also the long tests, coverage, mutations and 4,500 seeds
 
 The times are for two CPUs. Any other arguments are passed to pytest; without a tier option, they
 select from all tests, and the other checks are skipped. Requires only Python 3.11 with venv. The
@@ -28,7 +28,7 @@ def main() -> int:
         "--extended", action="store_true", help="run only what --all adds to the default tier"
     )
     tier.add_argument(
-        "--long", action="store_true", help="run all tests, all mutations and 4,000 simulator seeds"
+        "--long", action="store_true", help="run all tests, all mutations and 4,500 simulator seeds"
     )
     options, arguments = parser.parse_known_args()
     from support import checks  # after `environment`, which checks the version of Python
@@ -40,15 +40,15 @@ def main() -> int:
     if options.long:
         steps = checks.long_tier(arguments)
     elif options.all:
-        seeds = checks.seeds("1-180", "1-40")
+        seeds = checks.seeds("1-180", "1-40", "1-40")
         steps = (*checks.static(), *seeds, checks.tests("not long", *arguments))
     elif options.extended:
-        seeds = checks.seeds("11-180", "5-40")
+        seeds = checks.seeds("11-180", "5-40", "3-40")
         steps = (*seeds, checks.tests("extended and not long", *arguments))
     elif arguments:
         steps = (checks.tests("", *arguments),)
     else:
-        seeds = checks.seeds("1-10", "1-4", workers=2, in_background=False)
+        seeds = checks.seeds("1-10", "1-4", "1-2", workers=2, in_background=False)
         steps = (*checks.static(), *seeds, checks.default_tests())
     try:
         return checks.run(steps)

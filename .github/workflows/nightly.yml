@@ -10,7 +10,7 @@ permissions:
 
 jobs:
   long:
-    name: Long tests, mutations and 4,000 seeds
+    name: Long tests, mutations and 4,500 seeds
     runs-on: ubuntu-latest
     timeout-minutes: 300
     container:

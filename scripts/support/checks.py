@@ -46,13 +46,14 @@ def static() -> Sequence[Step]:
 
 
 def seeds(
-    ordinary: str, lifecycle: str, workers: int = 1, *, in_background: bool = True
+    ordinary: str, lifecycle: str, gray: str, workers: int = 1, *, in_background: bool = True
 ) -> Sequence[Step]:
     """Runs the simulator with a range of seeds of each kind, such as "1-10"."""
     command = (sys.executable, "scripts/simulate", "--workers", str(workers), "--seeds")
     return (
         Step("simulator", (*command, ordinary), in_background=in_background),
         Step("lifecycles", (*command, lifecycle, "--lifecycle"), in_background=in_background),
+        Step("gray failures", (*command, gray, "--gray"), in_background=in_background),
     )
 
 
@@ -107,7 +108,7 @@ def long_tier(arguments: Sequence[str]) -> Sequence[Step]:
     """Runs everything. The long tests run without coverage, which slows down their simulations."""
     return (
         *static(),
-        *seeds("1-2000", "1-2000", workers=2),
+        *seeds("1-2000", "1-2000", "1-500", workers=2),
         tests("not long", "--cov", "--cov-report=term:skip-covered", *arguments),
         default_tests_like_macos(*arguments),
         replace(tests("long and not alone", *arguments), name="long tests"),

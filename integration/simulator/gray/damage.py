@@ -17,10 +17,20 @@ class Damage:
         self._incident = incident
 
     def majority_sync_s(self) -> float:
-        """Returns the longest sync in the fastest connected majority that clients can reach."""
+        """Returns the longest sync in the fastest connected majority that clients can reach, or
+        infinity if no progress is promised."""
         hanging = self._cluster.networks.clients.hanging
         reached = (nodes for nodes in self._majorities() if not hanging.issuperset(nodes))
-        return min(map(self._longest_sync_s, reached), default=math.inf)
+        sync_s = min(map(self._longest_sync_s, reached), default=math.inf)
+        return math.inf if self._is_known_limit(sync_s) else sync_s
+
+    def _is_known_limit(self, sync_s: float) -> bool:
+        """Returns whether two faults meet that docs/internals/failover.md lists under "Limits"."""
+        cluster = self._cluster
+        has_cuts = any(cluster.links.is_cut(*link) for link in permutations(cluster.nodes, 2))
+        if cluster.networks.clients.hanging:
+            return has_cuts or bool(self._incident.blocked)
+        return bool(self._incident.blocked) and (has_cuts or sync_s > 1.0)
 
     def poor_leaders(self) -> set[int]:
         """Returns the nodes that have a reason to give way, because others would do much better."""

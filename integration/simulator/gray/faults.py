@@ -154,8 +154,8 @@ class Incident:
         narrow keeps leading, which is a known limit."""
         victim = rng.choice(list(self._cluster.nodes))
         links = list(product(self._others(victim), [victim]))
-        if rng.random() < 0.6:
-            bytes_per_s = 0.7 * VALUE_BYTES / self._options.write_every_s + 1_000
+        if rng.random() < 0.6 and self._options.write_every_s < 1:  # heartbeats must still pass
+            bytes_per_s = 0.6 * VALUE_BYTES / self._options.write_every_s
             self.blocked.update(links)
         else:
             bytes_per_s = SUFFICIENT_BYTES_PER_S

@@ -134,6 +134,7 @@ class GrayRun:
             samples.append(self._sample(incident))
             poor = damage.poor_leaders()
             may_fall = ORDINARY in kinds or leader_id in (0, *poor)
+            may_fall |= self._preferred_id not in (0, leader_id)
             # Each poor leader may be tried once, and the preferred node may take over afterwards.
             failovers = len(poor | {leader_id}) + self.options.has_priority if may_fall else 0
             promise = Promise(self._timeout_s, damage.majority_sync_s(), failovers)
