@@ -7,7 +7,7 @@ none. The *limit* is two seconds, or an election timeout if that is longer.
 * A member whose log has stood still for half the limit is no successor.
 * A leader gives way if its log stands still for the limit while the majority commits without it.
   It waits longer by twice the slowest recent commit, so it stays if the other disks are slow, too.
-  A commit from before the standstill counts for at most the limit.
+  Once its own log has caught up, earlier commits count for at most the limit.
 * A leader gives way if the logs that it needs for a majority stand still for the limit, although
   their disks are idle.
 * A probation keeps the leadership from returning. After a slow sync, a node's priority does not
@@ -82,7 +82,7 @@ class Standstills:
         elif not self._appends or self._appends[-1][0] != core.last_index:
             self._appends.append((core.last_index, core.ticks))
         remembered = self._commit_ticks * (1 - 1 / (MEMORY_TIMEOUTS * self._timeout_ticks))
-        if core.id not in self._ticks:
+        if self.lag_ticks(core.stable_index) == 0:
             remembered = min(remembered, self._limit_ticks)
         self._commit_ticks = max(remembered, self.lag_ticks(core.commit_index))
 
