@@ -17,6 +17,7 @@ FAILOVER_TERMS = 4  # the most terms that the replacement of a leader may take
 HICCUP_S = 2.0  # a shorter sync must not move the leadership
 HICCUP_TERMS = 2
 NOTICE_S = 20.0  # the verdict must show a useless voter after this time
+NEW_LEADER_S = 6.0  # a new leader needs this time to measure the lag of its followers
 # Writes commit promptly at a moment if none within NEAR_S of it takes longer than PROMPT_S.
 NEAR_S = 3.0
 PROMPT_S = 1.0
@@ -104,12 +105,17 @@ def _false_verdicts(writes: Sequence[Write], samples: Sequence[Sample]) -> Itera
         at_s = sample.at_s
         useless_since = {node: useless_since.get(node, at_s) for node in sample.useless}
         overdue = [node for node, since_s in useless_since.items() if at_s >= since_s + NOTICE_S]
-        if sample.health is Health.HEALTHY and overdue:
+        is_leader_new = _has_election(samples, at_s - NEW_LEADER_S, at_s)
+        if sample.health is Health.HEALTHY and overdue and not is_leader_new:
             yield f"the verdict at {at_s:.1f} s is healthy, but node {overdue[0]} is of no use"
         # During an election, `unavailable` is true even if the election is over in a moment.
-        has_election = len({one.term for one in samples if abs(one.at_s - at_s) <= NEAR_S}) > 1
+        has_election = _has_election(samples, at_s - NEAR_S, at_s + NEAR_S)
         if sample.health is Health.UNAVAILABLE and not has_election and _are_prompt(writes, at_s):
             yield f"the verdict at {at_s:.1f} s is unavailable, but writes commit promptly"
+
+
+def _has_election(samples: Sequence[Sample], from_s: float, to_s: float) -> bool:
+    return len({sample.term for sample in samples if from_s <= sample.at_s <= to_s}) > 1
 
 
 def _are_prompt(writes: Sequence[Write], at_s: float) -> bool:

@@ -39,7 +39,9 @@ def test_a_slow_majority_gets_more_time() -> None:
 
 def test_only_the_truth_is_promised_without_a_majority() -> None:
     lost = replace(SOUND, sync_s=math.inf)
-    assert broken(lost, [Write(1)], term=lambda at_s: at_s, useless=lambda _: {1}) == ["truth"]
+    assert broken(lost, [Write(1)], term=lambda at_s: min(at_s, 30), useless=lambda _: {1}) == [
+        "truth"
+    ]
 
 
 def test_a_term_needs_a_cause() -> None:
