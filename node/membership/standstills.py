@@ -2,16 +2,16 @@
 
 Heartbeats are small and touch no disk, so they pass a hanging disk and a link that loses large
 packets. This module watches the logs instead. A log *stands still* while it lacks entries and gains
-none. The *limit* is two seconds, or an election timeout if that is longer.
+none. Times are in election timeouts, but no leader gives way after less than two seconds.
 
-* A member whose log has stood still for half the limit is no successor.
-* A leader gives way if its log stands still for the limit while the majority commits without it.
+* A member whose log has stood still for one timeout is *stuck*, and is no successor.
+* A leader gives way if its log stands still for one timeout while the majority commits without it.
   It waits longer by twice the slowest recent commit, so it stays if the other disks are slow, too.
-  Once its own log has caught up, earlier commits count for at most the limit.
-* A leader gives way if the logs that it needs for a majority stand still for the limit, although
+  Commits from before its log last caught up can at most triple the wait.
+* A leader gives way if the logs that it needs for a majority stand still for two timeouts, although
   their disks are idle.
-* A probation keeps the leadership from returning. After a slow sync, a node's priority does not
-  count. After it has given way for its links, the node is no successor.
+* A probation keeps the leadership from returning. After a node was stuck, its priority does not
+  count. After it has given way for its links, it is no successor.
 
 Safety does not depend on this module.
 """
@@ -48,7 +48,9 @@ class Standstills:
     def __init__(self, core: RaftCore, tick_ms: int) -> None:
         self._core = core
         self._timeout_ticks = core.config.election_timeout_ticks
-        self._limit_ticks = max(self._timeout_ticks, LIMIT_MS_MIN // tick_ms)
+        self._disk_limit_ticks = max(self._timeout_ticks, LIMIT_MS_MIN // tick_ms)
+        # Entries may travel for one timeout, and a follower needs another to report its slow disk.
+        self._link_limit_ticks = max(2 * self._timeout_ticks, self._disk_limit_ticks)
         self._indexes: dict[int, int] = {}  # node ID -> the last index on its disk
         self._ticks: dict[int, int] = {}  # node ID -> the length of its standstill, if it has one
         self._commit_ticks = 0.0  # the duration of the slowest recent commit
@@ -83,7 +85,7 @@ class Standstills:
             self._appends.append((core.last_index, core.ticks))
         remembered = self._commit_ticks * (1 - 1 / (MEMORY_TIMEOUTS * self._timeout_ticks))
         if self.lag_ticks(core.stable_index) == 0:
-            remembered = min(remembered, self._limit_ticks)
+            remembered = min(remembered, self._disk_limit_ticks)
         self._commit_ticks = max(remembered, self.lag_ticks(core.commit_index))
 
     def lag_ticks(self, match_index: int) -> int:
@@ -112,7 +114,8 @@ class Standstills:
     def _is_outrun(self) -> bool:
         core = self._core
         is_behind = core.stable_index < core.commit_index
-        return is_behind and core.id in self._lasting(self._limit_ticks + 2 * self._commit_ticks)
+        patience_ticks = self._disk_limit_ticks + 2 * self._commit_ticks
+        return is_behind and core.id in self._lasting(patience_ticks)
 
     def _are_entries_lost(self, alive: set[int], unfit: Collection[int]) -> bool:
         core = self._core
@@ -123,7 +126,7 @@ class Standstills:
             if peer.pending_snapshot or peer.next_index < core.first_index
         ]
         idle = alive.difference(unfit, need_snapshots, [core.id])
-        unreached = idle & self._lasting(self._limit_ticks)
+        unreached = idle & self._lasting(self._link_limit_ticks)
         return self._is_majority(idle) and not self._is_majority(alive - unreached)
 
     def begin_probation(self, cause: Cause) -> None:
@@ -144,8 +147,7 @@ class Standstills:
         return is_preferred and core.ticks < self._probation_ends[Cause.DISK]
 
     def _stuck(self) -> set[int]:
-        """The other half of the limit leaves a follower time to report its slow disk."""
-        return self._lasting(self._limit_ticks / 2)
+        return self._lasting(self._timeout_ticks)
 
     def _lasting(self, ticks_min: float) -> set[int]:
         return {node_id for node_id, ticks in self._ticks.items() if ticks >= ticks_min}

@@ -7,7 +7,7 @@ import pytest
 
 from integration.simulator.clients.environment import simulated_client
 from integration.simulator.cluster import SimulatedNodes
-from integration.simulator.gray.links import DroppingLink
+from integration.simulator.gray.links import DroppingLink, NarrowLink
 from integration.simulator.network import OUTSIDE
 from integration.simulator.simulation import Simulation
 from metastore import Client, OutcomeUnknown
@@ -96,7 +96,7 @@ def test_a_follower_with_a_slow_disk_is_not_tried_despite_its_priority() -> None
         client.put("key", LARGE)
         scene.simulation.run_for(9.0)
         client.admin.member_update(slow, priority=10)
-        scene.simulation.run_for(20.0)
+        scene.simulation.run_for(40.0)
     assert scene.elections() == 0
     scene.slow_down(0.001, slow)
     scene.simulation.run_for(65.0)  # closing the client was the last slow write
@@ -125,6 +125,17 @@ def test_a_leader_whose_disk_hangs_is_replaced_as_soon_as_a_frozen_one() -> None
         scene.slow_down(HUNG_S, scene.first)
         client.put("key", LARGE)
     assert scene.elections() == 1
+
+
+def test_a_leader_stays_while_an_entry_travels_for_almost_an_election_timeout() -> None:
+    scene = Scene(election_timeout_ms=3_000)
+    with scene.client(timeout_s=20.0) as client:
+        client.put("key", "small")
+        scene.slow_down(1.0, *scene.others)
+        for node_id in scene.others:
+            scene.links.shapes[scene.first, node_id] = NarrowLink(scene, bytes_per_s=100_000)
+        client.put("key", bytes(250_000))
+    assert scene.elections() == 0
 
 
 def test_the_leadership_does_not_circulate_if_all_links_lose_entries() -> None:
