@@ -77,6 +77,8 @@ def _late_writes(
     promise: Promise, writes: Sequence[Write], samples: Sequence[Sample]
 ) -> Iterator[str]:
     began_s, ended_s = samples[0].at_s, samples[-1].at_s
+    if not any(write.acknowledged_s > began_s for write in writes):
+        yield "no write was tried"
     for write in writes:
         waited_s = min(write.acknowledged_s, ended_s) - max(write.sent_s, began_s)
         if waited_s > promise.resume_s:

@@ -7,7 +7,6 @@ none. Times are in election timeouts, but no leader gives way after less than tw
 * A member whose log has stood still for one timeout is *stuck*, and is no successor.
 * A leader gives way if its log stands still for one timeout while the majority commits without it.
   It waits longer by twice the slowest recent commit, so it stays if the other disks are slow, too.
-  Commits from before its log last caught up can at most triple the wait.
 * A leader gives way if the logs that it needs for a majority stand still for two timeouts, although
   their disks are idle.
 * A probation keeps the leadership from returning. After a node was stuck, its priority does not
@@ -84,8 +83,6 @@ class Standstills:
         elif not self._appends or self._appends[-1][0] != core.last_index:
             self._appends.append((core.last_index, core.ticks))
         remembered = self._commit_ticks * (1 - 1 / (MEMORY_TIMEOUTS * self._timeout_ticks))
-        if self.lag_ticks(core.stable_index) == 0:
-            remembered = min(remembered, self._disk_limit_ticks)
         self._commit_ticks = max(remembered, self.lag_ticks(core.commit_index))
 
     def lag_ticks(self, match_index: int) -> int:

@@ -28,6 +28,7 @@ def broken(
 def test_a_write_may_take_ten_election_timeouts() -> None:
     assert not broken(writes=[Write(1, 11), Write(-50, 10), Write(30)])
     assert broken(writes=[Write(1, 11.1)]) == ["progress"]
+    assert broken(writes=[]) == ["progress"]
     assert broken(writes=[Write(28)]) == ["progress"]
 
 

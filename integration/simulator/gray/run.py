@@ -4,7 +4,7 @@ import math
 import time
 from collections.abc import Collection, Sequence
 
-from integration.histories.availability import NOTICE_S, Promise, Sample, violations
+from integration.histories.availability import NOTICE_S, Promise, Sample, Write, violations
 from integration.simulator.cluster import SimulatedNodes
 from integration.simulator.folder import Folder
 from integration.simulator.gray.clients import TTL_S, Clients, connect
@@ -16,13 +16,14 @@ from integration.simulator.run import RunResult, Trace
 from integration.simulator.simulation import Simulation, Violation
 from integration.support.store_contents import records_of
 from metastore.health.verdict import evaluate
-from metastore.node.membership.standstills import PROBATION_TIMEOUTS
+from metastore.node.membership.standstills import MEMORY_TIMEOUTS, PROBATION_TIMEOUTS
 from metastore.transport.protocol.detailed_status import StatusError, StatusOrError
 from metastore.transport.protocol.member_ops import MemberUpdate, member_change
 
 SAMPLE_S = 1.0
 SETTLED_S = 15.0  # a fault lasts this much longer than the cluster may take to adapt
 RECOVERY_TIMEOUTS = 2 * PROBATION_TIMEOUTS  # after a probation, the preferred node leads again
+HARMLESS_TIMEOUTS = 4  # a leader that remembers a commit this slow still gives way in time
 ORDINARY = None  # in place of a gray kind: a crash, a pause or a partition
 
 
@@ -103,15 +104,24 @@ class GrayRun:
 
     def _play_incident(self, *, has_next: bool) -> None:
         incident = Incident(self.cluster, self.clients, self.options)
+        first_write = len(self.clients.writes)
         self._run_for(self._rng.uniform(3.0, 7.0))
         for kinds in self._draw_stages():
             self._play_stage(incident, kinds)
         incident.repair()
         self._report("all faults end")
         self._demand_recovery()
-        if incident.blocked and has_next:
-            # A known limit: a leader does not give way to nodes whose links have just failed.
-            self._run_for(PROBATION_TIMEOUTS * self._timeout_s)
+        if has_next:
+            self._wait_until_forgotten(incident, self.clients.writes[first_write:])
+
+    def _wait_until_forgotten(self, incident: Incident, writes: Sequence[Write]) -> None:
+        """Avoids two known limits. A leader is patient with its disk after slow commits, and does
+        not give way to nodes whose links have just failed."""
+        now = self.simulation.now
+        longest_s = max(min(write.acknowledged_s, now) - write.sent_s for write in writes)
+        fading = MEMORY_TIMEOUTS * math.log(longest_s / (HARMLESS_TIMEOUTS * self._timeout_s))
+        probation = PROBATION_TIMEOUTS if incident.blocked else 0
+        self._run_for(max(fading, probation) * self._timeout_s)
 
     def _draw_stages(self) -> list[list[Gray | None]]:
         """Draws up to three faults, which begin together or one after the other."""

@@ -103,21 +103,6 @@ def test_a_follower_with_a_slow_disk_is_not_tried_despite_its_priority() -> None
     assert scene.leader_or_none() is scene.nodes[slow]
 
 
-def test_a_past_stall_of_the_majority_does_not_keep_a_hung_leader() -> None:
-    scene = Scene()
-    with scene.client(timeout_s=40.0) as client:
-        client.put("key", LARGE)
-        for node_id in scene.others:
-            disk = scene.nodes[node_id].disk
-            disk.is_hanging = True
-            scene.simulation.after(30.0, disk.calm, "a disk recovers")
-        client.put("key", LARGE)
-        scene.simulation.run_for(1.0)
-        scene.slow_down(HUNG_S, scene.first)
-        client.put("key", LARGE, timeout_s=7.0)
-    assert scene.elections() == 1
-
-
 def test_a_leader_whose_disk_hangs_is_replaced_as_soon_as_a_frozen_one() -> None:
     scene = Scene(election_timeout_ms=5_000)
     with scene.client(timeout_s=6.0) as client:
