@@ -2,11 +2,14 @@
 
 import json
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar, get_args, get_origin, overload
+from typing import Annotated, Any, TypeVar, get_args, get_origin, get_type_hints, overload
 
 import msgspec
 
 Value = TypeVar("Value")
+
+_JSON_TYPES = (dict, list, str, int, float, bool, type(None))
+_ADVICE = "use a pydantic model instead"
 
 
 class HasValue:
@@ -38,23 +41,26 @@ class HasValue:
 
         Raises:
             ValueError: The value is not valid JSON, or is not of type `kind`.
-            TypeError: `kind` is not supported, such as a union of dataclasses or of TypedDicts.
+            TypeError: `kind` or one of its fields has a type that only a pydantic model supports,
+                such as `Path` or a union of dataclasses.
             NameError: The type of a field is not imported at run time.
         """
         try:
             found = json.loads(self.value)
         except RecursionError:
             raise ValueError("the value is nested too deeply") from None
-        try:
-            return found if kind is object else _convert(kind, found)
-        except msgspec.ValidationError as error:
-            name = kind.__name__ if isinstance(kind, type) else kind
-            raise ValueError(f"the value is not of type {name}: {error}") from error
+        return found if kind is object else _convert(kind, found)
+
+
+class _UnsupportedClass(TypeError):
+    """A class that no JSON value can be converted to."""
 
 
 def _classes_in(kind: object, outer_aliases: tuple[object, ...] = ()) -> Iterator[object]:
     yield (origin := get_origin(kind) or kind)
-    for argument in get_args(kind):
+    # One marker of pydantic must not switch the whole value to pydantic's lax conversions.
+    arguments = get_args(kind)[:1] if origin is Annotated else get_args(kind)
+    for argument in arguments:
         yield from _classes_in(argument, outer_aliases)
     if hasattr(origin, "__value__") and origin not in outer_aliases:  # made by a `type` statement
         yield from _classes_in(origin.__value__, (*outer_aliases, origin))
@@ -72,18 +78,72 @@ def _convert(kind: Any, plain: object) -> object:
     if hasattr(kind, "model_validate"):
         return _validate(kind, plain)
     if any(map(_needs_pydantic, _classes_in(kind))):
-        from pydantic import TypeAdapter  # msgspec would skip the checks of pydantic's dataclasses
+        return _convert_with_pydantic(kind, plain)  # msgspec would skip pydantic's constraints
+    return _convert_with_msgspec(kind, plain)
 
+
+def _convert_with_pydantic(kind: Any, plain: object) -> object:
+    from pydantic import PydanticSchemaGenerationError, TypeAdapter
+
+    try:
         adapter = TypeAdapter(kind)
-        return _in_either_mode(adapter.validate_python, adapter.validate_json, plain)
+    except PydanticSchemaGenerationError as error:
+        problem = f"{_name_of(kind)} mixes pydantic's types with a class that pydantic cannot build"
+        raise TypeError(f"{problem}; {_ADVICE}") from error
+    return _in_either_mode(adapter.validate_python, adapter.validate_json, plain)
+
+
+def _convert_with_msgspec(kind: Any, plain: object) -> object:
     binary = (bytes, bytearray)  # for which msgspec would decode a string as Base64
-    return msgspec.convert(plain, kind, builtin_types=binary, str_keys=True, dec_hook=_validate)
+    try:
+        return msgspec.convert(plain, kind, builtin_types=binary, str_keys=True, dec_hook=_build)
+    except msgspec.ValidationError as error:  # its text ends with the path of the field
+        if isinstance(error.__cause__, _UnsupportedClass):
+            raise TypeError(f"cannot read {_name_of(kind)}: {error}; {_ADVICE}") from None
+        raise ValueError(f"the value is not of type {_name_of(kind)}: {error}") from error
+    except (TypeError, RecursionError) as error:
+        if _is_supported(kind):
+            raise
+        fields = (name for name, hint in _fields_in(kind, set()) if not _is_supported(hint))
+        field = next(fields, "")
+        subject = f"the type of the field {field}" if field else f"the type {_name_of(kind)}"
+        raise TypeError(f"{subject} is not supported; {_ADVICE}") from error
+
+
+def _is_supported(kind: Any) -> bool:
+    try:
+        msgspec.json.Decoder(kind)
+    except (TypeError, RecursionError):  # msgspec expands a recursive alias without end
+        return False
+    return True
+
+
+def _fields_in(kind: object, seen: set[type]) -> Iterator[tuple[str, object]]:
+    """Yields the name and the type of each field within `kind`, the innermost first."""
+    for cls in _classes_in(kind):
+        if isinstance(cls, type) and cls not in seen and not _needs_pydantic(cls):
+            seen.add(cls)
+            for name, hint in get_type_hints(cls).items():
+                yield from _fields_in(hint, seen)
+                yield f"{cls.__name__}.{name}", hint
+
+
+def _name_of(kind: object) -> str:
+    return kind.__name__ if isinstance(kind, type) else str(kind)
+
+
+def _build(kind: Any, plain: object) -> object:
+    """Builds an instance of a class that msgspec does not know."""
+    if hasattr(kind, "model_validate"):
+        return _validate(kind, plain)
+    cls = get_origin(kind) or kind
+    if isinstance(plain, cls) or any(isinstance(json_type(), cls) for json_type in _JSON_TYPES):
+        return plain  # `cls` is abstract, such as `numbers.Real`, and msgspec checks the value
+    raise _UnsupportedClass(f"the class {_name_of(cls)} is not supported")
 
 
 def _validate(kind: Any, plain: object) -> object:
-    """Builds a pydantic model. For any other class, returns the value for msgspec to check."""
-    if not hasattr(kind, "model_validate"):
-        return plain
+    """Builds a pydantic model."""
     if not kind.model_validate.__module__.startswith("pydantic."):
         return kind.model_validate(plain)  # the JSON mode would bypass this override
     return _in_either_mode(kind.model_validate, kind.model_validate_json, plain)
