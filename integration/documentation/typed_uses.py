@@ -53,6 +53,7 @@ def recipes(client: Client) -> None:
     with client.lock("a", blocking=False) as lock, client.mirror("config/") as config:
         assert_type(lock.fencing_token, int)
         assert_type(config.get("port"), KeyValue | None)
+        assert_type(config.get_json("port", 80, kind=int), int)
         assert_type(next(config.changes()).key, str)
         config.get(b"port")  # wrong
     assert_type(client.lead("a", lambda leadership: leadership.fencing_token), int)

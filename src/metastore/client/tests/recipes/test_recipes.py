@@ -264,6 +264,17 @@ def test_both_clients_make_their_recipes_with_the_same_arguments() -> None:
     assert threaded.keys() - asynchronous.keys() == {"pipeline"}
 
 
+def test_a_mirror_reads_json_with_a_default(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    client.batch([ops.put("flags/debug", json=False), ops.put("flags/none", json=None)])
+    with client.mirror("flags/") as flags:
+        assert flags.get_json("debug", True, kind=bool) is False
+        assert flags.get_json("missing", True, kind=bool) is True
+        assert flags.get_json("none", True) is flags.get_json("missing") is None
+        with pytest.raises(ValueError, match="not of type str"):
+            flags.get_json("debug", kind=str)
+
+
 def test_the_first_access_to_an_idle_mirror_gets_the_changes_that_the_node_held_back() -> None:
     with SimulatedCluster(1, delay_s=(0.02, 0.02)) as slow:
         mirror, writer = slow.client().mirror("config/"), slow.client()
