@@ -5,7 +5,7 @@ waiter also knows, without any wall clock, whether the holder already had the lo
 began. The length of the wait is then a lower bound of the result, and otherwise an upper bound.
 """
 
-from dataclasses import astuple
+from dataclasses import astuple, dataclass
 
 from metastore.activity.participants import participant_of
 from metastore.activity.reader import Item
@@ -17,13 +17,16 @@ from metastore.client.results import KeyValue, RangeResult, decode_only
 from metastore.health.findings import duration
 
 
-async def describe_holder(
-    backend: Backend, queue: LockQueue, limit: int, entered_revision: int, waited_s: float
-) -> str:
-    """Returns a clause such as "web-1:4711 has held it for 5 s", or "" if no holder was found.
+@dataclass(frozen=True, slots=True)
+class LockHolder:
+    key: bytes
+    description: str  # a clause such as "web-1:4711 has held it for 5 s"
 
-    Of the `limit` holders of a semaphore, it describes the oldest.
-    """
+
+async def holder_or_none(
+    backend: Backend, queue: LockQueue, limit: int, entered_revision: int, waited_s: float
+) -> LockHolder | None:
+    """Returns the holder of a lock, or the oldest of the `limit` holders of a semaphore."""
     reads = [
         ops.range(
             queue.start,
@@ -45,18 +48,19 @@ async def describe_holder(
         for found in await backend.perform(reads, REQUEST_S_MIN)
     )
     if not holders:
-        return ""
+        return None
     oldest = await _with_value(backend, holders[0])
     holder = participant_of(Item(*astuple(oldest)))
     is_same = earlier_holders is None or any(one.key == oldest.key for one in earlier_holders)
     # A holder that has just taken over may not have stored the time of its acquisition yet.
     if holder.since is None or not (is_same or oldest.value):
         bound = "at least" if is_same else "at most"
-        return f"{holder.process} has held it for {bound} {duration(waited_s)}"
+        text = f"{holder.process} has held it for {bound} {duration(waited_s)}"
+        return LockHolder(oldest.key, text)
     held_s = max(0.0, backend.renewer.environment.wall_time() - holder.since.timestamp())
     if earlier_holders is not None:
         held_s = max(held_s, waited_s) if is_same else min(held_s, waited_s)
-    return f"{holder.process} has held it for {duration(held_s)}"
+    return LockHolder(oldest.key, f"{holder.process} has held it for {duration(held_s)}")
 
 
 async def _with_value(backend: Backend, participant: KeyValue) -> KeyValue:

@@ -90,6 +90,14 @@ def timeout_of(lock: Any) -> str:
     return str(raised.value)
 
 
+@pytest.mark.parametrize("options", [{"timeout_s": 5}, {"timeout_s": 0.5}, {"blocking": False}])
+def test_a_caller_that_waits_for_itself_is_not_told_to_stop_the_holder(
+    client: Client, options: dict[str, Any]
+) -> None:
+    with client.lock("jobs"):
+        assert timeout_of(client.lock("jobs", **options)).endswith("release it first")
+
+
 @pytest.mark.parametrize("waiters", [0, 100])
 @pytest.mark.parametrize(("age_s", "shown"), [(60, "1 min 5 s"), (-HOUR_S, "5 s")])
 def test_a_timeout_names_the_holder_even_if_its_clock_is_ahead(
