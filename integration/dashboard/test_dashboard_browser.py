@@ -489,6 +489,22 @@ def test_a_queue_is_paused_and_its_messages_are_found_retried_and_cancelled(
         assert hooks.purge() == 24
 
 
+@pytest.mark.parametrize(
+    ("view", "request_name"), [("keys", "folder"), ("jobs", "jobs"), ("locks", "locks")]
+)
+def test_a_view_says_that_it_is_loading_until_its_first_reply(
+    one_node: LocalCluster, open_page: Open, view: str, request_name: str
+) -> None:
+    page = open_page(one_node.etcd_endpoints[0], view)
+    page.route(f"**/api/{request_name}", lambda _: None)  # holds the request
+    with page.expect_request(f"**/api/{request_name}"):
+        page.reload()
+    loading = page.locator(f"#{view}").get_by_text("Loading …")
+    api.expect(loading).to_be_visible()
+    page.unroute_all()  # sends the requests that were held
+    api.expect(loading).to_have_count(0)
+
+
 def test_a_hidden_page_sends_no_requests(cluster: LocalCluster, open_page: Open) -> None:
     page = open_page(cluster.etcd_endpoints[0])
     headline(page, "^All 3 nodes are up.")

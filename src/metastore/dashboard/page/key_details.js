@@ -42,7 +42,7 @@ export class KeyDetails {
     const { key, create, prefix } = route();
     if (key !== this.#key) [this.#key, this.#shown] = [key, null];
     if (key) {
-      if (this.#shown === null) this.#replace(titleOf(key));
+      if (this.#shown === null) this.#replace(titleOf(key), quiet("Loading …"));
       return this.#poll.start();
     }
     this.stop();

@@ -38,10 +38,7 @@ export class Keys {
         return gateways.ask("/dashboard/api/folder", body);
       },
       show: (reply) => this.#show(reply),
-      refused: (error) => {
-        this.#clear();
-        update($("pages"), error.isDenied && denial("keys", session.prefixes));
-      },
+      refused: (error) => this.#clear(error.isDenied && denial("keys", session.prefixes)),
     });
     followInput($("prefix"), "keys");
     $("rows").addEventListener("keydown", moveFocus);
@@ -55,7 +52,7 @@ export class Keys {
     $("back").href = at({ prefix, start });
     $("browser").classList.toggle("has-key", Boolean(key || create));
     const listed = at({ prefix, start });
-    if (listed !== this.#listed) this.#clear();
+    if (listed !== this.#listed) this.#clear(el("p", { class: "quiet" }, "Loading …"));
     else if (this.#reply) this.#show(this.#reply);
     this.#listed = listed;
     this.#poll.start();
@@ -67,9 +64,10 @@ export class Keys {
     this.#details.stop();
   }
 
-  #clear() {
+  #clear(explanation) {
     this.#reply = null;
-    for (const id of ["rows", "pages", "found"]) update($(id));
+    for (const id of ["rows", "found"]) update($(id));
+    update($("pages"), explanation);
   }
 
   #show(reply) {
