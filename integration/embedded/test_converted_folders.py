@@ -96,7 +96,7 @@ def test_a_lock_outlasts_a_conversion_that_is_longer_than_its_ttl(
         gate.touch()
         opening = pool.submit(programs.open, engine="rocksdb")
         try:
-            eventually("`open` shows the progress", lambda: "is loading its data" in caplog.text)
+            eventually("`open` shows the progress", lambda: "which is starting" in caplog.text)
         finally:
             gate.unlink()
         with pytest.raises(metastore.TimedOut), opening.result().lock("lock", timeout_s=3):

@@ -53,6 +53,7 @@ if "metastore.embedded.launcher" in sys.orig_argv:
     LeaseOperations.resume, NodeLoop._continue_stop = count_downtime, stop
 """
 LOADING = "is loading its data"
+NOTICE = "which is starting"
 
 
 @pytest.fixture(autouse=True)
@@ -88,7 +89,7 @@ def test_open_waits_beyond_its_limit_while_the_node_makes_progress(
     monkeypatch.setattr(attachment, "START_S_MAX", 0.8 * progress.NOTICE_AFTER_S)
     gate = begin(programs, phase)
     openings = [pool.submit(programs.open) for _ in range(2)]
-    eventually("both have logged a line", lambda: caplog.text.count(LOADING) == 2)
+    eventually("both have logged a line", lambda: caplog.text.count(NOTICE) == 2)
     assert not any(opening.done() for opening in openings)
     gate.unlink()
     assert [opening.result().get_text("key") for opening in openings] == ["value"] * 2
@@ -183,7 +184,7 @@ def test_commands_wait_for_a_node_whose_opener_has_left(programs: Programs) -> N
     node = node_of(programs.folder)
     line = ["sh", "-c", 'exec "$@" 2>&1', "sh", *programs.command_line("status")]
     status = programs.start_command(line)
-    assert LOADING in next_line(status)
+    assert NOTICE in next_line(status)
     gate.unlink()
     assert status.wait() == 0
     assert node_of(programs.folder) == node
@@ -200,7 +201,7 @@ def test_stop_waits_for_a_node_that_is_loading(
     gate = begin(programs, "reading")
     spawning.Launcher(programs.folder, 60).run(Start({}, "", {}))
     stopping = pool.submit(stop_node, programs.folder)
-    eventually("the command says why it waits", lambda: LOADING in "".join(lines))
+    eventually("the command says why it waits", lambda: NOTICE in "".join(lines))
     gate.unlink()
     assert stopping.result() == []
     eventually("the node has exited", lambda: not nodes_below(programs.folder))

@@ -85,7 +85,7 @@ class Terminal:
             pattern = re.sub(r"([*?[])", r"[\1]", line).replace("…", "*")
             while not fnmatch.fnmatchcase(found := self._next(line), pattern):
                 # On a slow machine, even a new node takes long enough for this notice.
-                is_notice = found.endswith("which is loading its data")
+                is_notice = found.endswith("which is starting")
                 assert may_skip or is_notice, f"{found!r}, not {line!r}"
             may_skip = False
 

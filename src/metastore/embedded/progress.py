@@ -106,7 +106,7 @@ class Observer:
         self._deadline = now + self._wait_s
         if now >= self._notice_at:
             self._notice_at = math.inf
-            self._notify(f"waiting for the node for {self._folder}, which is loading its data")
+            self._notify(f"waiting for the node for {self._folder}, which is starting")
         return True
 
     def wait_for(self, source: socket.socket | int) -> bool:
