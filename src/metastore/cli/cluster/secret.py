@@ -70,7 +70,7 @@ def create(ctx: click.Context, file: Path) -> None:
     os.umask(umask)
     with _reporting_errors():
         create_secret_file(file)
-    click.echo(f"Created {file}. Copy it to each node, and pass it with --secret-file.")
+    click.echo(f"Created {file}. Copy it to each node, and set METASTORE_SECRET_FILE to its path.")
 
 
 @secret.command()
