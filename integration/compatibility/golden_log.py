@@ -16,6 +16,7 @@ from integration.compatibility.formats import GOLDEN
 from metastore.base.decoding import pack, unpack
 from metastore.engines.snapshots.digests import DIGEST_FORMAT
 from metastore.engines.tests.engines_under_test import ENGINES, apply_data, digest_of
+from metastore.engines.timeline import Timeline
 from metastore.transport.protocol import auth_ops as auth
 from metastore.transport.protocol import operations as op
 from metastore.transport.protocol import queue_keys
@@ -263,6 +264,18 @@ def _auth() -> Entries:
             yield _request(op.SessionHeader(1, sequence, 0), caller, attempt)
 
 
+def _new_timeline() -> Entries:
+    """A gateway's write names an auth revision, so the jump of that revision decides its fate."""
+    yield _fill(3)
+    yield _request(auth.UserAdd("root", b"h"), auth.UserGrant("root", "root"))
+    yield _request(auth.AuthEnable(b"s" * 32))
+    yield _leader(op.NewTimeline(history.NOW_MS))
+    yield _request(auth.UserChangePassword("root", b"new"), auth.AuthStatus())
+    for revision in (99, history.NOW_MS * 1000 + 99):
+        yield _request(auth.UserHeader("root", revision, 0), put(_key(revision), b""))
+    yield _request(range_(*_KEYS, revision=2), op.LeaseGrant(0, 9))
+
+
 def _returned_bytes() -> Entries:
     yield _fill(4, _MIB[:-1000])
     yield _request(*[range_(*_KEYS)] * 3, *[put(_key(0), b"", ignore_value=True)] * 6)
@@ -295,6 +308,11 @@ def _claims() -> Entries:
     yield _request(op.Claim(_QUEUE, 10, 1, None))
 
 
+# The parts whose store starts as a restore leaves it
+_RESTORED = {
+    "restored backup": Timeline(7, is_pending=True),
+    "restored snapshot of etcd": Timeline(7, is_pending=True, keeps_revision=True),
+}
 _Parts = dict[str, Callable[[], Entries]]
 ORDINARY: _Parts = {
     "every operation": lambda: (entry.data for entry in history.first_version_entries()),
@@ -307,6 +325,7 @@ ORDINARY: _Parts = {
     "paused queues": _paused_queues,
     "rate limits": _rate_limits,
     "auth": _auth,
+    **dict.fromkeys(_RESTORED, _new_timeline),
 }
 EXHAUSTING: _Parts = {
     "too many returned bytes": _returned_bytes,
@@ -322,6 +341,8 @@ def results_of(part: str, engine: str, folder: Path) -> dict[str, str]:
     """Applies a part to a new store. Returns a hash of the replies, and the digest of the state."""
     replies = blake2b(digest_size=16)
     with closing(ENGINES[engine](folder, node_id=1)) as store:
+        if part in _RESTORED:
+            store._state.timeline = _RESTORED[part]
         for data in PARTS[part]():
             for reply in apply_data(store, data, history.TERM):
                 replies.update(pack(without_messages(reply)))
