@@ -48,7 +48,7 @@ class GrayFault:
         self._began_at = time.monotonic()
         self._writes: list[Write] = []
         self._samples: list[Sample] = []
-        self._has_frozen = False  # whether a node has failed to report its status
+        self._frozen_at_s = math.inf  # when a node first failed to report its status
 
     def __str__(self) -> str:
         fault = self._fault
@@ -68,23 +68,26 @@ class GrayFault:
             finally:
                 is_over.set()
         writer.result()
-        promise = self._promise
-        if self._is_known_limit():
-            promise = replace(promise, sync_s=math.inf)
-        return violations(promise, self._writes, self._samples)
+        if not self._is_known_limit():
+            return violations(self._promise, self._writes, self._samples)
+        earlier = [sample for sample in self._samples if sample.at_s <= self._frozen_at_s]
+        found = violations(self._promise, self._writes, earlier)
+        only_verdicts = replace(self._promise, sync_s=math.inf)
+        return found or violations(only_verdicts, self._writes, self._samples)
 
     def _is_known_limit(self) -> bool:
         """A RocksDB snapshot freezes its process for dozens of syncs. If all disks are slow, no
-        majority is left meanwhile, so only the verdicts are judged."""
-        return (
-            self._has_frozen and self._fault.target == "all" and self._machines.engine == "rocksdb"
-        )
+        majority is left meanwhile, so only the verdicts are judged from then on."""
+        has_frozen = self._frozen_at_s < math.inf
+        return has_frozen and self._fault.target == "all" and self._machines.engine == "rocksdb"
 
     def summary(self) -> str:
         """Describes what was observed, which shows how close the cluster came to the bounds."""
         first, last = self._samples[0], self._samples[-1]
         longest_s = max(min(one.acknowledged_s, last.at_s) - one.sent_s for one in self._writes)
-        limit = "; a node froze, so only the verdicts count" if self._is_known_limit() else ""
+        limit = ""
+        if self._is_known_limit():
+            limit = f"; a node froze at {self._frozen_at_s:.1f} s, and then only the verdicts count"
         return (
             f"{len(self._writes)} writes of up to {longest_s:.1f} s, term {first.term} to "
             f"{last.term}, verdict {first.health.value!r} to {last.health.value!r}{limit}"
@@ -117,7 +120,8 @@ class GrayFault:
         replies = ask_all([self._machines.address(one, "status") for one in node_ids], "status")
         statuses = parse_statuses(dict(zip(node_ids, replies, strict=True)))
         terms = [status.term for status in without_errors(statuses).values()]
-        self._has_frozen |= len(terms) < len(node_ids)
+        if len(terms) < len(node_ids):
+            self._frozen_at_s = min(self._frozen_at_s, at_s)
         terms += [sample.term for sample in self._samples[-1:]]  # in case no node replies
         health = evaluate(statuses).health
         self._samples.append(Sample(at_s, max(terms, default=0), health, self._useless))
