@@ -86,6 +86,7 @@ PAYLOADS = (
 )
 NOTICES: tuple[codec.Notice, ...] = (
     codec.HasBacklog(),
+    codec.HasSlowDisk(),
     codec.DigestReport(1, 12, 3, b"\x22" * 16),
     codec.ForwardedRequests(bytes(16), 3, 1, 2, [(b"c", "k" * 40, b"request")]),
     codec.ForwardedReplies(bytes(16), [b"frame"]),

@@ -7,8 +7,8 @@ none. Times are in election timeouts, but no leader gives way after less than tw
 * A member whose log has stood still for one timeout is *stuck*, and is no successor.
 * A leader gives way if its log stands still for one timeout while the majority commits without it.
   It waits longer by twice the slowest recent commit, so it stays if the other disks are slow, too.
-* A leader gives way if the logs that it needs for a majority stand still for two timeouts, although
-  their disks are idle.
+* A leader gives way if the logs that it needs for a majority stand still for three timeouts,
+  although their disks are idle.
 * A probation keeps the leadership from returning. After a node was stuck, its priority does not
   count. After it has given way for its links, it is no successor.
 
@@ -20,7 +20,6 @@ from collections import deque
 from collections.abc import Collection
 from enum import StrEnum
 
-from metastore.node.member_record import Membership
 from metastore.node.membership.failure_detector import FailureDetector
 from metastore.node.membership.follower_reports import FollowerReports
 from metastore.node.raft.configuration import VoteResult, joint_vote
@@ -48,8 +47,9 @@ class Standstills:
         self._core = core
         self._timeout_ticks = core.config.election_timeout_ticks
         self._disk_limit_ticks = max(self._timeout_ticks, LIMIT_MS_MIN // tick_ms)
-        # Entries may travel for one timeout, and a follower needs another to report its slow disk.
-        self._link_limit_ticks = max(2 * self._timeout_ticks, self._disk_limit_ticks)
+        # One timeout each for the entries to arrive, for a follower to find that its disk is slow,
+        # and for its report to arrive.
+        self._link_limit_ticks = max(3 * self._timeout_ticks, self._disk_limit_ticks)
         self._indexes: dict[int, int] = {}  # node ID -> the last index on its disk
         self._ticks: dict[int, int] = {}  # node ID -> the length of its standstill, if it has one
         self._commit_ticks = 0.0  # the duration of the slowest recent commit
@@ -131,17 +131,14 @@ class Standstills:
 
     # On a follower
 
-    def is_unfit(self, membership: Membership) -> bool:
+    def is_on_probation(self, cause: Cause) -> bool:
+        return self._core.ticks < self._probation_ends[cause]
+
+    def is_unfit(self) -> bool:
         """Returns whether this follower must tell its leader that it should not lead. The leader
-        then does not blame its own links for this follower's standstill."""
-        core = self._core
-        if core.id in self._stuck():
-            return True
-        if core.ticks < self._probation_ends[Cause.LINKS]:
-            return True  # or the leadership would circulate if all links lose entries
-        own, leader = membership.get(core.id), membership.get(core.leader_id)
-        is_preferred = own is not None and leader is not None and own.priority > leader.priority
-        return is_preferred and core.ticks < self._probation_ends[Cause.DISK]
+        then does not blame its own links for this follower's standstill, so the leadership does not
+        circulate if all links lose entries."""
+        return self._core.id in self._stuck() or self.is_on_probation(Cause.LINKS)
 
     def _stuck(self) -> set[int]:
         return self._lasting(self._timeout_ticks)

@@ -30,10 +30,13 @@ class SuccessionPolicy:
         core: RaftCore,
         election_timeout_ticks: int,
         unfit: Callable[[], Collection[int]] = lambda: (),
+        slow: Callable[[], Collection[int]] = lambda: (),
     ) -> None:
-        """`unfit` returns the members that must never lead, regardless of their priority."""
+        """`unfit` returns the members that must never lead, regardless of their priority. `slow`
+        returns the members that may lead, but whose priority counts as 0."""
         self._core = core
         self._unfit = unfit
+        self._slow = slow
         self._timeout_ticks = election_timeout_ticks
         self._next_check_tick = 0
         self._next_transfer_tick = 0
@@ -65,7 +68,7 @@ class SuccessionPolicy:
 
         def rank(member: MemberRecord) -> tuple[int, int, int]:
             # A member that is far behind cannot take over in time, so its priority does not count.
-            priority = member.priority if self._is_near(member) else -1
+            priority = self._priority(member) if self._is_near(member) else -1
             return (priority, self._match_index(member), -member.node_id)
 
         candidates = sorted(self._possible_leaders(membership, alive), key=rank, reverse=True)
@@ -92,7 +95,7 @@ class SuccessionPolicy:
         if self._core.id in self._unfit():
             return successor
         leader, candidate = membership.get(self._core.id), membership.get(successor or NO_NODE)
-        if leader is None or candidate is None or candidate.priority <= leader.priority:
+        if leader is None or candidate is None or self._priority(candidate) <= leader.priority:
             return None
         if not self._is_near(candidate):
             return None
@@ -102,6 +105,9 @@ class SuccessionPolicy:
     def is_unfit(self, node_id: int) -> bool:
         """Returns whether the node must not lead."""
         return node_id in self._unfit()
+
+    def _priority(self, member: MemberRecord) -> int:
+        return 0 if member.node_id in self._slow() else member.priority
 
     def _is_near(self, member: MemberRecord) -> bool:
         return self._match_index(member) >= self._core.last_index - HANDOVER_ENTRIES

@@ -7,7 +7,7 @@ from metastore.node.membership.follower_reports import FollowerReports
 from metastore.node.membership.held_refusals import HeldRefusals
 from metastore.node.membership.manager import MembershipManager
 from metastore.node.membership.split_brain_guard import SplitBrainGuard
-from metastore.node.membership.standstills import Standstills
+from metastore.node.membership.standstills import Cause, Standstills
 from metastore.node.replies import Replies
 from metastore.node.runtime.environment import AllSockets
 from metastore.node.runtime.leader_search import (
@@ -79,6 +79,7 @@ class ClusterParts:
             on_applicant=make_applicant_handler(resources, address_book, sockets),
             why_not_admit=lambda: self.split_brain_guard.why_not_admit(),
             unfit=self._unfit,
+            slow=self.follower_reports.nodes_with_slow_disk,
             logger=resources.log,
         )
         self.split_brain_guard: SplitBrainGuard = SplitBrainGuard(
@@ -105,7 +106,10 @@ class ClusterParts:
     def on_tick(self, *, is_stopping: bool) -> None:
         standstills, reports = self.standstills, self.follower_reports
         standstills.on_tick()
-        reports.on_tick(is_unfit=is_stopping or standstills.is_unfit(self.members.membership))
+        reports.on_tick(
+            is_unfit=is_stopping or standstills.is_unfit(),
+            has_slow_disk=standstills.is_on_probation(Cause.DISK),
+        )
         self.members.on_tick()
         if cause := standstills.cause_or_none(self.members.failure_detector, reports):
             standstills.begin_probation(cause)

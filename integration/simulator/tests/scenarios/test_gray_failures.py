@@ -103,6 +103,21 @@ def test_a_follower_with_a_slow_disk_is_not_tried_despite_its_priority() -> None
     assert scene.leader_or_none() is scene.nodes[slow]
 
 
+def test_a_preferred_follower_is_still_a_successor_after_a_slow_sync() -> None:
+    scene = Scene(2)
+    (preferred,) = scene.others
+    with scene.client(timeout_s=3.0) as client:
+        client.put("key", LARGE)
+        scene.slow_down(1.3, preferred)
+        client.put("key", LARGE)
+        scene.slow_down(0.001, preferred)
+        client.admin.member_update(preferred, priority=10)
+        scene.simulation.run_for(5.0)
+        assert scene.elections() == 0
+        client.admin.move_leader()
+    assert scene.leader_or_none() is scene.nodes[preferred]
+
+
 def test_a_leader_whose_disk_hangs_is_replaced_as_soon_as_a_frozen_one() -> None:
     scene = Scene(election_timeout_ms=5_000)
     with scene.client(timeout_s=6.0) as client:
@@ -112,11 +127,13 @@ def test_a_leader_whose_disk_hangs_is_replaced_as_soon_as_a_frozen_one() -> None
     assert scene.elections() == 1
 
 
-def test_a_leader_stays_while_an_entry_travels_for_almost_an_election_timeout() -> None:
+def test_a_leader_stays_while_an_entry_travels_and_is_synced_for_almost_a_timeout_each() -> None:
     scene = Scene(election_timeout_ms=3_000)
+    scene.network.delay_s_min += 0.4
+    scene.network.delay_s_max += 0.4
     with scene.client(timeout_s=20.0) as client:
         client.put("key", "small")
-        scene.slow_down(1.0, *scene.others)
+        scene.slow_down(2.9, *scene.others)
         for node_id in scene.others:
             scene.links.shapes[scene.first, node_id] = NarrowLink(scene, bytes_per_s=100_000)
         client.put("key", bytes(250_000))
