@@ -129,10 +129,10 @@ def test_a_leader_whose_disk_hangs_is_replaced_as_soon_as_a_frozen_one() -> None
 
 def test_a_leader_stays_while_an_entry_travels_and_is_synced_for_almost_a_timeout_each() -> None:
     scene = Scene(election_timeout_ms=3_000)
-    scene.network.delay_s_min += 0.4
-    scene.network.delay_s_max += 0.4
     with scene.client(timeout_s=20.0) as client:
         client.put("key", "small")
+        scene.network.delay_s_min += 0.6
+        scene.network.delay_s_max += 0.6
         scene.slow_down(2.9, *scene.others)
         for node_id in scene.others:
             scene.links.shapes[scene.first, node_id] = NarrowLink(scene, bytes_per_s=100_000)
