@@ -9,8 +9,8 @@ none. Times are in election timeouts, but no leader gives way after less than tw
   It waits longer by twice the slowest recent commit, so it stays if the other disks are slow, too.
 * A leader gives way if the logs that it needs for a majority stand still for three timeouts,
   although their disks are idle.
-* A probation keeps the leadership from returning. After a node was stuck, its priority does not
-  count. After it has given way for its links, it is no successor.
+* A probation keeps the leadership from returning. After a node was stuck, it ranks last among the
+  successors, whatever its priority. After it has given way for its links, it is no successor.
 
 Safety does not depend on this module.
 """

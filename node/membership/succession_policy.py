@@ -33,7 +33,7 @@ class SuccessionPolicy:
         slow: Callable[[], Collection[int]] = lambda: (),
     ) -> None:
         """`unfit` returns the members that must never lead, regardless of their priority. `slow`
-        returns the members that may lead, but whose priority counts as 0."""
+        returns the members that may lead, but whose priority does not count."""
         self._core = core
         self._unfit = unfit
         self._slow = slow
@@ -67,9 +67,7 @@ class SuccessionPolicy:
         log wins."""
 
         def rank(member: MemberRecord) -> tuple[int, int, int]:
-            # A member that is far behind cannot take over in time, so its priority does not count.
-            priority = self._priority(member) if self._is_near(member) else -1
-            return (priority, self._match_index(member), -member.node_id)
+            return (self._priority(member), self._match_index(member), -member.node_id)
 
         candidates = sorted(self._possible_leaders(membership, alive), key=rank, reverse=True)
         return tuple([member.node_id for member in candidates])
@@ -97,8 +95,6 @@ class SuccessionPolicy:
         leader, candidate = membership.get(self._core.id), membership.get(successor or NO_NODE)
         if leader is None or candidate is None or self._priority(candidate) <= leader.priority:
             return None
-        if not self._is_near(candidate):
-            return None
         self._next_transfer_tick = tick + HANDOVER_INTERVAL_TIMEOUTS * self._timeout_ticks
         return successor
 
@@ -107,7 +103,10 @@ class SuccessionPolicy:
         return node_id in self._unfit()
 
     def _priority(self, member: MemberRecord) -> int:
-        return 0 if member.node_id in self._slow() else member.priority
+        """A member that is slow or far behind cannot take over in time, so it ranks below all
+        others, whatever its priority."""
+        is_ready = self._is_near(member) and member.node_id not in self._slow()
+        return member.priority if is_ready else -1
 
     def _is_near(self, member: MemberRecord) -> bool:
         return self._match_index(member) >= self._core.last_index - HANDOVER_ENTRIES

@@ -127,6 +127,14 @@ def test_the_answering_voter_with_the_highest_priority_is_chosen_as_successor() 
     assert succession_policy.successor_or_none(cluster.membership, {1, 4}) is None
 
 
+@pytest.mark.parametrize("priority", [0, 5])
+def test_a_slow_voter_is_the_last_successor_whatever_its_priority(priority: int) -> None:
+    cluster = MemberCluster(3)
+    cluster.do(update(2, priority=priority), update(1, priority=5))
+    policy = SuccessionPolicy(cluster.leader.core, ELECTION_TIMEOUT_TICKS, slow=lambda: [2])
+    assert policy.successors(cluster.membership, {2, 3}) == (3, 2)
+
+
 def test_the_longest_log_decides_on_the_successor_if_the_highest_priority_is_far_behind() -> None:
     cluster = preferring(3, count=4)
     succession_policy = SuccessionPolicy(cluster.leader.core, ELECTION_TIMEOUT_TICKS)
