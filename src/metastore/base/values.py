@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Callable, Iterator
-from typing import Annotated, Any, TypeVar, get_args, get_origin, get_type_hints, overload
+from typing import Any, TypeVar, get_args, get_origin, get_type_hints, overload
 
 import msgspec
 
@@ -58,16 +58,15 @@ class _UnsupportedClass(TypeError):
 
 def _classes_in(kind: object, outer_aliases: tuple[object, ...] = ()) -> Iterator[object]:
     yield (origin := get_origin(kind) or kind)
-    # One marker of pydantic must not switch the whole value to pydantic's lax conversions.
-    arguments = get_args(kind)[:1] if origin is Annotated else get_args(kind)
-    for argument in arguments:
+    for argument in get_args(kind):
         yield from _classes_in(argument, outer_aliases)
     if hasattr(origin, "__value__") and origin not in outer_aliases:  # made by a `type` statement
         yield from _classes_in(origin.__value__, (*outer_aliases, origin))
 
 
 def _needs_pydantic(cls: object) -> bool:
-    """Returns True for pydantic's models and dataclasses, and for its types such as `JsonValue`."""
+    """Returns True for pydantic's models and dataclasses, for its types such as `JsonValue`, and
+    for its markers such as `Field`."""
     is_own_type = str(getattr(cls, "__module__", "")).startswith("pydantic.")
     return is_own_type or hasattr(cls, "__pydantic_validator__")
 
