@@ -7,7 +7,7 @@ writes would wait for it. A stopping node must not lead either, nor one that sta
 unfit, so they send the same report.
 
 A SLOW_DISK report says that the node has recently had a slow sync. It can still succeed the leader,
-but its priority does not count.
+but ranks last, whatever its priority.
 
 A WATCHES report says that clients watch keys on this node, so the node needs each new commit index
 at once. All other nodes get a new commit index together with the next entries or heartbeat. This

@@ -33,7 +33,7 @@ class SuccessionPolicy:
         slow: Callable[[], Collection[int]] = lambda: (),
     ) -> None:
         """`unfit` returns the members that must never lead, regardless of their priority. `slow`
-        returns the members that may lead, but whose priority does not count."""
+        returns the members that may lead, but rank last whatever their priority."""
         self._core = core
         self._unfit = unfit
         self._slow = slow
@@ -63,8 +63,8 @@ class SuccessionPolicy:
     def successors(self, membership: Membership, alive: Collection[int]) -> tuple[int, ...]:
         """Returns the members that can lead after this leader, the best one first.
 
-        Among members with almost complete logs, the highest priority wins. Otherwise the longest
-        log wins."""
+        Among members that have almost complete logs and are not slow, the highest priority wins.
+        Otherwise the longest log wins."""
 
         def rank(member: MemberRecord) -> tuple[int, int, int]:
             return (self._priority(member), self._match_index(member), -member.node_id)
@@ -103,8 +103,8 @@ class SuccessionPolicy:
         return node_id in self._unfit()
 
     def _priority(self, member: MemberRecord) -> int:
-        """A member that is slow or far behind cannot take over in time, so it ranks below all
-        others, whatever its priority."""
+        """A member that is slow or far behind cannot take over in time, so it ranks below the
+        other members, whatever its priority."""
         is_ready = self._is_near(member) and member.node_id not in self._slow()
         return member.priority if is_ready else -1
 
