@@ -134,10 +134,11 @@ def _check_tests(
 
 
 def check_passed(tests: Sequence[str], report: Report) -> None:
-    """Raises Misfit unless all cases of all these tests passed."""
+    """Raises Misfit unless each test has a case that passed, and its other cases passed or were
+    skipped. If only a skipped case can catch a fault, that fault is reported as not caught."""
     for test in tests:
         results = {case.result for case in report.of(test)}
-        if results != {Result.PASSED}:
+        if results - {Result.SKIPPED} != {Result.PASSED}:
             message = ", ".join(sorted(one.value for one in results)) or "not run"
             raise Misfit(f"{test} without any fault: {message}\n{report.output[-3000:]}")
 

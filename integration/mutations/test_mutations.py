@@ -172,6 +172,12 @@ def test_a_missing_or_skipped_test_and_a_failed_fixture_are_reported_as_errors_o
         )
 
 
+def test_a_case_may_be_skipped_if_another_case_of_its_test_passes() -> None:
+    """The second RocksDB binding, for example, has no wheel after Python 3.11."""
+    cases = [Case("file::test_it[0]", Result.PASSED), Case("file::test_it[1]", Result.SKIPPED)]
+    session.check_passed(["file::test_it"], Report(cases, 0.1, ""))
+
+
 def test_the_copied_source_file_is_restored_after_a_fault_was_tried(
     tree: Path, tmp_path: Path
 ) -> None:

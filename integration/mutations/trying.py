@@ -112,7 +112,7 @@ def judge(fault: Fault, report: Report) -> tuple[Verdict, str]:
             return Verdict.BROKEN, case.message
     if failed:
         return Verdict.CAUGHT, ""
-    if results and results <= {Result.PASSED}:
+    if results - {Result.SKIPPED} == {Result.PASSED}:
         return Verdict.SURVIVED, "the test passes with the fault"
     return Verdict.BROKEN, output
 
