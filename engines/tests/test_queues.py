@@ -317,6 +317,13 @@ def test_a_limit_counts_the_claims_of_all_workers(machine: Timed) -> None:
     assert claim(9, 205) == (2, 0)
 
 
+@pytest.mark.parametrize("limit", [None, 3])
+def test_a_paused_queue_has_no_free_slots(machine: Timed, limit: int | None) -> None:
+    machine.run(add(), schema.put(QUEUE + PAUSED, b""))
+    _, _, _, due_ms, messages, _, free_slots = machine.one(Claim(QUEUE, 1, LEASE, limit))
+    assert (messages, due_ms, free_slots) == ((), None, 0)
+
+
 def test_a_claim_takes_nothing_if_its_work_ends_before_it_has_counted_the_claims(
     machine: Timed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
