@@ -30,8 +30,10 @@ Tried = tuple[Fault, Outcome]
 
 
 def chosen(faults: Sequence[Fault], name: str, file: str) -> Sequence[Fault]:
-    """Returns the faults whose name contains `name` and whose file path contains `file`."""
-    return [fault for fault in faults if name in fault.name and file in fault.file]
+    """Returns the faults whose name contains `name` and whose file path contains `file`, except
+    those that are harmless on this version of Python."""
+    matching = (fault for fault in faults if name in fault.name and file in fault.file)
+    return [fault for fault in matching if not fault.is_harmless]
 
 
 def show_list(faults: Sequence[Fault], root: Path, console: Console) -> int:

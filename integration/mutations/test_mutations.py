@@ -225,6 +225,12 @@ def test_faults_are_chosen_by_parts_of_their_names_and_files() -> None:
     assert session.chosen([FAULT, *others], "wrong way", "node/") == [FAULT]
 
 
+def test_a_fault_is_left_out_only_on_versions_of_python_on_which_it_is_harmless() -> None:
+    harmless = replace(FAULT, harmless_since="3.9")
+    harmful = replace(FAULT, harmless_since="3.100")
+    assert session.chosen([harmless, harmful], "", "") == [harmful]
+
+
 def test_the_summary_and_the_exit_code_report_faults_that_were_not_caught(tree: Path) -> None:
     shown = StringIO()
     survivor = by("test_nothing_at_all", name="nobody sees it")
