@@ -173,6 +173,8 @@ def test_ctrl_c_at_any_point_leaves_nothing_held(
 
         def interrupt(frame: Any, *_: object, calls: Any = calls, number: int = number) -> None:
             is_ours = search(frame.f_code.co_filename)
+            # Python would ignore an exception while it closes an unfinished generator expression.
+            is_ours = is_ours and frame.f_code.co_name != "<genexpr>"
             if is_ours and not is_in_event(frame) and next(calls) == number:
                 raise KeyboardInterrupt(frame.f_code.co_name)
 
@@ -204,6 +206,7 @@ def test_ctrl_c_at_any_point_leaves_nothing_held(
         assert held(client) == [], place
         assert not client._renewer._pinned, place
         assert not getattr(used, "_blocks", None), place
+    assert next(calls) == number, "an interrupt was ignored, and hid the later points"
     assert len(errors) > 20
     errors.clear()
     gc.collect()
