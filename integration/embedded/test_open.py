@@ -7,6 +7,7 @@ import shutil
 import signal
 import socket
 import stat
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -539,6 +540,7 @@ def test_a_fork_during_a_restart_of_the_node_does_not_block_the_parent(programs:
     assert next_line(program) == "1"
 
 
+@pytest.mark.skipif(sys.version_info >= (3, 13), reason="Python itself aborts after such a fork")
 def test_a_child_that_a_server_forks_in_c_during_a_start_can_start_a_node(
     programs: Programs,
 ) -> None:

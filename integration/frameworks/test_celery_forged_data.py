@@ -2,8 +2,9 @@
 
 import base64
 import json
+import pickle
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any
 
 import kombu
@@ -35,6 +36,19 @@ def message(body: object = ([1, 2], {}, {}), **headers: object) -> str:
     )
 
 
+def too_deep_for_pickle() -> str:
+    """Returns nested JSON lists. The limit is about 500 levels on Python 3.11, and higher later."""
+    nested: list[Any] = []
+    levels = 1
+    with suppress(RecursionError):
+        while True:
+            for _ in range(600):
+                nested = [nested]
+            levels += 600
+            pickle.dumps(nested)
+    return "[" * levels + "]" * levels
+
+
 # Each with a part of its reason.
 MALFORMED = {
     '{"__type__":"decimal","__value__":"x"}': "InvalidOperation",
@@ -55,7 +69,7 @@ MALFORMED = {
     message(id=None): "no id",
     message(stamped_headers=5): "stamped_headers",
     message(body={"args": [], "timelimit": 5}): "timelimit",
-    message(deep="?").replace('"?"', "[" * 600 + "]" * 600): "RecursionError",
+    message(deep="?").replace('"?"', too_deep_for_pickle()): "RecursionError",
     message().replace("application/json", "application/x-python-serialize"): "ContentDisallowed",
 }
 
