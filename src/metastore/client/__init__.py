@@ -8,6 +8,7 @@
     queues/             queues of messages, and their consumers
     machines/           replicated state machines
     recipes/            locks, elections and more; leases/ renews their leases
+    gate                keeps all but a few of a client's waiters out of the queue of a lock
     watch               delivers every change of a key or a range once and in order
     cluster/            status and backups of a whole cluster
     connections/        sends the requests and decides about retries

@@ -62,7 +62,8 @@ class Once:
         while not self._stored.record.is_done:
             try:
                 with suppress(_Replaced):
-                    await self._work(await self._win())
+                    if (leased := await self._win()) is not None:
+                        await self._work(leased)
             finally:
                 await self._election.resign()
         return self._run is not None and self._run.is_same(self._stored.record.last)
@@ -71,14 +72,25 @@ class Once:
         left_s = max(REQUEST_S_MIN, self._deadline - self._backend.now())
         await self._stored.load(min(left_s, self._renewer.timeout_s))
 
-    async def _win(self) -> LeasedKey:
-        leased = await self._retry(partial(self._election.win, b"", self._deadline))
-        if leased is None:
+    async def _win(self) -> LeasedKey | None:
+        """Returns None if the job was completed while this caller was held back at the gate."""
+        election = self._election
+        if not await self._retry(partial(election._pass_gate, self._deadline, self._campaign)):
             text = f"{self._name!r} did not complete within {self._timeout_s:g} s"
             raise TimedOut(f"{text}; another caller is running it")
+        if self._stored.record.is_done:
+            return None
         with self._renewer.lock:
-            self._renewer.stoppable.add(leased)
-        return leased
+            self._renewer.stoppable.add(election._held)
+        return election._held
+
+    async def _campaign(self, was_held_back: bool) -> bool:
+        """Returns True if this caller leads or the job is done, and False at the deadline."""
+        if was_held_back:
+            await self._load()
+        if self._stored.record.is_done:
+            return True
+        return await self._election.win(b"", self._deadline) is not None
 
     async def _work(self, leased: LeasedKey) -> None:
         """Calls the function, unless the job is done. Raises the exception of the function."""

@@ -4,6 +4,7 @@ Recipes are coroutines that call a backend. The implementations are in client.py
 aio/client.py (asyncio), jobs/runner.py (jobs) and etcd/services/lock_backend.py (the gateway).
 """
 
+import math
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
@@ -12,6 +13,8 @@ from metastore.client import ops
 from metastore.client.arguments import to_level
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.watch_state import QueueWait
+from metastore.client.gate import Place
+from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.namespace import Namespace
 from metastore.client.results import BatchResult, RangeResult, TxnResult, decode_only
@@ -92,6 +95,14 @@ class Backend(LockQueueBackend, Protocol):
         ...
 
     async def sleep(self, seconds: float) -> None: ...
+
+    async def wait_for_admission(self, place: Place, deadline: float) -> None:
+        """Waits until a gate has admitted the caller, at most until the deadline. This default is
+        for an event loop. It does not poll, because any number of tasks can be waiting."""
+        admitted = AsyncSignal()
+        place.wake = admitted.set
+        if not place.is_admitted and (remaining_s := deadline - self.now()) > 0:
+            await admitted.wait(None if remaining_s == math.inf else remaining_s)
 
     async def feed(self, key: bytes, range_end: bytes, start_revision: int) -> Feed:
         """Opens a watch for a mirror."""
