@@ -13,7 +13,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeAlias, TypeVar
+from typing import NamedTuple, TypeAlias, TypeVar
 
 from metastore.base import clock
 from metastore.client.aio.driver_thread import Callback, Drained, DriverThread, Wait
@@ -25,6 +25,7 @@ from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError,
 from metastore.client.process_bound import ForkAware, leak
 from metastore.client.timeouts import Timeout
 
+TICK_S = 0.1  # how often the writes that wait for a slot are checked for a timeout
 BLOCKED_S = 0.1  # a timer that is this late means that the application blocked the event loop
 STATUS_REQUESTS_MAX = 8  # maximum number of concurrent status requests to one node
 
@@ -33,18 +34,30 @@ Waiting: TypeAlias = "asyncio.Future[None]"
 Subscriber: TypeAlias = Callable[[Sequence[EventBatch], MetastoreError | None], None]
 
 
+class _QueuedWrite(NamedTuple):
+    slot: Waiting
+    limit_s: float
+    queued_at: float  # on the window's clock
+
+
 class WriteWindow:
     """Limits the writes in flight of one event loop, and admits them in the order of the calls.
 
     A session can have UNANSWERED_MAX writes without a reply, so later writes wait for a slot. An
-    application can therefore pass any number of writes to `asyncio.gather`.
+    application can therefore pass any number of writes to `asyncio.gather`. All waiting writes
+    share one timer, because the loop would otherwise be busy with nothing but their timers.
     """
 
     def __init__(self) -> None:
         self._free_count = UNANSWERED_MAX
-        # The writes that wait for a slot. A cancelled future stays here until `_pass_on` skips it.
-        self._waiting: deque[asyncio.Future[None]] = deque()
+        # The writes that wait for a slot. One that has failed or was cancelled is skipped later.
+        self._waiting: deque[_QueuedWrite] = deque()
         self._served_count = 0  # the number of writes that have completed without an error
+        self._has_timer = False
+        # The window's clock advances only while writes wait, and hardly while the application
+        # blocks the loop, which can neither send requests nor see replies then.
+        self._clock_s = 0.0
+        self._served_at = 0.0  # on that clock
 
     async def acquire(self, request: PendingRequest) -> None:
         """Waits until the request can be sent.
@@ -58,36 +71,45 @@ class WriteWindow:
             return
         limit_s = request.deadline - clock.now()
         slot = asyncio.get_running_loop().create_future()
-        self._waiting.append(slot)
+        self._waiting.append(_QueuedWrite(slot, limit_s, self._clock_s))
+        if not self._has_timer:
+            self._set_timer()
         served_before = self._served_count
         try:
-            # The writes before this one are sent when the application waits for the first time.
-            await asyncio.sleep(0)
-            await self._wait(slot, limit_s)
+            await slot
         except BaseException:
-            if not slot.cancel():  # the slot was granted just before the cancellation
-                self._pass_on()
+            slot.cancel()
+            if not slot.cancelled() and slot.exception() is None:
+                self._pass_on()  # the slot was granted just before the cancellation
             raise
         if self._served_count != served_before:
             request.deadline = clock.now() + limit_s
 
-    async def _wait(self, slot: "asyncio.Future[None]", limit_s: float) -> None:
-        served_count, may_wait_again = self._served_count, True
-        while not slot.done():
-            began_s = clock.now()
-            # This wait does not cancel the slot, so the request keeps its position.
-            await asyncio.wait((slot,), timeout=limit_s)
-            if may_wait_again and clock.now() - began_s > limit_s + BLOCKED_S:
-                # The application has blocked the loop, which has not seen the replies yet. On a
-                # busy machine every timer is late, so this happens only once between two replies.
-                may_wait_again = False
-                continue
-            if not slot.done() and self._served_count == served_count:
-                raise Unavailable(
+    def _set_timer(self) -> None:
+        self._has_timer = True
+        asyncio.get_running_loop().call_later(TICK_S, self._tick, clock.now(), self._served_count)
+
+    def _tick(self, set_at: float, served_before: int) -> None:
+        # Before the clock advances, so that the tasks had a whole tick to see their replies.
+        if self._served_count == served_before:
+            self._fail_overdue()
+        self._clock_s += min(clock.now() - set_at, TICK_S + BLOCKED_S)
+        if self._served_count != served_before:
+            self._served_at = self._clock_s
+        self._has_timer = False
+        if self._waiting:
+            self._set_timer()
+
+    def _fail_overdue(self) -> None:
+        silent_s = self._clock_s - self._served_at
+        for slot, limit_s, queued_at in self._waiting:
+            if limit_s < silent_s and queued_at + limit_s < self._clock_s and not slot.done():
+                text = (
                     f"request not sent: this client has {UNANSWERED_MAX} writes in flight, and "
                     f"the cluster has served none of them for {limit_s:.3g} s"
                 )
-            served_count, may_wait_again = self._served_count, True
+                slot.set_exception(Unavailable(text))
+        self._waiting = deque(write for write in self._waiting if not write.slot.done())
 
     def release(self, request: PendingRequest) -> None:
         """Frees the slot of the request, so that the next write can be sent."""
@@ -97,7 +119,7 @@ class WriteWindow:
 
     def _pass_on(self) -> None:
         while self._waiting:
-            slot = self._waiting.popleft()
+            slot = self._waiting.popleft().slot
             if not slot.done():
                 slot.set_result(None)
                 return

@@ -2,6 +2,8 @@
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -65,36 +67,78 @@ def test_the_time_limit_of_a_queued_write_starts_when_the_write_can_be_sent(
     asyncio.run(main())
 
 
+class Timers:
+    """Replaces the clock and the timers of the running loop. The window has one slot."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.now_s = 0.0
+        self.pending: list[Callable[[], None]] = []
+        monkeypatch.setattr(bridge, "UNANSWERED_MAX", 1)
+        monkeypatch.setattr(bridge, "clock", SimpleNamespace(now=lambda: self.now_s))
+        monkeypatch.setattr(asyncio.get_running_loop(), "call_later", self._add)
+
+    def _add(self, _: float, function: Callable[..., None], *arguments: object) -> None:
+        self.pending.append(partial(function, *arguments))
+
+    async def advance(self, seconds: float, step_s: float = bridge.TICK_S) -> None:
+        for _ in range(round(seconds / step_s)):
+            await asyncio.sleep(0)
+            self.now_s += step_s
+            due, self.pending = self.pending, []
+            for function in due:
+                function()
+        await asyncio.sleep(0)
+
+
+def test_queued_writes_share_one_timer_and_wait_while_others_are_served(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def main() -> None:
+        timers, window = Timers(monkeypatch), WriteWindow()
+        requests = [request_until(5) for _ in range(20)]
+        tasks = [asyncio.create_task(window.acquire(request)) for request in requests]
+        for request, task in zip(requests[:10], tasks, strict=False):
+            await task
+            await timers.advance(4)
+            assert len(timers.pending) == 1
+            request.finish([[0, 2]])
+            window.release(request)
+        await timers.advance(4.5)
+        assert not any(task.done() for task in tasks[11:])
+        await timers.advance(1)
+        assert all(isinstance(task.exception(), Unavailable) for task in tasks[11:])
+        assert not timers.pending
+
+    asyncio.run(main())
+
+
+def test_a_blocked_event_loop_does_not_use_up_the_time_limit_of_a_queued_write(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def main() -> None:
+        timers, window = Timers(monkeypatch), WriteWindow()
+        await window.acquire(request_until(5))
+        waiting = asyncio.create_task(window.acquire(request_until(5)))
+        await timers.advance(180, step_s=60)
+        assert not waiting.done()
+
+    asyncio.run(main())
+
+
 def test_a_queued_write_keeps_its_place_and_time_limit_if_the_write_before_it_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(bridge, "UNANSWERED_MAX", 1)
-    wait, waits_count = asyncio.wait, 0
-
     async def main() -> None:
-        window = WriteWindow()
-        first, second, third = (request_until(clock.now() + 9) for _ in range(3))
-        deadline = second.deadline
-
-        async def wait_once(futures: Any, timeout: float) -> Any:
-            """Ends the first wait at once, as if the cluster had served another write meanwhile."""
-            nonlocal waits_count
-            waits_count += 1
-            if waits_count > 1:
-                return await wait(futures, timeout=timeout)
-            window._served_count += 1
-            return set(), set(futures)
-
-        monkeypatch.setattr(asyncio, "wait", wait_once)
+        timers, window = Timers(monkeypatch), WriteWindow()
+        first, second, third = (request_until(9) for _ in range(3))
         await window.acquire(first)
         tasks = [asyncio.create_task(window.acquire(request)) for request in (second, third)]
-        while waits_count < 3:
-            await asyncio.sleep(0)
+        await timers.advance(1)
         first.fail(OutcomeUnknown("no reply arrived in time"))
         window.release(first)
         await tasks[0]
         assert not tasks[1].done()
-        assert second.deadline > deadline
+        assert second.deadline == 9
         window.release(second)
         await tasks[1]
 
