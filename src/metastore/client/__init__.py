@@ -9,6 +9,7 @@
     machines/           replicated state machines
     recipes/            locks, elections and more; leases/ renews their leases
     gate                keeps all but a few of a client's waiters out of the queue of a lock
+    cancellation        ends the waits inside a run that is lost, out of time or shut down
     watch               delivers every change of a key or a range once and in order
     cluster/            status and backups of a whole cluster
     connections/        sends the requests and decides about retries

@@ -153,6 +153,15 @@ class Dispatcher(ABC):
         else:
             self._runner.background.wake(self._run)
 
+    def cancel_waiting_calls(self) -> bool:
+        """Cancels the calls that wait for a lock or the like. Returns whether there were any."""
+        calls = list(self._calls)
+        waiting = [call for call in calls if call.waits and not (call.is_cancelled or call.is_done)]
+        for call in waiting:
+            call.is_cut_short = True  # a coroutine may catch its cancellation and return
+            call.interrupt(cancels=True)
+        return bool(waiting)
+
     def rewind(self) -> None:
         """Lets a dispatcher that has ended be started again. For tests of applications."""
         self.is_stopped, self._runner, self._is_woken = False, None, False
@@ -166,6 +175,10 @@ class Dispatcher(ABC):
 
     def has_store_of(self, other: "Dispatcher | Backend") -> bool:
         return not {*self.renewer.driver.endpoints}.isdisjoint(other.renewer.driver.endpoints)
+
+    @property
+    def is_calling(self) -> bool:
+        return not all(call.is_done for call in list(self._calls))
 
     @property
     def is_calling_here(self) -> bool:

@@ -22,7 +22,8 @@ from functools import partial
 from typing import Any, Protocol, TypeAlias
 
 from metastore.client.callbacks import noop
-from metastore.client.jobs.calls import CALLING, Call
+from metastore.client.cancellation import CALLING
+from metastore.client.jobs.calls import Call
 from metastore.client.jobs.frameworks import run_contexts
 from metastore.client.jobs.threads import Threads
 from metastore.client.leases.background import AsyncSignal

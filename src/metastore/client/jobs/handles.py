@@ -26,6 +26,7 @@ from metastore.client.recipes.leader import start_task
 # The time for a run to end when its client or its application ends. gunicorn and Kubernetes kill a
 # process after 30 s, and it has other things to do before.
 FINISH_S = 20.0
+UNWIND_S = 1.0  # the extra time for runs that are then cancelled in a wait to store their results
 QUIET_S = 0.5  # log a warning if a shutdown waits this long for runs to finish
 POLL_INTERVAL_S = 0.005  # how often to check whether a stopping run has finished
 
@@ -143,11 +144,24 @@ def must_close_later(renewer: LeaseRenewer) -> bool:
 def finish_runs(renewer: LeaseRenewer, timeout_s: float | None) -> Iterator[float]:
     """Stops the jobs and consumers of a client. Yields the seconds that the caller must sleep,
     until their runs have ended. The client stays open meanwhile, because the functions use it."""
-    return finish([one for one in dispatchers() if one.renewer is renewer], timeout_s)
+    return _shut_down([one for one in dispatchers() if one.renewer is renewer], timeout_s)
+
+
+def _shut_down(stopped: list[Dispatcher], timeout_s: float | None) -> Iterator[float]:
+    """A run that is still waiting at the limit is cancelled, so that it can hand its work back
+    while the client is open. Otherwise, the work would lose an attempt as if it had crashed."""
+    yield from finish(stopped, timeout_s)
+    deadline, ending = clock.now() + UNWIND_S, set[Dispatcher]()
+    while clock.now() < deadline:
+        # After a second Ctrl-C, `asyncio.run` has cancelled the calls already.
+        ending.update(one for one in stopped if one.cancel_waiting_calls() or not one.is_calling)
+        if not any(one.is_busy for one in ending):
+            return
+        yield POLL_INTERVAL_S
 
 
 def finish(stopped: Iterable[Dispatcher], timeout_s: float | None) -> Iterator[float]:
-    """As `finish_runs`, for these jobs and consumers."""
+    """As `finish_runs`, for these jobs and consumers, but cancels nothing."""
     started_at, limit_s = clock.now(), FINISH_S if timeout_s is None else timeout_s
     awaited = []
     for one in stopped:
@@ -174,7 +188,7 @@ def finish(stopped: Iterable[Dispatcher], timeout_s: float | None) -> Iterator[f
 @atexit.register  # runs before the lease renewer's exit hook, which was registered earlier
 def _finish_at_exit() -> None:
     with suppress(KeyboardInterrupt):  # Ctrl-C ends the wait without printing a traceback
-        for pause_s in finish(dispatchers(), None):
+        for pause_s in _shut_down(dispatchers(), None):
             time.sleep(pause_s)
 
 

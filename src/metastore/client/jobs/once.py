@@ -75,7 +75,10 @@ class Once:
     async def _win(self) -> LeasedKey | None:
         """Returns None if the job was completed while this caller was held back at the gate."""
         election = self._election
-        if not await self._retry(partial(election._pass_gate, self._deadline, self._campaign)):
+        campaign = partial(election._pass_gate, self._deadline, self._campaign)
+        with self._backend.waiting():
+            is_in_time = await self._retry(campaign)
+        if not is_in_time:
             text = f"{self._name!r} did not complete within {self._timeout_s:g} s"
             raise TimedOut(f"{text}; another caller is running it")
         if self._stored.record.is_done:
@@ -193,7 +196,9 @@ class AsyncOnce(Once):
                 await finished.wait()
             except asyncio.CancelledError as error:
                 cancellation = error
-                call.interrupt(cancels=True)
+                # Cancel only a coroutine. The run still has its lease, so a thread can finish.
+                call.is_cancelled = True
+                call.interrupt()
             finished.clear()
         return cancellation
 

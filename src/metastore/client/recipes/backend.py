@@ -11,6 +11,7 @@ from typing import Any, Protocol
 
 from metastore.client import ops
 from metastore.client.arguments import to_level
+from metastore.client.cancellation import Wait
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.watch_state import QueueWait
 from metastore.client.gate import Place
@@ -95,6 +96,10 @@ class Backend(LockQueueBackend, Protocol):
         ...
 
     async def sleep(self, seconds: float) -> None: ...
+
+    def waiting(self) -> Wait:
+        """Returns the context for a wait that ends if the run around it is cancelled."""
+        return Wait()
 
     async def wait_for_admission(self, place: Place, deadline: float) -> None:
         """Waits until a gate has admitted the caller, at most until the deadline. This default is

@@ -42,7 +42,8 @@ class _Party(Contender):
 
     async def wait(self, timeout_s: float | timedelta | None) -> bool:
         try:
-            return await self._obtain(b"", self._deadline(timeout_s))
+            with self._backend.waiting():
+                return await self._obtain(b"", self._deadline(timeout_s))
         finally:
             leased, self._leased = self._leased, None
             if leased is not None:

@@ -1,0 +1,351 @@
+"""A wait inside a run ends when that run can no longer finish, and not before."""
+
+import asyncio
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import pytest
+
+from integration.jobs.job_runs import WAIT_S
+from metastore import Client, ConsumedMessage, ops
+from metastore.client import gate
+from metastore.client.jobs import handles
+from metastore.client.jobs.calls import Call
+from metastore.client.jobs.dispatcher import dispatchers
+from metastore.client.queues.claims import ClaimRequest
+from metastore.client.recipes.waiter import Waiter
+from metastore.testing import LocalCluster
+from metastore.testing.waiting import eventually
+
+WAITS: dict[str, Callable[[Any], Any]] = {
+    "lock": lambda client: client.lock("busy").acquire(),
+    "semaphore": lambda client: client.semaphore("busy", 1).acquire(),
+    "rate limit": lambda client: client.rate_limit("busy", 1, per_s=3600).acquire(),
+    "barrier": lambda client: client.barrier("busy", 100).wait(),
+    "once": lambda client: client.once("busy", lambda: None),
+    "take": lambda client: client.queue("busy").take(),
+}
+each_wait = pytest.mark.parametrize("wait", WAITS.values(), ids=WAITS)
+
+
+@pytest.fixture(autouse=True)
+def patient_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(handles, "UNWIND_S", WAIT_S)
+
+
+@pytest.fixture
+def busy(second: Client) -> Iterator[None]:
+    """Makes all WAITS block."""
+    has_begun, may_end = threading.Event(), threading.Event()
+
+    def run_once() -> None:
+        has_begun.set()
+        may_end.wait(2 * WAIT_S)
+
+    for name in ("lock", "semaphore", "rate limit"):
+        WAITS[name](second)
+    thread = threading.Thread(target=second.once, args=("busy", run_once))
+    thread.start()
+    assert has_begun.wait(WAIT_S)
+    yield
+    may_end.set()
+    thread.join()
+
+
+class Waiting:
+    """A function that makes one wait, and records how the wait has ended."""
+
+    def __init__(self, wait: Callable[[], object]) -> None:
+        self._wait = wait
+        self.endings: list[object] = []
+
+    def __call__(self, _: object) -> None:
+        try:
+            self.endings.append(self._wait())
+        except asyncio.CancelledError as error:
+            self.endings.append(error)
+            raise
+
+    def check_cancelled(self, cause: str) -> None:
+        eventually("the wait ends", lambda: self.endings)
+        assert isinstance(self.endings[0], asyncio.CancelledError)
+        assert cause in str(self.endings[0])
+
+
+def waiting_calls() -> list[Call]:
+    return [call for one in dispatchers() for call in list(one._calls) if call.waits]
+
+
+def wait_for_waiters(count: int = 1) -> None:
+    eventually("the calls wait", lambda: len(waiting_calls()) == count)
+
+
+def busy_keys(client: Client) -> list[bytes]:
+    return [one.key for one in client.range("_", prefix=True) if b"busy/" in one.key and one.lease]
+
+
+def revoke_owner(client: Client, prefix: str) -> None:
+    (lease,) = {one.lease for one in client.range(prefix, prefix=True) if one.lease}
+    client.batch([ops.lease_revoke(lease)])
+
+
+def attempts(client: Client) -> list[int]:
+    return [message.attempts for message in client.queue("q").take_many(100, timeout_s=0)]
+
+
+@each_wait
+@pytest.mark.usefixtures("busy")
+def test_a_message_that_still_waits_at_the_end_of_close_loses_no_attempt(
+    first: Client, second: Client, wait: Any
+) -> None:
+    count = gate.WAITERS_MAX + 2  # some are held back
+    second.batch([ops.enqueue("q", "") for _ in range(count)])
+    first.queue("q").consume(Waiting(partial(wait, first)), concurrency=count)
+    wait_for_waiters(count)
+    first.close(timeout_s=0)
+    assert attempts(second) == [1] * count
+
+
+@each_wait
+@pytest.mark.usefixtures("busy")
+def test_a_coroutine_that_still_waits_at_the_end_of_close_loses_no_attempt(
+    node: LocalCluster, second: Client, wait: Any
+) -> None:
+    async def main() -> None:
+        client = node.aio_client(timeout_s=WAIT_S)
+
+        async def work(_: object) -> None:
+            with suppress(asyncio.CancelledError):  # a return must not complete the message
+                await wait(client)
+
+        client.queue("q").consume(work)
+        await asyncio.to_thread(wait_for_waiters)
+        await client.close(timeout_s=0)
+
+    second.queue("q").put("")
+    asyncio.run(main())
+    assert attempts(second) == [1]
+
+
+@pytest.mark.usefixtures("busy")
+def test_a_function_that_ignores_errors_does_not_complete_a_cancelled_message(
+    first: Client, second: Client
+) -> None:
+    def work(_: object) -> None:
+        with suppress(BaseException):
+            WAITS["rate limit"](first)
+
+    second.queue("q").put("")
+    first.queue("q").consume(work)
+    wait_for_waiters()
+    first.close(timeout_s=0)
+    assert attempts(second) == [1]
+
+
+@pytest.mark.usefixtures("busy")
+def test_a_shutdown_does_not_repeat_a_waiting_message_that_has_one_attempt(
+    first: Client, second: Client
+) -> None:
+    second.queue("q").put("")
+    first.queue("q", max_attempts=1).consume(Waiting(partial(WAITS["lock"], first)))
+    wait_for_waiters()
+    first.close(timeout_s=0)
+    assert len(list(second.queue("q").dead_letters())) == 1
+
+
+def test_a_shutdown_waits_for_a_result_that_is_being_stored(
+    first: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def settle_late(request: ClaimRequest) -> None:
+        while not may_settle.is_set():
+            await consumer._dispatcher.backend.sleep(0.01)
+        await settle(request)
+
+    may_settle, settle = threading.Event(), ClaimRequest.settle
+    monkeypatch.setattr(ClaimRequest, "settle", settle_late)
+    first.queue("q").put("")
+    messages: list[ConsumedMessage] = []
+    consumer = first.queue("q").consume(lambda one: (messages.append(one), one.stop.wait(WAIT_S)))
+    eventually("the call begins", lambda: messages)
+    consumer.stop(timeout_s=0)
+    eventually("the call ends", lambda: not consumer._dispatcher.is_calling)
+    for _ in handles.finish_runs(first._renewer, 0):
+        may_settle.set()
+    assert may_settle.is_set()
+    assert first.queue("q").count() == 0
+
+
+def test_a_stopped_consumer_keeps_waiting_during_its_grace_period(
+    first: Client, second: Client
+) -> None:
+    held = second.lock("busy").acquire()
+    assert held is not None
+    second.queue("q").put("")
+    first.queue("q").consume(Waiting(partial(WAITS["lock"], first)))
+    wait_for_waiters()
+    closing = threading.Thread(target=first.close, args=(WAIT_S,))
+    closing.start()
+    assert waiting_calls()[0].stop.wait(WAIT_S)
+    held.release()
+    closing.join()
+    assert second.queue("q").count() == 0
+
+
+@each_wait
+@pytest.mark.usefixtures("busy")
+def test_the_time_limit_ends_a_wait_and_removes_its_key(first: Client, wait: Any) -> None:
+    function, before = Waiting(partial(wait, first)), busy_keys(first)
+    first.queue("q").put("")
+    with first.queue("q", max_attempts=1).consume(function, time_limit_s=WAIT_S) as consumer:
+        wait_for_waiters()
+        consumer._dispatcher.time_limit_s = 0.001
+        consumer._dispatcher.wake()
+        function.check_cancelled("time limit")
+    eventually("the waiter's key is deleted", lambda: busy_keys(first) == before)
+
+
+def test_a_lock_that_is_granted_just_after_the_cancellation_is_not_used(
+    first: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def win_late(*_: object) -> bool:
+        waiting_calls()[0].interrupt(cancels=True)
+        return True
+
+    monkeypatch.setattr(Waiter, "wait", win_late)
+    function = Waiting(partial(WAITS["lock"], first))
+    first.queue("q").put("")
+    with first.queue("q").consume(function):
+        function.check_cancelled("stopped")
+    eventually("the lock is released", lambda: not busy_keys(first))
+
+
+@pytest.mark.usefixtures("busy")
+@pytest.mark.parametrize("outer", ["consumer", "every"])
+def test_the_loss_of_the_lease_ends_a_wait(first: Client, outer: str) -> None:
+    function = Waiting(partial(WAITS["lock"], first))
+    if outer == "consumer":
+        first.queue("q").put("")
+        first.queue("q", ttl_s=3, max_attempts=1).consume(function)
+    else:
+        first.every(0.05, function, name="job", ttl_s=3)
+    eventually("the function waits", lambda: len(first.range("_locks/", prefix=True)) == 2)
+    revoke_owner(first, "_queues/q/" if outer == "consumer" else "_jobs/every/")
+    function.check_cancelled("revoked")
+    first.close(timeout_s=0)
+
+
+@pytest.mark.usefixtures("busy")
+@pytest.mark.parametrize("outer", ["lead", "once"])
+def test_a_caller_whose_run_is_lost_in_a_wait_runs_the_function_again(
+    first: Client, outer: str
+) -> None:
+    def work(_: object) -> bool:
+        if not function.endings:
+            function(None)
+        return True
+
+    function = Waiting(partial(WAITS["lock"], first))
+    with ThreadPoolExecutor(1) as executor:
+        result = executor.submit(getattr(first, outer), "outer", work, ttl_s=3)
+        eventually("the function waits", lambda: len(first.range("_locks/", prefix=True)) == 2)
+        revoke_owner(first, "_elections/" if outer == "lead" else "_jobs/once/outer")
+        assert result.result(WAIT_S)
+    function.check_cancelled("revoked")
+
+
+def test_a_stopped_leader_can_finish_its_wait(first: Client, second: Client) -> None:
+    held = second.lock("busy").acquire()
+    assert held is not None
+    function = Waiting(partial(WAITS["lock"], first))
+    leader = first.lead_in_background("leader", function)
+    eventually("the function waits", lambda: len(busy_keys(first)) == 2)
+    assert not leader.stop(timeout_s=0)
+    held.release()
+    assert leader.stop()
+    assert not isinstance(function.endings[0], BaseException)
+
+
+@pytest.mark.parametrize("inner", ["once", "thread"])
+def test_the_time_limit_does_not_end_the_wait_of_an_inner_run_or_of_another_thread(
+    first: Client, second: Client, inner: str
+) -> None:
+    def work(_: object) -> None:
+        if inner == "once":
+            first.once("inner", function)
+        else:
+            asyncio.run(asyncio.to_thread(function, None))
+
+    function = Waiting(partial(WAITS["lock"], first))
+    with second.lock("busy"):
+        first.queue("q").put("")
+        consumer = first.queue("q", max_attempts=1).consume(work, time_limit_s=WAIT_S)
+        eventually("the function waits", lambda: len(busy_keys(first)) == 2)
+        (call,) = consumer._dispatcher._calls
+        consumer._dispatcher.time_limit_s = 0.001
+        consumer._dispatcher.wake()
+        eventually("the call times out", lambda: call.is_abandoned)
+    eventually("the wait ends", lambda: function.endings)
+    assert not isinstance(function.endings[0], BaseException)
+
+
+def test_a_plain_function_keeps_waiting_if_the_caller_of_once_is_cancelled(
+    node: LocalCluster, first: Client, second: Client
+) -> None:
+    async def main() -> None:
+        async with node.aio_client(timeout_s=WAIT_S) as client:
+            with second.lock("busy"):
+                task = asyncio.create_task(client.once("job", function))
+                await asyncio.to_thread(eventually, "it waits", lambda: len(busy_keys(first)) == 2)
+                task.cancel()
+                await asyncio.sleep(0)
+            await asyncio.wait((task,))
+
+    function = Waiting(partial(WAITS["lock"], first))
+    asyncio.run(main())
+    assert not first.once("job", lambda: None)
+
+
+@pytest.mark.usefixtures("busy")
+def test_cleanup_code_can_wait_after_a_cancellation(first: Client, second: Client) -> None:
+    def work(_: ConsumedMessage) -> None:
+        try:
+            WAITS["rate limit"](first)
+        finally:
+            with first.lock("cleanup"):
+                has_cleaned_up.set()
+
+    has_cleaned_up = threading.Event()
+    first.queue("q").put("")
+    with first.queue("q").consume(work) as consumer, second.lock("cleanup") as held:
+        wait_for_waiters()
+        (call,) = waiting_calls()
+        consumer.stop(timeout_s=0)
+        call.interrupt(cancels=True)
+        eventually("the cleanup waits", lambda: len(first.range("_locks/c", prefix=True)) == 2)
+        call.interrupt(cancels=True)
+        held.release()
+        assert has_cleaned_up.wait(WAIT_S)
+
+
+def test_a_shielded_wait_outlasts_the_cancellation(node: LocalCluster, second: Client) -> None:
+    async def main() -> None:
+        async with node.aio_client(timeout_s=WAIT_S) as client:
+
+            async def work(_: object) -> None:
+                tasks.append(asyncio.create_task(WAITS["lock"](client)))
+                with suppress(asyncio.CancelledError):
+                    await asyncio.shield(tasks[0])
+
+            with second.lock("busy"):
+                client.queue("q").consume(work)
+                await asyncio.to_thread(wait_for_waiters)
+                waiting_calls()[0].interrupt(cancels=True)
+            assert await tasks[0]
+
+    tasks: list[asyncio.Task[Any]] = []
+    second.queue("q").put("")
+    asyncio.run(main())
