@@ -235,9 +235,10 @@ def _passing_on_signals() -> "Iterator[_Relay]":
 def _stop(process: "subprocess.Popen[bytes]", orphans: Orphans, remaining_s: float) -> None:
     """Stops the command. `remaining_s` is the time in seconds until another client may get the
     lock. If it is 0.0, another client may already have the lock."""
+    stop_tree(tree_of(process.pid), remaining_s or STOP_S_MAX, orphans.workers)
+    # Print only now, because a full pipe or a paused terminal blocks, and a closed one raises.
     state = "cannot be renewed" if remaining_s else "was lost"
     warn(f"the lock {state}; stopping the command")
-    stop_tree(tree_of(process.pid), remaining_s or STOP_S_MAX, orphans.workers)
     process.wait()
 
 

@@ -211,6 +211,17 @@ def test_the_command_is_stopped_when_the_lock_is_lost(run: Run, cluster: Any) ->
     assert b"was deleted" in errors
 
 
+def test_the_command_is_stopped_even_if_nobody_reads_the_errors(run: Run, cluster: Any) -> None:
+    use_real_state(cluster)
+    script = "echo $$; exec yes >&2"  # fills the pipe, as a pager or a stalled log driver would
+    with running(cluster, "lock", "jobs", "--ttl", "4", "--", "sh", "-c", script) as process:
+        command = int(line_of(process))
+        run("del", "_locks/jobs/", "--prefix")
+        eventually("the command has ended", lambda: not tree_of(command), WAIT_S / 2)
+        assert b"was lost; stopping the command" in errors_of(process)
+    assert process.returncode == 75
+
+
 def test_the_command_is_stopped_before_another_client_can_get_the_lock(
     run: Run, cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
