@@ -1,12 +1,21 @@
-"""The client's loggers, which never raise an exception.
+"""The client's loggers, which protect it from the application's filters and handlers.
 
-Filters and handlers belong to the application. Some of them fail outside of a web request, and that
-must not kill the thread that renews leases or runs jobs.
+Some of these fail outside of a web request, and that must not kill the thread that renews leases or
+runs jobs. Others block during a partition, so neither a ShieldedThread nor a thread that holds the
+driver's lock calls them.
 """
 
 import logging
+import sys
+import threading
+import time
+from collections import deque
 from contextlib import suppress
 from typing import Any
+
+RECORDS_MAX = 10_000  # beyond this backlog, a ShieldedThread drops its oldest record
+FLUSH_S_MAX = 1.0  # how long a ShieldedThread waits for its backlog when the client closes
+FLUSH_POLL_S = 0.005
 
 
 class SafeLogger(logging.LoggerAdapter[logging.Logger]):
@@ -14,15 +23,72 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
         super().__init__(logging.getLogger(name))
 
     def log(self, level: int, msg: object, *args: object, **options: Any) -> None:
+        """With the option `defer_to`, only appends the record to that list, for a later `emit`."""
+        deferred = options.pop("defer_to", None)
         try:
-            self.logger.log(level, msg, *args, stacklevel=2, **options)
+            if deferred is None and not isinstance(threading.current_thread(), ShieldedThread):
+                self.logger.log(level, msg, *args, stacklevel=2, **options)
+            elif self.isEnabledFor(level):
+                cause = sys.exception() if (given := options.get("exc_info")) is True else given
+                exc_info = (type(cause), cause, cause.__traceback__) if cause else None
+                path, line, function, _ = self.logger.findCaller(stacklevel=2)
+                fields = (self.name, level, path, line, msg, args, exc_info, function)
+                (emit if deferred is None else deferred.append)(self.logger.makeRecord(*fields))
         except Exception as error:
-            with suppress(Exception):
-                text = f"{msg} (the application's logging failed: %r)"
-                # Outside of the application's logging, and with the exception of the original
-                # record.
-                stderr = logging.Logger(self.logger.name)
-                stderr.log(level, text, *args, error, **options)
+            _print_instead(error, level, msg, args, options.get("exc_info"))
+
+
+class ShieldedThread(threading.Thread):
+    """A thread whose records are emitted by a second, short-lived thread."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self._backlog: deque[logging.LogRecord] = deque(maxlen=RECORDS_MAX)
+        self._emitting = threading.Lock()
+
+    def hand_over(self, record: logging.LogRecord) -> None:
+        self._backlog.append(record)
+        if not self._emitting.locked():
+            with suppress(Exception):  # if no thread can start, the next record tries again
+                threading.Thread(target=self._emit_all, name="metastore-log", daemon=True).start()
+
+    @property
+    def has_records(self) -> bool:
+        return bool(self._backlog) or self._emitting.locked()
+
+    def _emit_all(self) -> None:
+        # Checks again after the release, because no thread is started while the lock is held.
+        while self._backlog and self._emitting.acquire(blocking=False):
+            try:
+                while self._backlog:
+                    emit(self._backlog.popleft())
+            finally:
+                self._emitting.release()
+
+
+def emit(*records: logging.LogRecord) -> None:
+    for record in records:
+        try:
+            if isinstance(thread := threading.current_thread(), ShieldedThread):
+                thread.hand_over(record)
+            else:
+                logging.getLogger(record.name).handle(record)
+        except Exception as error:
+            _print_instead(error, record.levelno, record.msg, record.args, record.exc_info)
+
+
+def flush() -> None:
+    """Waits up to FLUSH_S_MAX seconds for the records that this thread has handed over."""
+    thread, deadline = threading.current_thread(), time.monotonic() + FLUSH_S_MAX
+    while isinstance(thread, ShieldedThread) and thread.has_records and time.monotonic() < deadline:
+        time.sleep(FLUSH_POLL_S)
+
+
+def _print_instead(error: Exception, level: int, msg: object, args: Any, exc_info: Any) -> None:
+    """Logs outside of the application's logging, with the exception of the original record."""
+    with suppress(Exception):
+        text = f"{msg} (the application's logging failed: %r)"
+        logging.Logger(__name__).log(level, text, *args, error, exc_info=exc_info)
 
 
 LOG = SafeLogger("metastore.client")

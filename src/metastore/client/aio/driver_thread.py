@@ -10,7 +10,6 @@ file descriptor, so a loop that waits only on the descriptor occasionally hangs 
 """
 
 import math
-import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -21,6 +20,7 @@ from metastore.client.connections.driver import Driver, Predicate
 from metastore.client.connections.request import PendingRequest
 from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import MetastoreError
+from metastore.client.log import ShieldedThread, flush
 
 THREAD_NAME = "metastore-aio"
 
@@ -72,7 +72,7 @@ class DriverThread:
         self._waits: dict[Wait, None] = {}
         # Watches with updates that have not been passed to the event loop yet.
         self._updated_watches: dict[WatchState, None] = {}
-        self._thread = threading.Thread(target=self._run, name=THREAD_NAME, daemon=True)
+        self._thread = ShieldedThread(target=self._run, name=THREAD_NAME, daemon=True)
         self._thread.start()
 
     # Called by the loop
@@ -140,6 +140,7 @@ class DriverThread:
                     self._driver.wait(self._must_return, math.inf, probe_nodes=probe_nodes)
             self._driver.close()
             self._post_callbacks()
+            flush()
         except BaseException as error:
             self._on_end(f"the client's I/O thread failed with {error!r}; create a new client")
             raise

@@ -4,6 +4,7 @@ Discovery reports the events. Nothing here affects where a request is sent. Only
 holds the driver's lock may report events, but any thread may read the explanations.
 """
 
+import logging
 import math
 from collections.abc import Callable
 from enum import Enum, auto
@@ -46,6 +47,8 @@ class Diagnosis:
         self._no_leader_cause = Cause.NO_MAJORITY  # depends on the number of members
         self._last_refusal = ""
         self._refusing: dict[str, float] = {}  # endpoint that refused last time -> when to warn
+        # Logged under the driver's lock. The driver emits them after its turn, without the lock.
+        self.records: list[logging.LogRecord] = []
         # What has been logged, so that each event is logged once.
         self._logged_leader_id = 0
         self._unresponsive_leaders: set[str] = set()
@@ -87,7 +90,7 @@ class Diagnosis:
         if is_last_key and now >= self._refusing.setdefault(endpoint, now + REFUSAL_WARNING_S):
             self._refusing[endpoint] = _WARNED
             text = "node keeps refusing this client: endpoint=%s reason=%s"
-            LOG.warning(text, address_for_client(endpoint), reason)
+            LOG.warning(text, address_for_client(endpoint), reason, defer_to=self.records)
         self.set_reason(f"{address_for_client(endpoint)}: {reason}")
 
     def on_disconnected(self, refusal: str) -> None:
@@ -107,7 +110,7 @@ class Diagnosis:
         if leader_id != self._logged_leader_id and (is_own_report or not has_failed):
             self._logged_leader_id = leader_id
             address = endpoint and address_for_client(endpoint)
-            LOG.info("leader found: node=%d endpoint=%s", leader_id, address)
+            LOG.info("leader found: node=%d endpoint=%s", leader_id, address, defer_to=self.records)
 
     def on_leader_lost(self) -> None:
         self._logged_leader_id = 0
@@ -115,7 +118,8 @@ class Diagnosis:
     def on_leader_unresponsive(self, endpoint: str) -> None:
         """Logs the silence once, even if other nodes keep reporting this node as the leader."""
         if endpoint not in self._unresponsive_leaders:
-            LOG.info("leader not responding: endpoint=%s", address_for_client(endpoint))
+            text = "leader not responding: endpoint=%s"
+            LOG.info(text, address_for_client(endpoint), defer_to=self.records)
             self._unresponsive_leaders.add(endpoint)
         self._logged_leader_id = 0
 

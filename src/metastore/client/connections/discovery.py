@@ -223,7 +223,8 @@ class Discovery:
         """Removes all information about a cluster that was replaced by another one."""
         LOG.warning(
             "the store was restored, recovered or replaced: this client has lost its locks, "
-            "leases and watches, and continues on the new timeline"
+            "leases and watches, and continues on the new timeline",
+            defer_to=self.diagnosis.records,
         )
         self.timeline = None
         self.on_new_timeline()
@@ -303,7 +304,8 @@ class Discovery:
             self.suspect_leader(endpoint, now)
         if backs_off:
             if record.backoff is None:  # log once per outage, not once per attempt
-                LOG.info("node lost: endpoint=%s reason=%s", address_for_client(endpoint), reason)
+                text, address = "node lost: endpoint=%s reason=%s", address_for_client(endpoint)
+                LOG.info(text, address, reason, defer_to=self.diagnosis.records)
                 record.backoff = Backoff()
             record.backoff.extend(now)
         if endpoint == self.leader_endpoint_or_none() and not self._is_forwarding:

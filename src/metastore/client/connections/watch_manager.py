@@ -38,6 +38,7 @@ class WatchManager:
         # Watches that have lost their node and have no other one yet, and since when; oldest first.
         self._moving: dict[WatchState, float] = {}
         self._is_outage_logged = False
+        self._diagnosis = nodes.discovery.diagnosis
         # The last event list, encoded and decoded.
         self._decoded: tuple[bytes, Sequence[WatchEvent]] = (b"", ())
 
@@ -121,7 +122,8 @@ class WatchManager:
             watch, since = next(iter(self._moving.items()))
             if now - since > MOVE_S_MAX:
                 self._is_outage_logged = True
-                LOG.warning("watches and mirrors are not current: reason=%s", watch.stale_reason)
+                text = "watches and mirrors are not current: reason=%s"
+                LOG.warning(text, watch.stale_reason, defer_to=self._diagnosis.records)
         for watch in list(self.unassigned):
             if watch.is_created:
                 self._moving.setdefault(watch, now)
@@ -204,7 +206,8 @@ class WatchManager:
         if self._is_outage_logged and not self._moving:
             self._is_outage_logged = False
             # A warning, so that every log with the start of the outage also contains its end.
-            LOG.warning("watches and mirrors are current again: endpoint=%s", connection.address)
+            text = "watches and mirrors are current again: endpoint=%s"
+            LOG.warning(text, connection.address, defer_to=self._diagnosis.records)
 
     def _on_refused(self, watch: WatchState, stale_reason: str, now: float) -> None:
         """Tries the next node. There is no backoff until all nodes have refused, because each new

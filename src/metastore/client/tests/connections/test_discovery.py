@@ -14,7 +14,12 @@ MEMBERS = [
 def picture(*, leader_id: int = 1, is_pinned: bool = False) -> Discovery:
     discovery = Discovery(["tcp://alias:7002"], is_pinned)
     discovery.on_welcome("tcp://alias:7002", 5, 1, leader_id, MEMBERS)
+    discovery.diagnosis.records.clear()
     return discovery
+
+
+def logged(discovery: Discovery, level: str = "INFO") -> list[str]:
+    return [one.getMessage() for one in discovery.diagnosis.records if one.levelname == level]
 
 
 def test_an_endpoint_that_worked_is_preferred_to_the_advertised_address() -> None:
@@ -140,7 +145,7 @@ def test_a_refusal_of_a_removed_member_is_no_longer_reported() -> None:
     assert discovery.reason == "n2: connection refused"
 
 
-def test_short_refusals_cause_no_warning(caplog: pytest.LogCaptureFixture) -> None:
+def test_short_refusals_cause_no_warning() -> None:
     """A node that finishes a rotation between two attempts refuses the new key, then the old."""
     discovery = picture()
     for now in (0.0, 60.0):
@@ -148,20 +153,18 @@ def test_short_refusals_cause_no_warning(caplog: pytest.LogCaptureFixture) -> No
         discovery.on_lost("tcp://n2:7002", "old key", now + 10, is_refusal=True)  # an idle client
         discovery.on_lost("tcp://n2:7002", "no leader", now + 11, is_refusal=True)
         discovery.on_reached("tcp://n2:7002")
-    assert [record for record in caplog.records if record.levelname != "INFO"] == []
+    assert logged(discovery, "WARNING") == []
 
 
 @pytest.mark.parametrize("was_down", [False, True])
-def test_a_lasting_refusal_causes_one_warning(
-    caplog: pytest.LogCaptureFixture, was_down: bool
-) -> None:
+def test_a_lasting_refusal_causes_one_warning(was_down: bool) -> None:
     discovery = picture()
     if was_down:
         discovery.on_lost("tcp://n2:7002", "connection refused", now=0.0)
     for now in range(1, 10):
         discovery.on_lost("tcp://n2:7002", "new key", now, is_refusal=True, backs_off=False)
         discovery.on_lost("tcp://n2:7002", "old key", now, is_refusal=True)
-    assert [record.getMessage() for record in caplog.records if record.levelname != "INFO"] == [
+    assert logged(discovery, "WARNING") == [
         "node keeps refusing this client: endpoint=n2 reason=old key"
     ]
 
@@ -171,14 +174,13 @@ def test_a_leader_that_stops_answering_is_logged_once_although_followers_still_n
 ) -> None:
     discovery = picture(leader_id=2)
     caplog.set_level("INFO", "metastore.client")
-    caplog.clear()
     for _ in range(3):
         discovery.on_unresponsive("tcp://n2:7002", "the node is not responding")
         discovery.on_welcome("tcp://n3:7002", 5, 3, 2, MEMBERS)
-    assert caplog.messages == ["leader not responding: endpoint=n2"]
+    assert logged(discovery) == ["leader not responding: endpoint=n2"]
     discovery.on_welcome("tcp://n2:7002", 5, 2, 2, MEMBERS)  # node 2 continues
     discovery.on_unresponsive("tcp://n2:7002", "the node is not responding")
-    assert [text.split(":")[0] for text in caplog.messages[1:]] == [
+    assert [text.split(":")[0] for text in logged(discovery)[1:]] == [
         "leader found",
         "leader not responding",
     ]
@@ -199,11 +201,11 @@ def test_a_failed_leader_that_a_follower_still_names_is_not_logged_as_found(
     discovery = picture(leader_id=2)
     discovery.on_lost("tcp://n2:7002", "the connection broke", now=1.0)
     caplog.set_level("INFO", "metastore.client")
-    caplog.clear()
+    discovery.diagnosis.records.clear()
     discovery.on_welcome("tcp://n3:7002", 5, 3, 2, MEMBERS)
-    assert caplog.messages == []
+    assert logged(discovery) == []
     discovery.on_welcome("tcp://n2:7002", 5, 2, 2, MEMBERS)  # node 2 itself, restarted
-    assert caplog.messages == ["leader found: node=2 endpoint=n2"]
+    assert logged(discovery) == ["leader found: node=2 endpoint=n2"]
 
 
 def test_a_node_that_is_down_does_not_hide_that_the_others_have_no_leader() -> None:
