@@ -51,8 +51,8 @@ class BackgroundWork:
             self._running[name] += 1
         thread = Thread(target=self._run, args=(name, work, done), name=name, daemon=True)
         self._threads = [other for other in self._threads if other.is_alive()]
+        thread.start()  # first, because `close` cannot join a thread that has failed to start
         self._threads.append(thread)
-        thread.start()
 
     def count(self, name: str) -> int:
         """Returns how many work functions with this name are running."""
