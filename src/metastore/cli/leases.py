@@ -3,6 +3,7 @@
 Lease ids are hexadecimal numbers.
 """
 
+import select
 import time
 from typing import TypeVar
 
@@ -10,7 +11,11 @@ import click
 
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import fail, warn
-from metastore.cli.terminal.interrupts import exit_on_closed_stdout, until_interrupted
+from metastore.cli.terminal.interrupts import (
+    STANDARD_OUTPUT,
+    exit_on_closed_stdout,
+    until_interrupted,
+)
 from metastore.cli.terminal.json_lines import encode_field
 from metastore.cli.terminal.printing import (
     JSON,
@@ -29,6 +34,7 @@ from metastore.client.leases.lease_state import KEEP_ALIVES_PER_TTL
 from metastore.client.results import KeepAlive, RevisionResult, decode_only
 from metastore.transport.protocol.operations import Operation
 
+STANDARD_ERROR = 2
 RETRY_S = 0.5  # delay before retrying a lease renewal while the cluster is unavailable
 
 Result = TypeVar("Result")
@@ -107,15 +113,17 @@ def keep_alive(ctx: click.Context, lease_id: int, once: bool, output: str) -> No
             except Unavailable as error:
                 if once:
                     raise
-                warn(f"{error}; retrying")
+                if _is_writable(STANDARD_ERROR):
+                    warn(f"{error}; retrying")
                 time.sleep(RETRY_S)
                 continue
             if renewed.ttl_s <= 0:
                 fail(f"lease {lease_id:x} not found; it has expired or was revoked")
-            if output == JSON:
-                write_item({"lease": f"{lease_id:x}", "ttl_s": renewed.ttl_s})
-            else:
-                write_line_now(b"%x %d" % (lease_id, renewed.ttl_s))
+            if once or _is_writable(STANDARD_OUTPUT):  # a renewal must not wait for the reader
+                if output == JSON:
+                    write_item({"lease": f"{lease_id:x}", "ttl_s": renewed.ttl_s})
+                else:
+                    write_line_now(b"%x %d" % (lease_id, renewed.ttl_s))
             if once:
                 return
             time.sleep(renewed.ttl_s / KEEP_ALIVES_PER_TTL)
@@ -158,3 +166,10 @@ def list_(ctx: click.Context, output: str) -> None:
 
 def _perform(client: Client, operation: Operation, expected: type[Result]) -> Result:
     return decode_only(client.batch([operation], return_errors=True), expected)
+
+
+def _is_writable(descriptor: int) -> bool:
+    """Returns False if a line would block, as in a full pipe or on a paused terminal."""
+    poller = select.poll()
+    poller.register(descriptor, select.POLLOUT)
+    return bool(poller.poll(0))  # any other event means a device or an error, and no wait

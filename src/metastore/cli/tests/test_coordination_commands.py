@@ -161,6 +161,27 @@ def test_lease_keep_alive_runs_until_sigterm(cluster: Any) -> None:
     assert process.returncode == 0
 
 
+def test_lease_keep_alive_renews_even_if_nobody_reads_its_output(cluster: Any) -> None:
+    def renew(operation: LeaseKeepAlive) -> list[int]:
+        renewals.append(operation)
+        return [0, 1, 1]
+
+    renewals: list[LeaseKeepAlive] = []
+    cluster.answers[LeaseKeepAlive] = renew
+    reader, writer = os.pipe()
+    os.set_blocking(writer, False)
+    os.write(writer, bytes(1 << 20))  # fills the pipe
+    os.set_blocking(writer, True)
+    command = [sys.executable, "-m", "metastore.cli.main", "--endpoints", cluster.leader.address]
+    with subprocess.Popen([*command, "lease", "keep-alive", "5f"], stdout=writer) as process:
+        try:
+            eventually("three renewals", lambda: len(renewals) >= 3, WAIT_S)
+        finally:
+            process.kill()
+            os.close(reader)
+            os.close(writer)
+
+
 def test_lock_passes_its_token_to_the_command_and_returns_the_exit_code(
     run: Run, cluster: Any, capfd: pytest.CaptureFixture[str]
 ) -> None:
