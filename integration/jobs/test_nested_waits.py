@@ -1,7 +1,9 @@
 """A wait inside a run ends when that run can no longer finish, and not before."""
 
 import asyncio
+import gc
 import threading
+import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -206,6 +208,28 @@ def test_the_time_limit_ends_a_wait_and_removes_its_key(first: Client, wait: Any
         consumer._dispatcher.wake()
         function.check_cancelled("time limit")
     eventually("the waiter's key is deleted", lambda: busy_keys(first) == before)
+
+
+def test_a_call_that_has_timed_out_frees_its_variables(
+    first: Client, caplog: pytest.LogCaptureFixture, request: pytest.FixtureRequest
+) -> None:
+    """A message that the function has taken returns only when nothing refers to it."""
+    variables: weakref.WeakSet[threading.Event] = weakref.WeakSet()
+
+    def function() -> None:
+        variables.add(variable := threading.Event())
+        WAITS["take"](first)
+        variable.set()
+
+    caplog.set_level("CRITICAL", "metastore.jobs")  # a captured record would keep the stack
+    request.addfinalizer(gc.enable)
+    gc.disable()
+    first.queue("q").put("")
+    with first.queue("q", max_attempts=1).consume(lambda _: function(), time_limit_s=WAIT_S) as one:
+        wait_for_waiters()
+        one._dispatcher.time_limit_s = 0.001
+        one._dispatcher.wake()
+        eventually("the variable is freed", lambda: not variables)
 
 
 def test_a_lock_that_is_granted_just_after_the_cancellation_is_not_used(

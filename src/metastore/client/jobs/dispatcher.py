@@ -282,8 +282,9 @@ class Dispatcher(ABC):
     @property
     def can_begin(self) -> bool:
         """False if this process must leave the work to others, for now or for good."""
-        if self._abandoned:
-            self._abandoned = [call for call in self._abandoned if not call.is_done]
+        for call in [one for one in self._abandoned if one.is_done]:
+            self._abandoned.remove(call)
+            call.take_failure()  # frees the function's variables, such as a message that it took
         is_fit = not self._is_blocked and len(self._abandoned) < self.abandoned_max
         return is_fit and not (self.is_stopped or self.renewer.is_closing)
 
