@@ -124,7 +124,7 @@ def test_a_coroutine_is_cancelled_at_its_limit(node: LocalCluster, first: Client
     async def main() -> None:
         async with node.aio_client() as client:
             client.every(PERIOD_S, hang, name="job", time_limit_s=0.05)
-            for _ in range(dispatcher.ABANDONED_MAX + 1):
+            for _ in range(dispatcher.TIMED_OUT_MAX + 1):
                 await ends.get()
 
     ends: asyncio.Queue[None] = asyncio.Queue()

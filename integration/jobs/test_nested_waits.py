@@ -79,7 +79,7 @@ class Waiting:
 
 
 def waiting_calls() -> list[Call]:
-    return [call for one in dispatchers() for call in list(one._calls) if call.waits]
+    return [call for one in dispatchers() for call in list(one._calls) if call.is_cancellable]
 
 
 def wait_for_waiters(count: int = 1) -> None:
@@ -112,7 +112,29 @@ def test_a_message_that_still_waits_at_the_end_of_close_loses_no_attempt(
     assert attempts(second) == [1] * count
 
 
-@each_wait
+async def read_watch(client: Any) -> None:
+    async with client.watch("silent") as watch:
+        await watch.get()
+
+
+async def read_mirror(client: Any) -> None:
+    async with client.mirror("silent") as mirror:
+        await anext(mirror.changes())
+
+
+AWAITS = WAITS | {
+    "watch": read_watch,
+    "mirror": read_mirror,
+    "sleep": lambda _: asyncio.sleep(WAIT_S),
+}
+
+
+async def ignore_cancellation(_: object) -> None:
+    with suppress(asyncio.CancelledError):
+        await asyncio.sleep(WAIT_S)
+
+
+@pytest.mark.parametrize("wait", AWAITS.values(), ids=AWAITS)
 @pytest.mark.usefixtures("busy")
 def test_a_coroutine_that_still_waits_at_the_end_of_close_loses_no_attempt(
     node: LocalCluster, second: Client, wait: Any
@@ -120,17 +142,84 @@ def test_a_coroutine_that_still_waits_at_the_end_of_close_loses_no_attempt(
     async def main() -> None:
         client = node.aio_client(timeout_s=WAIT_S)
 
+        has_begun = asyncio.Event()
+
         async def work(_: object) -> None:
+            has_begun.set()
             with suppress(asyncio.CancelledError):  # a return must not complete the message
                 await wait(client)
 
         client.queue("q").consume(work)
-        await asyncio.to_thread(wait_for_waiters)
+        await has_begun.wait()
+        await client.get("any")  # lets the wait send its first request
         await client.close(timeout_s=0)
 
     second.queue("q").put("")
     asyncio.run(main())
     assert attempts(second) == [1]
+
+
+def test_a_coroutine_that_ignores_the_loss_of_its_lease_does_not_complete_its_message(
+    first: Client, second: Client
+) -> None:
+    second.queue("q").put("")
+    consumer = first.queue("q", ttl_s=3).consume(ignore_cancellation)
+    wait_for_waiters()
+    consumer.stop(timeout_s=0)
+    revoke_owner(second, "_queues/q/")
+    assert consumer.stop(WAIT_S)
+    assert attempts(second) == [2]
+
+
+def test_a_coroutine_that_ignores_the_end_of_its_event_loop_does_not_complete_its_message(
+    node: LocalCluster, second: Client
+) -> None:
+    async def main() -> None:
+        node.aio_client(timeout_s=WAIT_S).queue("q").consume(ignore_cancellation)
+        await asyncio.to_thread(wait_for_waiters)
+
+    second.queue("q").put("")
+    asyncio.run(main())
+    eventually("the consumer ends", lambda: not dispatchers())
+    assert attempts(second) == [1]
+
+
+def test_a_coroutine_that_cancels_itself_for_a_timeout_completes_its_message(
+    node: LocalCluster, second: Client
+) -> None:
+    """Older libraries do this without a call of `uncancel`."""
+
+    async def work(_: object) -> None:
+        asyncio.current_task().cancel()  # type: ignore[union-attr]
+        await ignore_cancellation(None)
+
+    async def main() -> None:
+        async with node.aio_client(timeout_s=WAIT_S) as client:
+            client.queue("q", max_attempts=1).consume(work)
+            await asyncio.to_thread(eventually, "it ends", lambda: not second.queue("q").count())
+
+    second.queue("q").put("")
+    asyncio.run(main())
+    assert not list(second.queue("q").dead_letters())
+
+
+def test_a_coroutine_that_ignores_the_cancellation_of_once_does_not_complete_the_job(
+    node: LocalCluster, second: Client
+) -> None:
+    async def work() -> None:
+        has_begun.set()
+        await ignore_cancellation(None)
+
+    async def main() -> None:
+        async with node.aio_client(timeout_s=WAIT_S) as client:
+            task = asyncio.create_task(client.once("job", work))
+            await has_begun.wait()
+            task.cancel()
+            await asyncio.wait((task,))
+
+    has_begun = asyncio.Event()
+    asyncio.run(main())
+    assert second.once("job", lambda: None)
 
 
 @pytest.mark.usefixtures("busy")
@@ -236,7 +325,7 @@ def test_a_lock_that_is_granted_just_after_the_cancellation_is_not_used(
     first: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def win_late(*_: object) -> bool:
-        waiting_calls()[0].interrupt(cancels=True)
+        waiting_calls()[0].abandon()
         return True
 
     monkeypatch.setattr(Waiter, "wait", win_late)
@@ -348,9 +437,9 @@ def test_cleanup_code_can_wait_after_a_cancellation(first: Client, second: Clien
         wait_for_waiters()
         (call,) = waiting_calls()
         consumer.stop(timeout_s=0)
-        call.interrupt(cancels=True)
+        call.abandon()
         eventually("the cleanup waits", lambda: len(first.range("_locks/c", prefix=True)) == 2)
-        call.interrupt(cancels=True)
+        call.abandon()
         held.release()
         assert has_cleaned_up.wait(WAIT_S)
 
@@ -366,8 +455,8 @@ def test_a_shielded_wait_outlasts_the_cancellation(node: LocalCluster, second: C
 
             with second.lock("busy"):
                 client.queue("q").consume(work)
-                await asyncio.to_thread(wait_for_waiters)
-                waiting_calls()[0].interrupt(cancels=True)
+                await asyncio.to_thread(eventually, "it waits", lambda: len(busy_keys(second)) == 2)
+                waiting_calls()[0].abandon()
             assert await tasks[0]
 
     tasks: list[asyncio.Task[Any]] = []

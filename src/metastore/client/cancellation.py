@@ -1,24 +1,42 @@
-"""Ends the wait of a run that can no longer finish, so that the code behind it does not run late.
+"""Cancels a run that can no longer finish, so that the rest of its function does not run late.
 
-asyncio does this for a coroutine. This module does the same for a thread that waits for a lock, a
-permit, a message or the like. The rules are:
+A coroutine is cancelled through its task (jobs/execution.py). A thread cannot be cancelled, so this
+module only ends its wait for a lock, a permit, a message or the like. The rules are:
 
 * Only a wait in progress ends, so cleanup code can begin a new one.
 * A wait belongs only to the innermost run. A `once` job inside a consumer's call has its own lease,
   and can finish even if that call cannot.
 * Only the run's own thread is interrupted. Other threads may be shielded, or meant to outlive it.
-* A run whose wait was ended has not succeeded, even if its function ignores that and returns.
+* A run that was cancelled has not succeeded, even if its function ignores that and returns.
 """
 
 import asyncio
 import threading
 from contextvars import ContextVar
+from enum import IntEnum
 
 from metastore.client.connections.driver import Driver, Predicate
 from metastore.client.leases.lease_state import LeasedKey
 
-# The runs that the current thread or task is inside.
+# The runs that the current thread or task is inside, the innermost last.
 CALLING: ContextVar[tuple["Cancellable", ...]] = ContextVar("calling", default=())
+
+
+class RunState(IntEnum):
+    """How far the cancellation of a run has got. A run can skip states, but never goes back.
+
+    A request to stop is not a state, because a run that is asked to stop can still succeed.
+    """
+
+    ACTIVE = 1
+    # The task that awaits the run was cancelled. A coroutine is cancelled with it, but a thread can
+    # finish, because the run still has its lease.
+    CALLER_CANCELLED = 2
+    # The run has lost its lease, or its time is up. A coroutine or a thread's wait is cancelled.
+    # Any other function continues, and can still return.
+    ABANDONED = 3
+    # The function has been sent a CancelledError, so the run cannot succeed.
+    CANCELLED = 4
 
 
 class WaitCancelled(asyncio.CancelledError):
@@ -34,10 +52,20 @@ class Cancellable:
     def __init__(self, leased: LeasedKey) -> None:
         self.leased = leased
         self.thread_id: int | None = None
-        self.is_abandoned = False  # whether it can no longer finish
-        self.is_cut_short = False  # whether one of its waits was ended
-        self.waits: set[Wait] = set()  # those in progress that began before it was abandoned
-        self.blocked_in: Driver | None = None  # set if one of `waits` blocks its thread
+        self.cancel_scope: CancelScope | None = None  # the wait that `abandon` would end
+        # Several threads advance the state. Appending needs no lock, and cannot undo a later state.
+        self._reached_states = [RunState.ACTIVE]
+
+    @property
+    def state(self) -> RunState:
+        return max(self._reached_states)
+
+    @property
+    def is_abandoned(self) -> bool:
+        return self.state >= RunState.ABANDONED
+
+    def advance(self, state: RunState) -> None:
+        self._reached_states.append(state)
 
     def enter(self) -> None:
         """Makes this the innermost run of the current thread or task."""
@@ -46,9 +74,9 @@ class Cancellable:
 
     def abandon(self) -> None:
         """Ends the wait of the run's thread, if there is one. Never blocks."""
-        self.is_abandoned = True
-        if (driver := self.blocked_in) is not None:
-            driver.wake()
+        self.advance(RunState.ABANDONED)
+        if (scope := self.cancel_scope) is not None:
+            scope.driver.wake()
 
     def cancellation(self) -> WaitCancelled:
         if reason := self.leased.lease.lost_reason or self.leased.lost_reason:
@@ -56,52 +84,50 @@ class Cancellable:
         return WaitCancelled("the run was stopped or exceeded its time limit during a wait")
 
 
-class Wait:
-    """Surrounds one wait of the application, with all its retries.
+class CancelScope:
+    """Surrounds one wait of a thread, with all its retries. The thread blocks in `driver`.
 
-    A thread passes the driver in which it blocks. The wait of a task has no driver and is only
-    recorded, because the cancellation of its task ends it, and must respect `asyncio.shield`.
+    Inside the scope, `block` and `check_wait` raise WaitCancelled once the thread's run has been
+    abandoned. Outside a scope, they never do. Scopes can be nested.
     """
 
-    def __init__(self, driver: Driver | None = None) -> None:
-        self._driver = driver
-        run = _innermost_run() if driver is None else _run_of_this_thread()
+    def __init__(self, driver: Driver) -> None:
+        self.driver = driver
+        run = _run_of_this_thread()
         # The function can notice a lost lease, and begin its cleanup, before it is abandoned.
-        self._run = None if run is None or run.is_abandoned or run.leased.is_lost else run
+        is_cleanup = run is not None and (run.is_abandoned or run.leased.is_lost)
+        self._run = None if is_cleanup else run
+        self._outer = None if run is None else run.cancel_scope
 
     def __enter__(self) -> None:
         if self._run is not None:
-            self._run.waits.add(self)
-            if self._driver is not None:
-                self._run.blocked_in = self._driver
+            self._run.cancel_scope = self
 
     def __exit__(self, *_: object) -> None:
         if self._run is not None:
-            if self._driver is not None:
-                self._run.blocked_in = None
-            self._run.waits.discard(self)
-
-
-def check_wait() -> None:
-    """Raises WaitCancelled if the current thread is in a Wait whose run has been abandoned."""
-    if (run := _run_of_this_thread()) and run.blocked_in is not None and run.is_abandoned:
-        run.is_cut_short = True
-        raise run.cancellation()
-
-
-def check_not_cut_short() -> None:
-    """Raises WaitCancelled if the function of the current run has ignored that exception."""
-    if (run := _innermost_run()) and run.is_cut_short:
-        raise run.cancellation()
+            self._run.cancel_scope = self._outer
 
 
 def block(driver: Driver, is_done: Predicate, deadline: float) -> bool:
-    """Works like `Driver.wait`, but also ends the current thread's Wait if its run is abandoned."""
-    if (run := _run_of_this_thread()) is None or run.blocked_in is None:
+    """Works like `Driver.wait`, but inside a CancelScope also ends when the run is abandoned."""
+    if (run := _run_in_scope()) is None:
         return driver.wait(is_done, deadline)
     is_in_time = driver.wait(lambda: run.is_abandoned or is_done(), deadline)
     check_wait()
     return is_in_time
+
+
+def check_wait() -> None:
+    """Raises WaitCancelled if this thread is in a CancelScope whose run has been abandoned."""
+    if (run := _run_in_scope()) and run.is_abandoned:
+        run.advance(RunState.CANCELLED)
+        raise run.cancellation()
+
+
+def check_not_cancelled() -> None:
+    """Raises WaitCancelled if the function of the current run has ignored its cancellation."""
+    if (run := _innermost_run()) and run.state is RunState.CANCELLED:
+        raise run.cancellation()
 
 
 def _innermost_run() -> Cancellable | None:
@@ -112,3 +138,8 @@ def _innermost_run() -> Cancellable | None:
 def _run_of_this_thread() -> Cancellable | None:
     run = _innermost_run()
     return run if run is not None and run.thread_id == threading.get_ident() else None
+
+
+def _run_in_scope() -> Cancellable | None:
+    run = _run_of_this_thread()
+    return run if run is not None and run.cancel_scope is not None else None

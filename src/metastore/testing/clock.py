@@ -140,7 +140,7 @@ class Clock:
         self._application.frozen_s = (now_ms + 0.5) / 1000
 
     def _on_call_end(self, call: Call, failure: BaseException | None) -> None:
-        if failure is not None and not call.was_interrupted:
+        if failure is not None and not call.was_interrupted_by(failure):
             self._failures.append(failure)
         self._runs_count += 1
         # A postponement is not progress, because it can repeat forever.

@@ -42,7 +42,7 @@ RETRY_S = 0.2  # retry delay after a transient failure, such as an outage or a l
 BACKOFF_S_MIN, BACKOFF_S_MAX = 1.0, 60.0  # bounds of the retry delay after `dispatch` has failed
 # Threads cannot be killed, so timed-out calls can keep running. By default, a dispatcher starts no
 # new calls while it has this many of them.
-ABANDONED_MAX = 3
+TIMED_OUT_MAX = 3
 T = TypeVar("T")
 
 # Each gets every call that has ended, with its exception. For the test kit.
@@ -70,7 +70,7 @@ class Dispatcher(ABC):
 
     kind: str  # the noun used in logs and errors, such as "job"
     backend: RunnerBackend  # set when the dispatcher starts
-    abandoned_max = ABANDONED_MAX
+    timed_out_max = TIMED_OUT_MAX
 
     def __init__(
         self,
@@ -117,7 +117,7 @@ class Dispatcher(ABC):
         self._is_blocked = False
         self._backoff_s = BACKOFF_S_MIN
         self._calls: dict[Call, float] = {}  # call -> when to warn that it is still running
-        self._abandoned: list[Call] = []
+        self._timed_out: list[Call] = []  # past their time limit, but perhaps still running
 
     @abstractmethod
     async def dispatch(self) -> None:
@@ -153,14 +153,12 @@ class Dispatcher(ABC):
         else:
             self._runner.background.wake(self._run)
 
-    def cancel_waiting_calls(self) -> bool:
-        """Cancels the calls that wait for a lock or the like. Returns whether there were any."""
-        calls = list(self._calls)
-        waiting = [call for call in calls if call.waits and not (call.is_cancelled or call.is_done)]
-        for call in waiting:
-            call.is_cut_short = True  # a coroutine may catch its cancellation and return
-            call.interrupt(cancels=True)
-        return bool(waiting)
+    def cancel_calls(self) -> bool:
+        """Cancels the coroutines, and the threads' waits. Returns whether there were any."""
+        calls = [call for call in list(self._calls) if call.is_cancellable]
+        for call in calls:
+            call.abandon()
+        return bool(calls)
 
     def rewind(self) -> None:
         """Lets a dispatcher that has ended be started again. For tests of applications."""
@@ -196,7 +194,7 @@ class Dispatcher(ABC):
             except Exception as error:
                 await self._back_off(error)
         for call in self._calls:
-            call.interrupt(cancels=True)
+            call.abandon()
         if self._runner is not None:
             self._runner.leave()
         self._end()
@@ -282,10 +280,10 @@ class Dispatcher(ABC):
     @property
     def can_begin(self) -> bool:
         """False if this process must leave the work to others, for now or for good."""
-        for call in [one for one in self._abandoned if one.is_done]:
-            self._abandoned.remove(call)
+        for call in [one for one in self._timed_out if one.is_done]:
+            self._timed_out.remove(call)
             call.take_failure()  # frees the function's variables, such as a message that it took
-        is_fit = not self._is_blocked and len(self._abandoned) < self.abandoned_max
+        is_fit = not self._is_blocked and len(self._timed_out) < self.timed_out_max
         return is_fit and not (self.is_stopped or self.renewer.is_closing)
 
     def begin(self, call: Call, late_after_s: float) -> None:
@@ -347,8 +345,8 @@ class Dispatcher(ABC):
             f"the run did not finish within its time_limit_s of {self.time_limit_s:g} s"
         )
         error = error.with_traceback(call.location.stack())
-        call.interrupt(cancels=True)
-        self._abandoned.append(call)
+        call.abandon()
+        self._timed_out.append(call)
         return error
 
     def _give_way(self, reason: str) -> None:
@@ -366,12 +364,12 @@ class Dispatcher(ABC):
         if self.can_begin:
             return
         await self.rest(BACKOFF_S_MIN)  # also gives just-cancelled calls time to finish
-        if not self.can_begin and len(self._abandoned) >= self.abandoned_max:
+        if not self.can_begin and len(self._timed_out) >= self.timed_out_max:
             text = (
                 "leaving %s to other processes: name=%r reason=%d runs are still running after "
                 "their time_limit_s; call `check` regularly in the function, or restart the process"
             )
-            LOG.error(text, self.kind, self.name, len(self._abandoned))
+            LOG.error(text, self.kind, self.name, len(self._timed_out))
         if self.loop is None:
             unblock()
         else:

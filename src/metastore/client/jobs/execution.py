@@ -22,7 +22,7 @@ from functools import partial
 from typing import Any, Protocol, TypeAlias
 
 from metastore.client.callbacks import noop
-from metastore.client.cancellation import CALLING
+from metastore.client.cancellation import CALLING, RunState
 from metastore.client.jobs.calls import Call
 from metastore.client.jobs.frameworks import run_contexts
 from metastore.client.jobs.threads import Threads
@@ -112,6 +112,10 @@ def _invoke(call: Call, stop: object) -> Any:
 
 def _start_task(call: Call, part: _AsyncPart, on_end: Callable[[], object]) -> None:
     def end(task: "asyncio.Task[Any]") -> None:
+        # At its end, `asyncio.run` cancels all tasks, which also stops their jobs. Without a stop,
+        # the count can come from a library that uses a cancellation for a timeout.
+        if task.cancelling() and call.stop.is_set():
+            call.advance(RunState.CANCELLED)
         is_cancelled = task.cancelled()
         call.end(asyncio.CancelledError() if is_cancelled else task.exception() or task.result())
         on_end()
@@ -146,7 +150,8 @@ async def _supervise(
 
     def pass_on() -> None:
         stop.set()
-        if call.is_cancelled and tasks:
+        if call.state is not RunState.ACTIVE and tasks:
+            call.advance(RunState.CANCELLED)
             tasks.pop().cancel()  # cancel only once, so that the function can clean up
 
     def pass_on_soon() -> None:

@@ -26,7 +26,7 @@ from metastore.client.recipes.leader import start_task
 # The time for a run to end when its client or its application ends. gunicorn and Kubernetes kill a
 # process after 30 s, and it has other things to do before.
 FINISH_S = 20.0
-UNWIND_S = 1.0  # the extra time for runs that are then cancelled in a wait to store their results
+UNWIND_S = 1.0  # the extra time for runs that are then cancelled to store their results
 QUIET_S = 0.5  # log a warning if a shutdown waits this long for runs to finish
 POLL_INTERVAL_S = 0.005  # how often to check whether a stopping run has finished
 
@@ -148,14 +148,18 @@ def finish_runs(renewer: LeaseRenewer, timeout_s: float | None) -> Iterator[floa
 
 
 def _shut_down(stopped: list[Dispatcher], timeout_s: float | None) -> Iterator[float]:
-    """A run that is still waiting at the limit is cancelled, so that it can hand its work back
-    while the client is open. Otherwise, the work would lose an attempt as if it had crashed."""
+    """Cancels the runs that can be cancelled at the limit, so that they hand their work back while
+    the client is open. Otherwise, the work would lose an attempt as if it had crashed."""
     yield from finish(stopped, timeout_s)
-    deadline, ending = clock.now() + UNWIND_S, set[Dispatcher]()
+    deadline = clock.now() + UNWIND_S
+    ending: set[Dispatcher] = set()  # those that can be expected to store their results soon
     while clock.now() < deadline:
-        # After a second Ctrl-C, `asyncio.run` has cancelled the calls already.
-        ending.update(one for one in stopped if one.cancel_waiting_calls() or not one.is_calling)
-        if not any(one.is_busy for one in ending):
+        for dispatcher in stopped:
+            has_cancelled = dispatcher.cancel_calls()
+            # After a second Ctrl-C, `asyncio.run` has cancelled the calls already.
+            if has_cancelled or not dispatcher.is_calling:
+                ending.add(dispatcher)
+        if not any(dispatcher.is_busy for dispatcher in ending):
             return
         yield POLL_INTERVAL_S
 

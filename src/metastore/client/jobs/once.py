@@ -76,7 +76,7 @@ class Once:
         """Returns None if the job was completed while this caller was held back at the gate."""
         election = self._election
         campaign = partial(election._pass_gate, self._deadline, self._campaign)
-        with self._backend.waiting():
+        with self._backend.cancel_scope():
             is_in_time = await self._retry(campaign)
         if not is_in_time:
             text = f"{self._name!r} did not complete within {self._timeout_s:g} s"
@@ -196,9 +196,7 @@ class AsyncOnce(Once):
                 await finished.wait()
             except asyncio.CancelledError as error:
                 cancellation = error
-                # Cancel only a coroutine. The run still has its lease, so a thread can finish.
-                call.is_cancelled = True
-                call.interrupt()
+                call.cancel_with_caller()
             finished.clear()
         return cancellation
 

@@ -92,7 +92,10 @@ class Election(Contender):
 
     def _on_loss(self, leased: LeasedKey) -> None:
         if (call := self.call) is not None and call.leased is leased:
-            call.interrupt(cancels=leased.is_lost)
+            if leased.is_lost:
+                call.abandon()
+            else:
+                call.interrupt()
         self.on_loss()
 
 
@@ -175,7 +178,10 @@ def _decode(value: bytes) -> Record:
 
 def result_of(run: Run, call: Call, failure: BaseException | None) -> Run:
     """Returns the run with the result of its call."""
-    outcome = OK if failure is None else INTERRUPTED if call.was_interrupted else FAILED
+    if failure is None:
+        outcome = OK
+    else:
+        outcome = INTERRUPTED if call.was_interrupted_by(failure) else FAILED
     duration_s = call.duration_s or call.leased.lease.now() - call.started_at
     return replace(
         run,

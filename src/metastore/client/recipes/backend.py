@@ -6,12 +6,11 @@ aio/client.py (asyncio), jobs/runner.py (jobs) and etcd/services/lock_backend.py
 
 import math
 from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from typing import Any, Protocol
 
 from metastore.client import ops
 from metastore.client.arguments import to_level
-from metastore.client.cancellation import Wait
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.watch_state import QueueWait
 from metastore.client.gate import Place
@@ -97,9 +96,10 @@ class Backend(LockQueueBackend, Protocol):
 
     async def sleep(self, seconds: float) -> None: ...
 
-    def waiting(self) -> Wait:
-        """Returns the context for a wait that ends if the run around it is cancelled."""
-        return Wait()
+    def cancel_scope(self) -> AbstractContextManager[None]:
+        """Returns the context for a wait that ends if the run around it is abandoned. This default
+        is for an event loop, where the cancellation of the task ends the wait."""
+        return nullcontext()
 
     async def wait_for_admission(self, place: Place, deadline: float) -> None:
         """Waits until a gate has admitted the caller, at most until the deadline. This default is

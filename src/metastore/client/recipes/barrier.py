@@ -42,7 +42,7 @@ class _Party(Contender):
 
     async def wait(self, timeout_s: float | timedelta | None) -> bool:
         try:
-            with self._backend.waiting():
+            with self._backend.cancel_scope():
                 return await self._obtain(b"", self._deadline(timeout_s))
         finally:
             leased, self._leased = self._leased, None
