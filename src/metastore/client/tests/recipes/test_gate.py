@@ -1,10 +1,13 @@
 """A crowd of callers in one client, most of which wait at the gate instead of in the store."""
 
 import asyncio
+import itertools
 import math
+import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
+from types import FrameType
 from typing import Any
 
 import pytest
@@ -183,6 +186,41 @@ def test_an_interrupted_departure_from_the_gate_gives_up_the_lock(
         client.lock("api").acquire()
     monkeypatch.undo()
     assert client.lock("api").acquire(timeout_s=TTL_S)
+
+
+def is_interrupted_after_win(call: Callable[[], object], point: int) -> bool:
+    """Raises KeyboardInterrupt at the start of the function number `point` after the win."""
+    started: list[str] = []
+
+    def trace(frame: FrameType, *_: object) -> None:
+        if started or frame.f_code.co_qualname == "LeasedKey.hold":
+            started.append(frame.f_code.co_qualname)
+            if len(started) > point:
+                raise KeyboardInterrupt
+
+    sys.settrace(trace)
+    try:
+        call()
+    except KeyboardInterrupt:
+        return True
+    finally:
+        sys.settrace(None)
+    return False
+
+
+@pytest.mark.parametrize(
+    ("recipe", "method"), [("lock", "acquire"), ("election", "campaign"), ("election", "__enter__")]
+)
+def test_ctrl_c_at_the_end_of_a_wait_gives_up_what_was_won(
+    simulated: SimulatedCluster, client: Client, recipe: str, method: str
+) -> None:
+    for point in itertools.count():
+        contender = getattr(client, recipe)("api")
+        if not is_interrupted_after_win(getattr(contender, method), point):
+            break
+        simulated.run_for(TTL_S)
+        assert keys_of(client) == [], point
+    assert point > 5
 
 
 def test_a_holder_that_waits_for_itself_behind_a_crowd_is_warned(
