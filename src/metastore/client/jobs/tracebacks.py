@@ -65,9 +65,30 @@ def traceback_of(failure: BaseException | None) -> str:
     frames = failure.__traceback__
     while frames is not None and _is_caller(frames.tb_frame):
         frames = frames.tb_next
-    # A long message must not displace the frames.
+    text = _format(failure, frames)
+    if len(text) > TRACEBACK_CHARACTERS_MAX:
+        text = _format(failure, _without_internal_frames(frames))
+    return text[-TRACEBACK_CHARACTERS_MAX:]
+
+
+def _format(failure: BaseException, frames: TracebackType | None) -> str:
     parts = traceback.format_exception(type(failure), failure, frames)
-    return _storable([part[:REASON_CHARACTERS_MAX] for part in parts])[-TRACEBACK_CHARACTERS_MAX:]
+    # A long message must not displace the frames.
+    return _storable([part[:REASON_CHARACTERS_MAX] for part in parts])
+
+
+def _without_internal_frames(frames: TracebackType | None) -> TracebackType | None:
+    """Keeps only the first frame of each call into MetaStore, because the application's own lines
+    say more than the many frames of a wait."""
+    kept: list[TracebackType] = []
+    while frames is not None:
+        if not (kept and _is_ours(kept[-1].tb_frame) and _is_ours(frames.tb_frame)):
+            kept.append(frames)
+        frames = frames.tb_next
+    shortened = None
+    for one in reversed(kept):
+        shortened = TracebackType(shortened, one.tb_frame, one.tb_lasti, one.tb_lineno)
+    return shortened
 
 
 def _greenlet_or_none() -> Any:
@@ -83,6 +104,10 @@ def _greenlet_or_none() -> Any:
 
 def _is_caller(frame: FrameType) -> bool:
     return frame.f_globals.get("__name__") in _CALLERS
+
+
+def _is_ours(frame: FrameType) -> bool:
+    return str(frame.f_globals.get("__name__")).startswith("metastore.")
 
 
 def _storable(lines: list[str]) -> str:
