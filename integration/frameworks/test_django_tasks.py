@@ -20,7 +20,7 @@ OTHER_DATABASE = 'DATABASES["other"] = DATABASES["default"] | {"NAME": "other.sq
 WAIT_S = 60
 
 TASKS = """
-import asyncio, os, pathlib, time
+import asyncio, contextlib, metastore, os, pathlib, time
 
 @task(takes_context=True)
 async def add(context, first, *, second):
@@ -40,6 +40,11 @@ def wait_for(context, name):
         time.sleep(0.01)
     return context.attempt
 
+@task
+def book():
+    with contextlib.suppress(BaseException), metastore.Client().lock("ledger"):
+        pass
+
 @task(takes_context=True)
 async def fan_out(context):
     wait_for.func(context, "end")
@@ -47,7 +52,7 @@ async def fan_out(context):
 """
 
 TESTS = """
-import asyncio, enum, json, os, pathlib
+import asyncio, enum, json, os, pathlib, queue
 from datetime import timedelta
 from unittest import mock
 from django.db import transaction
@@ -55,7 +60,7 @@ from django.test import TransactionTestCase
 import metastore
 from metastore.integrations.django import tasks as backend
 from metastore.testing.waiting import eventually
-from shop.tasks import add, fail, wait_for
+from shop.tasks import add, book, fail, wait_for
 
 DoesNotExist = backend._exceptions.TaskResultDoesNotExist
 
@@ -155,6 +160,24 @@ class BackendTests(TestCase):
         self.addCleanup(os.mkdir, "go")
         with mock.patch.dict(fail.get_backend()._options, time_limit_s=timedelta(seconds=0.2)):
             assert [type(one) for one in run()] == [metastore.TimedOut]
+
+    def test_a_task_that_ignores_its_cancellation_has_not_succeeded(self):
+        result, outcomes = book.enqueue(), queue.SimpleQueue()
+        run_task = backend.MetastoreBackend._run
+
+        def run_and_report(*arguments):
+            try:
+                outcomes.put(run_task(*arguments))
+            except asyncio.CancelledError as error:
+                outcomes.put(error)
+
+        limit = mock.patch.dict(book.get_backend()._options, time_limit_s=2)
+        reporting = mock.patch.object(backend.MetastoreBackend, "_run", run_and_report)
+        with metastore.Client().lock("ledger"), limit, reporting:
+            run()
+            assert isinstance(outcomes.get(timeout=60), asyncio.CancelledError)
+        result.refresh()
+        assert not result.is_finished
 
     def test_an_error_report_shows_no_token(self):
         from django.views.debug import SafeExceptionReporterFilter
@@ -276,7 +299,7 @@ def project(programs: Programs) -> Iterator[Project]:
 
 
 def test_tasks_run_in_the_tests_of_a_project(project: Project) -> None:
-    assert "Ran 18 tests" in project.run("manage.py", "test")
+    assert "Ran 19 tests" in project.run("manage.py", "test")
     assert not (project.root / "shop-store").exists()
 
 
