@@ -7,7 +7,7 @@ arrival, and cost the store nothing.
 
 The gate excludes nobody, so mutual exclusion does not depend on it. A caller leaves the gate when
 its wait ends, and not when it releases the lock. A semaphore can therefore have any number of
-holders. The lease renewer's lock protects a gate. See recipes/contender.py for its use.
+holders. The lease renewer's lock protects a gate. See recipes/wait.py for its use.
 """
 
 from collections import OrderedDict

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextvars
-import math
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -28,6 +27,7 @@ from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.process_bound import check_process
 from metastore.client.recipes.backend import HasBackend, wall_ms
 from metastore.client.recipes.leader import start_task, wait_despite_cancellation
+from metastore.client.recipes.wait import Wait
 from metastore.client.recipes.waiter import REQUEST_S_MIN
 
 T = TypeVar("T")
@@ -52,7 +52,7 @@ class Once:
         self._function = Function(function)
         self._name = name
         self._timeout_s = timeout_s
-        self._deadline = math.inf if timeout_s is None else self._backend.now() + timeout_s
+        self._deadline = self._backend.deadline(timeout_s)
         self._has_warned = False
         self._run: Run | None = None  # set once this object has run the function successfully
 
@@ -74,25 +74,28 @@ class Once:
 
     async def _win(self) -> LeasedKey | None:
         """Returns None if the job was completed while this caller was held back at the gate."""
-        election = self._election
-        campaign = partial(election._pass_gate, self._deadline, self._campaign)
-        with self._backend.cancel_scope():
-            is_in_time = await self._retry(campaign)
-        if not is_in_time:
-            text = f"{self._name!r} did not complete within {self._timeout_s:g} s"
-            raise TimedOut(f"{text}; another caller is running it")
+        wait = self._election.new_wait(self._deadline)
+        campaign = partial(self._campaign, wait)
+        try:
+            has_won = await wait.run(partial(self._retry, campaign))
+        except Unavailable:
+            self._renewer.check_open()  # a close raises the same error at the gate as behind it
+            raise
         if self._stored.record.is_done:
             return None
+        if not has_won:
+            text = f"{self._name!r} did not complete within {self._timeout_s:g} s"
+            raise TimedOut(f"{text}; another caller is running it")
         with self._renewer.lock:
-            self._renewer.stoppable.add(election._held)
-        return election._held
+            self._renewer.stoppable.add(self._election._held)
+        return self._election._held
 
-    async def _campaign(self, was_held_back: bool) -> bool:
-        """Returns True if this caller leads or the job is done, and False at the deadline."""
-        if was_held_back:
+    async def _campaign(self, wait: Wait) -> bool:
+        """Returns whether this caller leads. It does not campaign for a job that is done."""
+        if wait.was_held_back:
             await self._load()
         if self._stored.record.is_done:
-            return True
+            return False
         return await self._election.win(b"", self._deadline) is not None
 
     async def _work(self, leased: LeasedKey) -> None:

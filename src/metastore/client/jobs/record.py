@@ -37,6 +37,7 @@ from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.recipes.backend import Backend, HasBackend, wall_ms
 from metastore.client.recipes.contender import Contender
 from metastore.client.recipes.lock_queue import QueueView
+from metastore.client.recipes.wait import Wait
 from metastore.client.recipes.waiter import Waiter
 from metastore.client.results import RangeResult, TxnResult, decode_only
 
@@ -54,7 +55,7 @@ class Election(Contender):
     def __init__(self, client: HasBackend, key: bytes, ttl_s: int | timedelta) -> None:
         super().__init__(client, key, b"", ttl_s=ttl_s)
         # This prefix covers all the keys that a job writes.
-        self._needed_prefix = self._backend.namespace.whole_key(JOBS)
+        self._participant.needed_prefix = self._backend.namespace.whole_key(JOBS)
         # Called by the lease renewer when leadership is lost; must not block.
         self.on_loss: Callable[[], object] = noop
         # Called while `win` waits, and raises an error to abort the wait.
@@ -66,10 +67,14 @@ class Election(Contender):
     def is_leader(self) -> bool:
         return self._is_valid
 
+    def new_wait(self, deadline: float) -> Wait:
+        """Returns a wait whose attempts can call `win`."""
+        return Wait(self._participant, deadline)
+
     async def win(self, value: bytes, deadline: float = math.inf) -> LeasedKey | None:
         """Returns the LeasedKey of this process when it leads, or None at the deadline. Raises
         LeaseLost and the errors of requests."""
-        if await self._obtain(value, deadline, is_in_block=True):
+        if await self._attempt(value, deadline, is_in_block=True):
             return self._held
         return None
 
@@ -180,8 +185,10 @@ def result_of(run: Run, call: Call, failure: BaseException | None) -> Run:
     """Returns the run with the result of its call."""
     if failure is None:
         outcome = OK
+    elif call.was_interrupted_by(failure):
+        outcome = INTERRUPTED
     else:
-        outcome = INTERRUPTED if call.was_interrupted_by(failure) else FAILED
+        outcome = FAILED
     duration_s = call.duration_s or call.leased.lease.now() - call.started_at
     return replace(
         run,

@@ -8,8 +8,9 @@
     mirror                  a live, local copy of all keys with a prefix
     counter, barrier        an atomic counter, and a common starting point
     rate_limit              spaces out the calls of all processes
-    holder                  the base class of all objects that hold a key under a lease
-    contender               the base class of all objects that wait in a lock's queue
+    holder                  the base classes of all objects that have a key under a lease
+    contender               the base class of all objects that hold the front of a lock's queue
+    wait                    the path of a wait: the gate, then the queue, until a deadline
     waiter, lock_queue      one attempt to reach the front of that queue, and the queue's keys
     backend                 the calls that both clients implement and all recipes use
 

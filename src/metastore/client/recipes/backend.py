@@ -81,6 +81,10 @@ class Backend(LockQueueBackend, Protocol):
     def now(self) -> float:
         return self.renewer.now()
 
+    def deadline(self, timeout_s: float | None) -> float:
+        """Returns the end of a wait that starts now. Without a timeout, it is infinite."""
+        return math.inf if timeout_s is None else self.now() + timeout_s
+
     def is_refused(self) -> bool:
         """Returns whether the nodes keep refusing the client's secret or token."""
         return False

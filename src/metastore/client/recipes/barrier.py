@@ -8,57 +8,65 @@ open for it, however late the client checks.
 
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 
 from metastore.activity.locks import PREFIX_OF_KIND
 from metastore.client import ops
 from metastore.client.admission import exempt
-from metastore.client.arguments import INT64_MAX, check_number, to_name, to_ttl
+from metastore.client.arguments import INT64_MAX, check_number, to_name, to_timeout, to_ttl
+from metastore.client.cancellation import check_wait
 from metastore.client.comparisons import mod_revision, value
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import OperationalError
+from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.backend import HasBackend
-from metastore.client.recipes.contender import TTL_S, Contender
+from metastore.client.recipes.contender import TTL_S
+from metastore.client.recipes.holder import Holder
 from metastore.client.recipes.lock_queue import QueueView
-from metastore.client.recipes.waiter import Waiter, naming_permission
+from metastore.client.recipes.waiter import Participant, Waiter, naming_permission
 
 OPEN, CLOSED = b"open", b"closed"
 RESERVED = PREFIX_OF_KIND["barrier"]
 
 
-class _Party(Contender):
-    """One call of `wait`."""
+class _Party(Holder):
+    """One call of `wait`. It joins the queue without a gate, because all parties must be there."""
 
     _kind = "barrier participant"
-    _role = "barrier"
     _protects_work = False
-    _is_loss_logged = False  # `wait` reports a lost lease by raising an error
 
     def __init__(self, client: HasBackend, name: bytes, parties: int, ttl_s: int) -> None:
-        super().__init__(client, name, RESERVED, ttl_s=ttl_s)
-        self._state_key = self._queue.prefix + b"state"
-        self._parties = self._holders_max = parties
+        super().__init__(client._make_backend())
+        self._participant = Participant(
+            self._backend, "barrier", RESERVED, name, ttl_s=ttl_s, holders_max=parties
+        )
+        self._state_key = self._participant.queue.prefix + b"state"
+        self._parties = parties
         self.passed = 0  # the mod_revision of `_state_key` when this party passed; 0 until then
 
     async def wait(self, timeout_s: float | timedelta | None) -> bool:
+        arrive = partial(self._arrive, self._backend.deadline(to_timeout(timeout_s)))
         try:
             with self._backend.cancel_scope():
-                return await self._obtain(b"", self._deadline(timeout_s))
+                return await self._take(self._participant.lease(), arrive)
         finally:
             leased, self._leased = self._leased, None
             if leased is not None:
                 with suppress(OperationalError):
                     await self._end(leased, ops.delete(leased.key))
 
-    async def _is_full(self, waiter: Waiter) -> bool:
-        return False  # a party can pass however many others have arrived
+    async def _arrive(self, deadline: float, leased: LeasedKey) -> bool:
+        waiter = Waiter(self._participant, leased)
+        with waiter:
+            view = await waiter.join(b"", deadline)
+            has_passed = await self._wait_until_open(waiter, view, deadline)
+            if not has_passed:
+                await waiter.leave()
+            check_wait()  # a cancellation does not end a request
+        return has_passed
 
-    async def _leave_unless_first(self, waiter: Waiter) -> bool:
-        """Always leaves, because being first does not let a party pass."""
-        await self._end(waiter.leased, ops.delete(waiter.leased.key))
-        return True
-
-    async def _wait(self, waiter: Waiter, view: QueueView, deadline: float) -> bool:
+    async def _wait_until_open(self, waiter: Waiter, view: QueueView, deadline: float) -> bool:
         leased = waiter.leased
         key = self._state_key
         while True:

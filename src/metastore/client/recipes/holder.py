@@ -1,4 +1,4 @@
-"""The base class of objects that hold a key under a lease, such as acquisitions and messages.
+"""The base classes of objects that have a key under a lease, such as acquisitions and messages.
 
 Python can raise KeyboardInterrupt at the start of any function, and asyncio can cancel any `await`.
 An object therefore first gives up its LeasedKey with a plain assignment to `_leased`, and only then
@@ -17,30 +17,86 @@ from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult, raise_if_refused
 from metastore.transport.protocol.operations import Operation
 
+T = TypeVar("T")
+
 
 def deletion_of(leased: LeasedKey) -> Operation:
     return ops.txn(leased.ownership, [ops.delete(leased.key)])
 
 
-class Holder(ProcessBound):
-    """An object with at most one LeasedKey at a time."""
+class KeyOwner(ProcessBound):
+    """An object with at most one LeasedKey at a time, which it needs only during a call."""
 
     _leased: LeasedKey | None = None
     _kind = ""  # what logs and errors call this object, such as "registration"
-    _not_held = ""  # the error message for using the object while it holds no key
     _protects_work = True  # True if an early release could make two processes do the same work
-    # Whether a folder's node keeps the lease alive while the key is held (leases/protection.py).
-    _survives_stall = False
 
-    def __init__(self, backend: Backend, on_lost: Callable[[], object] | None = None) -> None:
+    def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._renewer = backend.renewer
-        self._on_lost = on_lost
-        self._report: Callable[[], None] | None = None
 
     def _own(self, leased: LeasedKey | None) -> LeasedKey | None:
         """Returns the LeasedKey, unless this process has only inherited it through a fork."""
         return leased if leased is not None and leased.process_id == os.getpid() else None
+
+    async def _use_key(self, lease: LeaseState, use: Callable[[LeasedKey], Awaitable[T]]) -> T:
+        """Awaits `use` with a new LeasedKey. Gives the key up afterwards, unless `use` has held it
+        and returned."""
+        self._renewer.check_open()
+        leased, is_kept = LeasedKey(self, lease, self._backend.caller()), False
+        leased.protects_work = self._protects_work
+        try:
+            with self._renewer.lock:
+                if self._own(self._leased) is not None:
+                    raise ClientMisused(
+                        f"this {self._kind} is already held or requested; use a separate object "
+                        "for each thread or task"
+                    )
+                self._leased = leased
+            result = await use(leased)
+            is_kept = leased.is_held
+        except (ClientClosed, LeaseLost):
+            if self._renewer.is_closing:  # the client was closed during this call
+                raise Unavailable("the client was closed") from None
+            raise
+        finally:
+            if not is_kept:
+                if self._leased is leased:
+                    self._leased = None
+                leased.release_later()
+                self._renewer.unpin(leased)
+        return result
+
+    async def _end(
+        self, leased: LeasedKey, release_op: Operation, timeout_s: float | None = None
+    ) -> BatchResult:
+        """Releases a LeasedKey that the object has given up. If the request fails, the renewer
+        repeats it."""
+        leased.release_op = release_op
+        try:
+            (result,) = await self._backend.perform([release_op], timeout_s)
+            raise_if_refused(result)
+            leased.forget()
+            return result
+        finally:
+            leased.release_later()
+            self._renewer.unpin(leased)
+
+    def _on_loss(self, leased: LeasedKey) -> None:
+        """Called after the loss of a key that is held, by the renewer, which must not wait."""
+
+
+class Holder(KeyOwner):
+    """An object that holds its LeasedKey for the application, and reports its loss."""
+
+    _not_held = ""  # the error message for using the object while it holds no key
+    # Whether a folder's node keeps the lease alive while the key is held (leases/protection.py).
+    _survives_stall = False
+
+    def __init__(self, backend: Backend, on_lost: Callable[[], object] | None = None) -> None:
+        super().__init__(backend)
+        self._on_lost = on_lost
+        self._report: Callable[[], None] | None = None
 
     @property
     def _held(self) -> LeasedKey:
@@ -94,63 +150,31 @@ class Holder(ProcessBound):
         is_in_block: bool = False,
     ) -> bool:
         """Makes a LeasedKey, and holds it if `acquire` returns True."""
-        self._renewer.check_open()
-        leased, is_taken = LeasedKey(self, lease, self._backend.caller()), False
-        leased.is_in_block, leased.protects_work = is_in_block, self._protects_work
-        leased.shown_as = self._shown_as
-        try:
-            with self._renewer.lock:
-                if self._own(self._leased) is not None:
-                    raise ClientMisused(
-                        f"this {self._kind} is already held or requested; use a separate object "
-                        "for each thread or task"
-                    )
-                self._leased = leased
+
+        async def acquire_and_hold(leased: LeasedKey) -> bool:
+            leased.is_in_block = is_in_block
+            leased.shown_as = self._shown_as
             if self._on_lost is not None:
                 self._report = self._backend.callback(self._on_lost)
-            if await acquire(leased):
-                if self._survives_stall:
-                    leased.protect()
-                else:
-                    # The key is no longer waiting, so a folder's node must not evict it.
-                    leased.unprotect()
-                await leased.outlast_doubt(self._backend.sleep)
-                # The key stays held even if the application drops this object.
-                self._renewer.pin(leased)
-                # Before the checks, because the renewer does the same in the other order.
-                leased.hold()
-                self._renewer.check_open()
-                leased.check()
-                is_taken = True
-        except (ClientClosed, LeaseLost):
-            if self._renewer.is_closing:  # the client was closed during this call
-                raise Unavailable("the client was closed") from None
-            raise
-        finally:
-            if not is_taken:
-                if self._leased is leased:
-                    self._leased = None
-                leased.release_later()
-                self._renewer.unpin(leased)
-        return is_taken
+            if not await acquire(leased):
+                return False
+            if self._survives_stall:
+                leased.protect()
+            else:
+                # The key is no longer waiting, so a folder's node must not evict it.
+                leased.unprotect()
+            await leased.outlast_doubt(self._backend.sleep)
+            # The key stays held even if the application drops this object.
+            self._renewer.pin(leased)
+            # Before the checks, because the renewer does the same in the other order.
+            leased.hold()
+            self._renewer.check_open()
+            leased.check()
+            return True
 
-    async def _end(
-        self, leased: LeasedKey, release_op: Operation, timeout_s: float | None = None
-    ) -> BatchResult:
-        """Releases a LeasedKey that the object has given up. If the request fails, the renewer
-        repeats it."""
-        leased.release_op = release_op
-        try:
-            (result,) = await self._backend.perform([release_op], timeout_s)
-            raise_if_refused(result)
-            leased.forget()
-            return result
-        finally:
-            leased.release_later()
-            self._renewer.unpin(leased)
+        return await self._use_key(lease, acquire_and_hold)
 
     def _on_loss(self, leased: LeasedKey) -> None:
-        """Called by the thread of the renewer, which must not wait."""
         self._renewer.unpin(leased)
         if self._report is not None:
             self._report()

@@ -90,7 +90,7 @@ class BaseLock(ProcessBound, Generic[Held]):
         if timeout_s is None and (self._is_blocking or not blocking):
             timeout_s = self._timeout_s
         acquisition = self._new_acquisition(timeout_s)
-        return acquisition if await acquisition._obtain_patiently(b"", None) else None
+        return acquisition if await acquisition._obtain(b"", None) else None
 
     async def _begin_block(self, frame: FrameType) -> Held:
         acquisition = self._new_acquisition(self._timeout_s)

@@ -9,6 +9,7 @@ waiting fair and cheap, because only its first waiter sends hits.
 """
 
 from datetime import timedelta
+from functools import partial
 
 from metastore.activity.locks import PREFIX_OF_KIND, RATE_LIMITS
 from metastore.client import ops
@@ -21,79 +22,97 @@ from metastore.client.arguments import (
     to_timeout,
     to_wait_limit,
 )
+from metastore.client.cancellation import check_wait
 from metastore.client.coroutine_runner import run
+from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import HasBackend
-from metastore.client.recipes.contender import TTL_S, Contender
-from metastore.client.recipes.lock_queue import QueueView
-from metastore.client.recipes.waiter import Waiter, naming_permission
+from metastore.client.recipes.contender import TTL_S
+from metastore.client.recipes.holder import KeyOwner
+from metastore.client.recipes.wait import Wait
+from metastore.client.recipes.waiter import LATE_ERRORS, Participant, Waiter, naming_permission
 from metastore.client.results import HitResult, decode_only
 from metastore.client.watch import Event
 from metastore.transport.protocol.rules import HIT_NAME_BYTES_MAX
 
+ROLE = "ratelimit"
+WAITERS = PREFIX_OF_KIND[ROLE]
 PERMITS = RATE_LIMITS + b"permits"
 # The slash after PERMITS is part of a counter's name, because Hit refuses a leading "~".
 NAME_BYTES_MAX = HIT_NAME_BYTES_MAX - 1
 
 
-class _PermitRequest(Contender):
+class _PermitRequest(KeyOwner):
     """One call of `acquire`.
 
-    It never becomes a holder, but gets its permit as a waiter and then leaves the queue. A folder's
-    node evicts only waiters, so a frozen holder could block the others for an hour.
+    It gets its permit as the first waiter, and then leaves the queue without holding its key.
+    A folder's node evicts only waiters, so a frozen holder could block the others for an hour.
     """
 
-    _role = "ratelimit"
-    _is_loss_logged = False  # `acquire` reports a lost lease by raising an error
-
     def __init__(self, client: HasBackend, name: bytes, interval_s: float, ttl_s: int) -> None:
-        super().__init__(client, name, PREFIX_OF_KIND[self._role], ttl_s=ttl_s)
+        super().__init__(client._make_backend())
         namespace = self._backend.namespace
-        self._needed_prefix = namespace.whole_key(RATE_LIMITS)
+        self._participant = Participant(self._backend, ROLE, WAITERS, name, ttl_s=ttl_s)
+        self._participant.needed_prefix = namespace.whole_key(RATE_LIMITS)
         prefix = namespace.whole_key(PERMITS)
         self._counter_key = prefix + b"/" + name
         # The consumers that empty a full store may need permits.
         self._hit = exempt(ops.hit(prefix, b"/" + name, window_s=interval_s))
-        self._is_first = False
-        self._is_granted = False
 
     async def acquire(self, timeout_s: float | None) -> bool:
-        await self._obtain_patiently(b"", timeout_s)
-        return self._is_granted
+        """Returns whether the caller has got a permit."""
+        deadline = self._backend.deadline(timeout_s)
 
-    async def _wait(self, waiter: Waiter, view: QueueView, deadline: float) -> bool:
-        self._is_first = await waiter.wait(view, deadline)
-        if self._is_first:
-            await self._wait_for_permit(waiter, deadline)
-        return False
+        async def attempt() -> bool:
+            return await self._use_key(self._participant.lease(), partial(self._queue_up, deadline))
 
-    async def _wait_for_permit(self, waiter: Waiter, deadline: float) -> None:
+        return await Wait(self._participant, deadline).run(attempt)
+
+    async def _queue_up(self, deadline: float, leased: LeasedKey) -> bool:
+        """Joins the queue, asks for a permit at its front, and leaves."""
+        waiter = Waiter(self._participant, leased)
+        if await waiter.is_turned_away(deadline):
+            return False
+        with waiter:
+            view = await waiter.join(b"", deadline)
+            if await waiter.wait(view, deadline):
+                is_granted = await self._wait_for_permit(waiter, deadline)
+                await waiter.leave()
+            else:
+                is_granted = await self._ask_late(waiter)
+            check_wait()  # a cancellation does not end a request
+        return is_granted
+
+    async def _wait_for_permit(self, waiter: Waiter, deadline: float) -> bool:
         keys = (self._counter_key, b"")
-        while True:
-            hit = await self._ask()
-            if self._is_granted:
-                return
+        while not _is_permit(hit := await self._ask()):
             due_at = self._backend.now() + hit.reset_in_s
             # Unlike a sleep, a watch also ends when the client closes or the lease is lost.
             is_reset = await waiter.watch(keys, hit.revision, _is_deletion, min(due_at, deadline))
             if due_at > deadline and not is_reset:
-                return
-
-    async def _leave_unless_first(self, waiter: Waiter) -> bool:
-        """Always leaves. A waiter that has become the first after its deadline still asks once, so
-        that callers with short timeouts cannot keep each other from a permit that is due."""
-        if not self._is_first:
-            if await waiter.leave_unless_first():
-                return True
-            await self._ask()
-        await self._end(waiter.leased, ops.delete(waiter.leased.key))
+                return False
         return True
 
+    async def _ask_late(self, waiter: Waiter) -> bool:
+        """Leaves the queue after the deadline. A waiter that has just become the first still asks
+        once, so that callers with short timeouts cannot keep each other from a due permit."""
+        if await waiter.leave_unless_first():
+            return False
+        try:
+            hit = await self._ask()
+        except LATE_ERRORS:
+            waiter.give_up()
+            return False
+        await waiter.leave()
+        return _is_permit(hit)
+
     async def _ask(self) -> HitResult:
-        with naming_permission("write", self._needed_prefix):
-            hit = decode_only(await self._backend.perform([self._hit]), HitResult)
-        self._is_granted = hit.count == 1
-        return hit
+        with naming_permission("write", self._participant.needed_prefix):
+            return decode_only(await self._backend.perform([self._hit]), HitResult)
+
+
+def _is_permit(hit: HitResult) -> bool:
+    return hit.count == 1
 
 
 def _is_deletion(event: Event) -> bool:

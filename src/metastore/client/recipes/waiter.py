@@ -2,20 +2,28 @@
 
 An uncontended lock takes one request to join and read the queue, and one to leave it. A waiter for
 a lock watches only the key directly ahead of its own.
+
+Callers that time out must not keep each other from a free lock, so the first key in a queue always
+gets the lock, even after its deadline (`leave_unless_first`). That fills only one slot of a
+semaphore, so a caller that does not wait also stays out of a full queue (`is_turned_away`).
 """
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 
+from metastore.activity.participants import Label
 from metastore.client import ops
 from metastore.client.admission import exempt
+from metastore.client.arguments import to_name
+from metastore.client.callbacks import noop
 from metastore.client.comparisons import create_revision
-from metastore.client.errors import Compacted, PermissionDenied, ResponseTooLarge
-from metastore.client.leases.lease_state import LeasedKey
-from metastore.client.recipes.backend import Backend
+from metastore.client.errors import Compacted, OperationalError, PermissionDenied, ResponseTooLarge
+from metastore.client.leases.lease_state import LeasedKey, LeaseState
+from metastore.client.recipes.backend import Backend, wall_ms
+from metastore.client.recipes.lease import BaseLease
 from metastore.client.recipes.lock_queue import LockQueue, QueueView
-from metastore.client.results import PutResult, RangeResult, decode_only
+from metastore.client.results import PutResult, RangeResult, decode_only, raise_if_refused
 from metastore.client.watch import Event
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import Operation
@@ -25,6 +33,8 @@ POLL_INTERVAL_S = 3.0
 REQUEST_S_MIN = 1.0  # minimum timeout of the first request, even if the lock timeout is shorter
 FIRST_READ_KEYS = 32  # maximum number of keys read by the request that joins the queue
 COUNTED_KEYS_MAX = 1000  # maximum number of keys read to see whether the queue is full
+# After the deadline, these errors of a request only mean that the caller has not won.
+LATE_ERRORS = (OperationalError, ResponseTooLarge)
 
 
 @contextmanager
@@ -39,33 +49,81 @@ def naming_permission(permission: str, prefix: bytes) -> Iterator[None]:
         ) from None
 
 
-class Waiter:
-    """The requests of one attempt, whose key is `leased`.
+class Participant:
+    """The part of one object in a queue, which is the same in all its attempts.
 
-    Permission errors name `needed_prefix`. `check_running` can raise an error to abort a wait.
+    Args:
+        role: The kind of recipe, such as "lock". The names of the keys record it.
+        reserved: The keys begin with the namespace, this prefix and `name` (activity/locks.py).
+        holders_max: How many positions at the front of the queue end the wait.
+        lease: The application's lease. Without one, the keys use the shared lease with `ttl_s`.
     """
 
     def __init__(
         self,
         backend: Backend,
-        queue: LockQueue,
-        leased: LeasedKey,
+        role: str,
+        reserved: bytes,
+        name: str | bytes,
         *,
-        holders_max: int,
-        needed_prefix: bytes,
-        check_running: Callable[[], None],
+        ttl_s: int,
+        holders_max: int = 1,
+        lease: BaseLease | None = None,
+    ) -> None:
+        path = backend.namespace.whole_key(reserved + to_name(name, "name"))
+        self.backend = backend
+        self.queue = LockQueue(backend, path)
+        self.role = role
+        self.holders_max = holders_max
+        self.given_lease = lease
+        self.needed_prefix = self.queue.prefix  # the prefix named in permission errors
+        self.joins_count = 0  # how many times this object has written a key into the queue
+        self._ttl_s = ttl_s
+
+    def lease(self) -> LeaseState:
+        """Returns the lease for the next attempt."""
+        if self.given_lease is not None:
+            return self.given_lease._state
+        return self.backend.renewer.shared_lease(self._ttl_s)
+
+    def label(self) -> bytes:
+        """Returns the end of a new key's name, which describes the participant to operators."""
+        process = self.backend.renewer.environment.process()
+        return Label(self.role, self.holders_max, *process, wall_ms(self.backend)).encode()
+
+
+class Waiter:
+    """The requests of one attempt, whose key is `leased`. `check_running` can raise an error to
+    abort a wait.
+
+    Join and wait inside `with waiter:`, which gives up the key after an exception.
+    """
+
+    def __init__(
+        self, participant: Participant, leased: LeasedKey, check_running: Callable[[], None] = noop
     ) -> None:
         self.leased = leased
-        self._backend = backend
-        self._renewer = backend.renewer
-        self._queue = queue
-        self._holders_max = holders_max
-        self._needed_prefix = needed_prefix
+        self._participant = participant
+        self._backend = participant.backend
+        self._renewer = participant.backend.renewer
+        self._queue = participant.queue
+        self._holders_max = participant.holders_max
+        self._needed_prefix = participant.needed_prefix
         self._check_running = check_running
         self._is_crowded = False  # whether `join` found at least FIRST_READ_KEYS participants
 
-    async def is_queue_full(self) -> bool:
-        """Returns True if a new participant would have to wait, and False if it might not."""
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
+        if error is not None:
+            self.give_up()
+
+    async def is_turned_away(self, deadline: float) -> bool:
+        """Returns whether the caller has no time to wait, and would have to."""
+        # With a lost lease, `join` raises LeaseLost, which a refusal would hide.
+        if self._backend.now() < deadline or self.leased.is_lost:
+            return False
         queue = self._queue
         count = min(self._holders_max + FIRST_READ_KEYS, COUNTED_KEYS_MAX)
         reading = schema.range_(queue.start, queue.end, limit=count, keys_only=True, no_count=True)
@@ -77,9 +135,10 @@ class Waiter:
             return len(keys - given_up) >= self._holders_max
         return False
 
-    async def join(self, value: bytes, label: bytes, deadline: float) -> QueueView:
-        """Writes the key, whose name ends with `label`, and returns the queue."""
+    async def join(self, value: bytes, deadline: float) -> QueueView:
+        """Writes the key, and returns the queue."""
         queue, leased = self._queue, self.leased
+        label = self._participant.label()
         reading = schema.range_(
             queue.start, queue.end, limit=FIRST_READ_KEYS, keys_only=True, no_count=True
         )
@@ -110,6 +169,7 @@ class Waiter:
             with suppress(ValueError):  # another thread may have removed the key already
                 given_up.remove(key)
         leased.confirm(leased.key, decode_only([written], PutResult).revision)
+        self._participant.joins_count += 1
         found = decode_only([read], RangeResult)
         view = queue.view_of(found.revision, found.items)
         self._is_crowded = len(view.participants) == FIRST_READ_KEYS
@@ -165,10 +225,28 @@ class Waiter:
         """
         leased = self.leased
         is_oldest = create_revision(self._queue.start, self._queue.end) >= leased.revision
-        if await self._backend.txn([*leased.ownership, is_oldest], [], [ops.delete(leased.key)]):
-            return False
-        leased.forget()
+        is_first = [*leased.ownership, is_oldest]
+        try:
+            if await self._backend.txn(is_first, [], [ops.delete(leased.key)]):
+                return False
+            leased.forget()
+        except LATE_ERRORS:
+            self.give_up()
         return True
+
+    async def leave(self) -> None:
+        """Deletes the key, wherever it is in the queue."""
+        try:
+            (result,) = await self._backend.perform([ops.delete(self.leased.key)])
+            raise_if_refused(result)
+            self.leased.forget()
+        except LATE_ERRORS:
+            self.give_up()
+
+    def give_up(self) -> None:
+        """Leaves a key that may exist to the lease renewer, or to this client's next `join`."""
+        if self.leased.key:
+            self._renewer.given_up.append(self.leased.key)
 
     async def _read(self) -> QueueView:
         """Returns the queue, or at least `_holders_max` participants ahead of this one."""

@@ -166,7 +166,9 @@ def test_ctrl_c_at_any_point_leaves_nothing_held(
 ) -> None:
     """Python runs signal handlers at the start of a function. The tracebacks keep all objects."""
     errors: list[BaseException] = []
-    search = cache(re.compile("/(recipes/|queues/|leases/|coroutine_runner|cancellation|gate)").search)
+    search = cache(
+        re.compile("/(recipes/|queues/|leases/|coroutine_runner|cancellation|gate)").search
+    )
     lease_of(client)
     for number in itertools.count():
         calls = itertools.count()
