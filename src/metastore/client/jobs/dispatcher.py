@@ -43,6 +43,7 @@ BACKOFF_S_MIN, BACKOFF_S_MAX = 1.0, 60.0  # bounds of the retry delay after `dis
 # Threads cannot be killed, so timed-out calls can keep running. By default, a dispatcher starts no
 # new calls while it has this many of them.
 TIMED_OUT_MAX = 3
+NOT_IDLE = -1  # less than any number of refreshes
 T = TypeVar("T")
 
 # Each gets every call that has ended, with its exception. For the test kit.
@@ -109,7 +110,7 @@ class Dispatcher(ABC):
         self._on_end: Callable[[], object] = noop
         self.refreshes = 0  # how many times `refresh` was called
         # The value of `refreshes` before the last check that found no work.
-        self.idle_after: float = -1
+        self._idle_after: float = NOT_IDLE
         self._runner: Runner | None = None
         self._is_woken = False
         # True while calls cannot start, because the event loop is blocked or thread creation
@@ -163,7 +164,8 @@ class Dispatcher(ABC):
     def rewind(self) -> None:
         """Lets a dispatcher that has ended be started again. For tests of applications."""
         self.is_stopped, self._runner, self._is_woken = False, None, False
-        self.awaited_until, self.idle_after = math.inf, -1
+        self.awaited_until = math.inf
+        self.mark_not_idle()
         self._calls.clear()
         self.declare()
 
@@ -207,14 +209,16 @@ class Dispatcher(ABC):
     async def _back_off(self, error: Exception) -> None:
         if self.is_stopped or self.renewer.is_closing:
             return
-        self.is_busy, self.idle_after = bool(self._calls), math.inf
+        self.is_busy = bool(self._calls)
+        self.mark_standing_by()
         text = "%s cannot run, retrying in %g s: name=%r error=%s"
         if isinstance(error, PermissionDenied):
             text += "; grant access to its keys, or use client.namespace() with a permitted prefix"
         details = not isinstance(error, MetastoreError) and error
         LOG.error(text, self.kind, self._backoff_s, self.name, error, exc_info=details)
         await self.rest(self._backoff_s)
-        self._backoff_s, self.idle_after = min(2 * self._backoff_s, BACKOFF_S_MAX), -1
+        self._backoff_s = min(2 * self._backoff_s, BACKOFF_S_MAX)
+        self.mark_not_idle()
 
     # Waiting
 
@@ -223,16 +227,6 @@ class Dispatcher(ABC):
         if not self._is_woken and self._runner is not None:
             self._is_woken = True
             self._runner.background.wake(self._run)
-
-    def refresh(self) -> None:
-        """Makes the dispatcher look at the store and the clock again. For tests of applications."""
-        self.refreshes += 1
-        self.wake()
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether all work that was due at the last `refresh` has been done."""
-        return self.has_ended or (self.idle_after >= self.refreshes and not self.is_busy)
 
     async def wait(self, deadline: float = math.inf) -> None:
         """Waits at most until the deadline. Returns earlier after `wake`, after an event of an open
@@ -274,6 +268,29 @@ class Dispatcher(ABC):
                         error,
                     )
                 await self.backend.sleep(RETRY_S)
+
+    # For the test clock, which waits until all due work is done
+
+    def refresh(self) -> None:
+        """Makes the dispatcher look at the store and the clock again."""
+        self.refreshes += 1
+        self.wake()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all work that was due at the last `refresh` has been done."""
+        return self.has_ended or (self._idle_after >= self.refreshes and not self.is_busy)
+
+    def mark_idle(self, refreshes: int) -> None:
+        """Records that a check has found no work. `refreshes` was read before that check."""
+        self._idle_after = refreshes
+
+    def mark_standing_by(self) -> None:
+        """Records that this process has no work, whatever a later `refresh` makes due."""
+        self._idle_after = math.inf
+
+    def mark_not_idle(self) -> None:
+        self._idle_after = NOT_IDLE
 
     # Calls
 

@@ -80,7 +80,8 @@ class Scheduler(Dispatcher):
         try:
             win = partial(election.win, self.function.origin.encode(errors="replace"))
             if leased := await self.retry(win, self._check_running):
-                leased.protects_work, self.idle_after = False, -1
+                leased.protects_work = False
+                self.mark_not_idle()
                 while self.can_begin:
                     with suppress(Compacted):
                         await self._lead(election, leased)
@@ -102,7 +103,7 @@ class Scheduler(Dispatcher):
     async def _meet_leader(self, key: bytes) -> None:
         for item in await self.backend.range(key, b""):
             self._compare_origin(item.value.decode(errors="replace"))
-        self.idle_after = math.inf
+        self.mark_standing_by()
 
     def _compare_origin(self, origin: str) -> None:
         if origin and not self.function.has_origin(origin) and origin not in self._other_origins:
@@ -129,7 +130,10 @@ class Scheduler(Dispatcher):
                     continue
                 refreshes = self.refreshes
                 if pause_s := await self._step(election, leased):
-                    self.idle_after = -1 if self._repeat else refreshes
+                    if self._repeat:
+                        self.mark_not_idle()
+                    else:
+                        self.mark_idle(refreshes)
                     await self.wait(self.renewer.now() + min(pause_s, PAUSE_S_MAX))
 
     async def _step(self, election: Election, leased: LeasedKey) -> float:

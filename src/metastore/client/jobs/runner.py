@@ -85,9 +85,7 @@ class RunnerBackend(Backend):
             await pause(deadline)
 
     def watch(self, key: bytes, range_end: bytes, start_revision: int) -> "RunnerWatch":
-        return self.follow(make_watch_state(key, range_end, start_revision=start_revision))
-
-    def follow(self, watch_state: WatchState) -> "RunnerWatch":
+        watch_state = make_watch_state(key, range_end, start_revision=start_revision)
         return RunnerWatch(self._background, watch_state)
 
     def caller(self) -> object:
@@ -100,32 +98,47 @@ class RunnerBackend(Backend):
         raise NotImplementedError("the runner has no mirrors")
 
     async def open_wait(self, wait: QueueWait) -> Feed:
-        raise NotImplementedError("a consumer must also wait for its calls, so it uses `follow`")
+        """The feed's own `wait` would block the thread, so the coroutine must pause instead."""
+        return Feed(_WakingWatch(self._background, wait))
 
     async def receive(self) -> None:
         """Does nothing, because the thread of the runner receives events all the time."""
 
 
+class _WakingWatch(Watch):
+    """An open watch whose events wake the coroutine that has made it."""
+
+    def __init__(self, background: Background, watch_state: WatchState) -> None:
+        super().__init__(background.driver, watch_state, WHOLE_STORE)
+        self._background = background
+        watch_state.on_update = partial(background.wake_in_driver, background.running)
+        self._driver.open_watch(watch_state)
+        background.requests_count += 1
+
+    def _close(self) -> None:
+        self._background.requests_count -= 1
+        super()._close()
+
+    def drop(self) -> None:
+        """Like `close`, but leaves the work to the driver's next turn."""
+        self._background.requests_count -= 1
+        self._driver.drop_watch(self._watch_state)
+
+
 class RunnerWatch:
-    """A watch whose events wake the coroutine that has opened it. It waits through any outage."""
+    """A watch for a coroutine of the runner. It waits through any outage."""
 
     def __init__(self, background: Background, watch_state: WatchState) -> None:
         self._background = background
         self._driver = background.driver
         self._watch_state = watch_state
-        self._reader = Watch(self._driver, self._watch_state, WHOLE_STORE)
 
     async def __aenter__(self) -> "RunnerWatch":
-        self._watch_state.on_update = partial(
-            self._background.wake_in_driver, self._background.running
-        )
-        self._driver.open_watch(self._watch_state)
-        self._background.requests_count += 1
+        self._reader = _WakingWatch(self._background, self._watch_state)
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._background.requests_count -= 1
-        self._driver.drop_watch(self._watch_state)
+        self._reader.drop()
 
     def take(self) -> Event | None:
         """Returns the next event that has arrived. Raises the error that has ended the watch."""
