@@ -11,6 +11,7 @@ from typing import Any
 
 from integration.simulator.network import NetworkConditions, ProcessorConditions
 from integration.simulator.simulation import Simulation
+from metastore.client.gate import WAITERS_MAX
 from metastore.node.services.lease_clock import CHECKPOINT_INTERVAL_S, CHECKPOINT_TTL_MIN_S
 
 KILLS = ("kill", "power", "power at an operation", "kill all", "power of all", "stop")
@@ -34,11 +35,13 @@ RECIPES = (
     "replica",
     "rate limit",
 )
+CROWDED_RECIPES = ("lock", "semaphore", "rate limit")  # these can have several callers per process
 
 MIXED_SHARE = 0.5  # the share of runs in which each start of a node has its own settings
 LONG_LEASES_SHARE = 0.1  # the share of runs that last until the time of leases is recorded
 RECIPES_SHARE = 0.25  # the share of runs that draw recipes, which take twice as long
 EXCLUSION_SHARE = 0.65  # the share of suitable runs that are made to check mutual exclusion
+CROWDS_SHARE = 0.3  # the share of suitable runs with more callers than the gate has places
 DEPLOYMENTS_SHARE = 0.15
 FOLDERS_SHARE = 0.1
 BOOTSTRAPS_SHARE = 0.3  # the share of runs with these faults
@@ -64,6 +67,8 @@ class Options:
     recipes: tuple[str, ...] = ()
     recipe_ttl_s: int = 2
     queue_limit: int | None = None
+    callers: int = 1  # the tasks of one process for each of CROWDED_RECIPES
+    gate_places: int = WAITERS_MAX  # how many of them may wait in the store's queue
     ttls_s: range = range(1, 5)
     lease_holders: int = 1
     mixed_settings: bool = False
@@ -81,12 +86,13 @@ class Options:
 
     def describe(self) -> str:
         network, kinds = self.network, ", ".join(self.kinds) or "none"
+        crowd = f"; {self.callers} callers, gate of {self.gate_places}" if self.callers > 1 else ""
         return (
             f"{self.size} nodes, {self.engine}, {self.clients} clients, {self.watchers} watchers, "
             f"{self.fault_s:.0f} s; loss {network.loss:.3f}, doubled {network.duplication:.3f}, "
             f"stragglers {network.straggling:.3f}, drift {self.processor.drift_max:.3f}; "
             f"{'mixed' if self.mixed_settings else 'equal'} settings, TTLs to {self.ttls_s[-1]} s; "
-            f"faults: {kinds}; recipes: {', '.join(self.recipes) or 'none'}"
+            f"faults: {kinds}; recipes: {', '.join(self.recipes) or 'none'}{crowd}"
         )
 
 
@@ -123,7 +129,17 @@ def draw(seed: int | str, *, engine: str | None = None) -> Options:
     options.mixed_settings = simulation.rng("mixed").random() < MIXED_SHARE
     _draw_leases(options, simulation.rng("leases"))
     _draw_exclusion(options, simulation.rng("exclusion"))
+    _draw_crowd(options, simulation.rng("crowd"))
     return options
+
+
+def _draw_crowd(options: Options, rng: random.Random) -> None:
+    """Lets some runs hold callers back at the gate. The gate is made small, because a crowd that
+    fills the real one would make a run too slow."""
+    is_suitable = any(recipe in CROWDED_RECIPES for recipe in options.recipes)
+    if is_suitable and rng.random() < CROWDS_SHARE:
+        options.gate_places = rng.randint(1, 3)
+        options.callers = options.gate_places + rng.randint(1, 3)
 
 
 def _draw_exclusion(options: Options, rng: random.Random) -> None:

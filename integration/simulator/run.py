@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace
 from typing import TypeAlias
+from unittest.mock import patch
 
 from integration.simulator.checkers import Violation
 from integration.simulator.clients.load import Load, LoadOptions
@@ -25,6 +26,7 @@ from integration.simulator.recipes.programs import Programs
 from integration.simulator.recovery import Recovery
 from integration.simulator.simulation import Simulation
 from integration.support.store_contents import records_of
+from metastore.client import gate
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.records import KeyValue
 from metastore.node.raft.model import RaftRole
@@ -128,6 +130,7 @@ class Run:
             self.options.recipes,
             self.options.recipe_ttl_s,
             self.options.queue_limit,
+            callers=self.options.callers,
             trusts_clocks=trusts_clocks,
         )
         self.recovery = Recovery(self.simulation, self.cluster)
@@ -136,6 +139,11 @@ class Run:
     def play(self) -> RunResult:
         """Plays the run and returns its outcome. Errors of the cluster are not raised, but reported
         in the outcome."""
+        # The size of the gate is a constant, which no option of a client changes.
+        with patch.object(gate, "WAITERS_MAX", self.options.gate_places):
+            return self._play_and_close()
+
+    def _play_and_close(self) -> RunResult:
         started_at = time.perf_counter()
         violation = ""
         try:

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 from contextvars import Context
 from functools import partial
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from integration.simulator.clients.environment import DriverRunner
 from integration.simulator.simulation import Simulation
@@ -33,7 +34,8 @@ class SimulatedBackend(Backend):
         self.turning = turning
         self.renewer = renewer
         self.namespace = WHOLE_STORE
-        self.last_hit = (0.0, 0.0)  # when the last Hit was sent and answered, in simulated time
+        # By caller: when its last Hit was sent and answered, in simulated time.
+        self.last_hits: WeakKeyDictionary[object, tuple[float, float]] = WeakKeyDictionary()
         self._on_request = on_request
         self._waiting: dict[asyncio.Event, Predicate] = {}
         turning.on_turn = self._wake
@@ -76,7 +78,7 @@ class SimulatedBackend(Backend):
         self._on_request()
         await ended.wait()
         if any(isinstance(operation, Hit) for operation in operations):
-            self.last_hit = (sent_at, loop.time())
+            self.last_hits[self.caller()] = (sent_at, loop.time())
         return results_of(request)
 
     def caller(self) -> object:

@@ -1,7 +1,7 @@
 """The faults of one process that uses recipes.
 
 Mostly while a request is in flight, tasks are cancelled, and the process crashes or is cut off from
-all nodes.
+all nodes. The tasks of a crowd are also cancelled at other times.
 """
 
 import asyncio
@@ -14,6 +14,7 @@ from integration.simulator.recipes.backend import SimulatedLoop
 
 TROUBLE_SHARE = 0.07  # of the requests
 CUT_OFF_SHARE = 0.6  # of the holders with long work
+CANCELLED_IN_CROWD_SHARE = 0.2  # of the rounds
 
 
 class Machine:
@@ -67,6 +68,15 @@ class ProcessFaults:
         if task in self.cancellable and self._rng.random() < TROUBLE_SHARE:
             delay_s = self._rng.choice((0.0, 0.005, 0.3)) * self._rng.random()
             self._loop.call_later(delay_s, self._harm, task)
+
+    def on_round_in_crowd(self, task: "asyncio.Task[None]") -> None:
+        """Cancels some rounds at a random time, because a caller at the gate sends no request."""
+        if self._rng.random() < CANCELLED_IN_CROWD_SHARE:
+            self._loop.call_later(self._rng.random(), self._cancel_unless_calm, task)
+
+    def _cancel_unless_calm(self, task: "asyncio.Task[None]") -> None:
+        if not self.is_calm:  # a cancellation would free a waiter that is stuck
+            task.cancel()
 
     def _harm(self, task: "asyncio.Task[None]") -> None:
         drawn = self._rng.random()

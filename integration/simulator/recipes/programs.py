@@ -21,6 +21,8 @@ ROUNDS_S_MAX = 20.0
 FORWARDING_TIMEOUTS_MAX = 10
 # With a limit, a worker that is delayed while it holds a slot also delays the others.
 SLOT_WAITS_S_MAX = 40.0
+# Each further caller of a name adds its rounds in all processes, which run one after the other.
+CALLER_S_MAX = 5.0
 TIDY_S_MAX = 20.0
 
 # Runs the simulation until the condition holds. Returns False after so many seconds.
@@ -37,15 +39,17 @@ class Programs:
         ttl_s: int,
         queue_limit: int | None,
         *,
+        callers: int,
         trusts_clocks: bool,
     ) -> None:
         self._ledger = Ledger(trusts_clocks=trusts_clocks)
         self._simulation = cluster.simulation
         self._cluster = cluster
         self._slot_waits_s = SLOT_WAITS_S_MAX if queue_limit and "queue" in recipes else 0.0
+        self._crowd_s = CALLER_S_MAX * (callers - 1)
         self._last_tasks: list[asyncio.Task[None]] = []
         self._users = [
-            RecipeUser(cluster, n, recipes, ttl_s, queue_limit, self._ledger)
+            RecipeUser(cluster, n, recipes, ttl_s, queue_limit, callers, self._ledger)
             for n in range(PROCESSES)
             if recipes
         ]
@@ -73,7 +77,8 @@ class Programs:
             return not goals
 
         timeout_ms = max(node.settings.election_timeout_ms for node in self._cluster.nodes.values())
-        limit_s = ROUNDS_S_MAX + self._slot_waits_s + FORWARDING_TIMEOUTS_MAX * timeout_ms / 1000
+        forwarding_s = FORWARDING_TIMEOUTS_MAX * timeout_ms / 1000
+        limit_s = ROUNDS_S_MAX + self._slot_waits_s + self._crowd_s + forwarding_s
         if not run_until(have_proceeded, limit_s):
             stuck = [f"{name} of {w.name}" for w, name, goal in goals if w.rounds[name] < goal]
             raise Violation(f"{stuck} did not proceed in {limit_s:.0f} s with a majority")

@@ -12,6 +12,7 @@ from functools import partial
 from itertools import count
 from random import Random
 
+from integration.simulator.options import CROWDED_RECIPES
 from integration.simulator.recipes.backend import SimulatedBackend
 from integration.simulator.recipes.faults import ProcessFaults
 from integration.simulator.recipes.ledger import Attempt, Commands, Ledger
@@ -47,6 +48,14 @@ def priority_of(message: str) -> int:
     return int(message) % 3 - 1
 
 
+def _crowd_of(recipes: Sequence[str], callers: int) -> dict[str, str]:
+    """Returns the recipe of each task that shares it with other tasks of its process."""
+    if callers == 1:
+        return {}
+    crowded = [recipe for recipe in recipes if recipe in CROWDED_RECIPES]
+    return {f"{recipe} {n}": recipe for recipe in crowded for n in range(callers)}
+
+
 class Workload:
     """Outlives the crashes of its process. Each new process calls `open`."""
 
@@ -57,6 +66,7 @@ class Workload:
         recipes: Sequence[str],
         ttl_s: int,
         queue_limit: int | None,
+        callers: int,
         ledger: Ledger,
         faults: ProcessFaults,
         rng: Random,
@@ -68,7 +78,11 @@ class Workload:
         self._faults = faults
         self._rng = rng
         self._ids = count(number, PROCESSES)  # unique in the run
-        self.rounds = Counter(dict.fromkeys(recipes, 0))  # the completed rounds of each recipe
+        self.crowd = _crowd_of(recipes, callers)
+        # A task that is not in a crowd has the name of its recipe.
+        tasks = [recipe for recipe in recipes if recipe not in self.crowd.values()]
+        tasks.extend(self.crowd)
+        self.rounds = Counter(dict.fromkeys(tasks, 0))  # the completed rounds of each task
         self.goals: dict[str, int] = {}  # the rounds that are demanded at the end
 
     def open(self, backend: SimulatedBackend) -> None:
@@ -97,6 +111,11 @@ class Workload:
         if self._registration is not None:
             await self._registration.close()
 
+    def has_retired(self, name: str) -> bool:
+        """Returns whether this task of a crowd has reached its goal. It must then stay away,
+        because each arrival at the gate admits the callers that a departure has forgotten."""
+        return name in self.crowd and self.rounds[name] >= self.goals.get(name, math.inf)
+
     async def play_round(self, name: str) -> None:
         by_name = {
             "lock": self._lock,
@@ -111,7 +130,8 @@ class Workload:
             "registry": self._registry,
             "replica": self._replica,
         }
-        await by_name[name]()
+        recipe = self.crowd.get(name, name)
+        await by_name[recipe]()
 
     async def _pause(self, longest_s: float) -> None:
         await asyncio.sleep(self._rng.uniform(0.0, longest_s))
@@ -152,7 +172,8 @@ class Workload:
         # The second call has no timeout, because only a caller that stays in the queue has a turn.
         for timeout_s in (self._rng.choice(LOCK_TIMEOUTS_S), None):
             if await limit.acquire(timeout_s=timeout_s):
-                self._ledger.on_permit(*self.backend.last_hit, PERMIT_INTERVAL_S)
+                sent_at, answered_at = self.backend.last_hits[self.backend.caller()]
+                self._ledger.on_permit(sent_at, answered_at, PERMIT_INTERVAL_S)
                 return
         raise Violation("`acquire` without a time limit has returned no permit")
 
