@@ -10,7 +10,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
 
-import psutil
+from benchmark.servers import node_of_folder
 
 import metastore
 
@@ -51,8 +51,7 @@ class Crowd:
         self._folder = str(Path(parent, "store").resolve())
         store = stack.enter_context(metastore.open(self._folder, engine=engine, timeout_s=LIMIT_S))
         self._queue = store.queue(QUEUE)
-        running = psutil.process_iter(["cmdline"])
-        (self._node,) = (one for one in running if self._folder in (one.info["cmdline"] or ()))
+        self._node = node_of_folder(self._folder)
         self._delays, self._delays_writer = PROCESSES.Pipe(duplex=False)
         self._consumers: list[Connection] = []
 

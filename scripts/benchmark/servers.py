@@ -20,6 +20,13 @@ WAIT_S = 120.0
 T = TypeVar("T")
 
 
+def node_of_folder(folder: str) -> psutil.Process:
+    """Returns the node that `metastore.open` has started for this resolved path."""
+    running = psutil.process_iter(["cmdline"])
+    (node,) = (one for one in running if folder in (one.info["cmdline"] or ()))
+    return node
+
+
 class Member(NamedTuple):
     """The state of a process that serves clients."""
 

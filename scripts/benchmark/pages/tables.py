@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmark import comparison, slow_disks
+from benchmark import comparison, crowds, slow_disks
 from benchmark.comparison import Samples
 from benchmark.failover import ELECTION_TIMEOUT_MS
 from benchmark.programs import rows as programs
@@ -87,7 +87,7 @@ its worst round beats the best one of the others, and its median leads by more t
   smaller lead is not bold.
 * A silent leader is stopped with SIGSTOP. The default timeout for this is 1 s in MetaStore and in
   etcd, and 10 s in ZooKeeper.
-{queues}{age}
+{queues}{crowds}{age}
 ## Failover
 
 {failover_context}
@@ -159,6 +159,18 @@ and all consumer processes, and the median delay from `put` to the start of its 
 {table}
 """
 
+CROWDS = """
+## Crowds
+
+{context}
+
+The CPU time of one call, in the client and the folder's node together, when many asyncio tasks of
+one process use the same name at once. Each task enters `async with` once, with an empty block. The
+rate limit allows {permits_per_s:,} permits per second. The ratios are medians of the rounds.
+
+{table}
+"""
+
 AGE = """
 ## Age
 
@@ -196,6 +208,7 @@ def write(results: Results, root: Path) -> None:
         versions=", ".join(results["programs"]["versions"]),
         skipped="".join(f"{sentence}\n" for sentence in results["programs"]["skipped"]),
         queues=_queues(results["queues"]) if "queues" in results else "",
+        crowds=_crowds(results["crowds"]) if "crowds" in results else "",
         age=_age(results["age"]) if "age" in results else "",
         timeout_ms=ELECTION_TIMEOUT_MS,
         failover=_with_ranges(results["failover"]["systems"]),
@@ -325,6 +338,14 @@ def _medians(systems: Mapping[str, Samples], titles: Mapping[str, str]) -> str:
 def _queues(measured: Results) -> str:
     table = _medians(measured["systems"], TITLES)
     return QUEUES.format(context=_context("queues", measured), table=table)
+
+
+def _crowds(measured: Results) -> str:
+    return CROWDS.format(
+        context=_context("crowds", measured),
+        permits_per_s=crowds.PERMITS_PER_S,
+        table=_medians(measured["systems"], TITLES),
+    )
 
 
 def _age(measured: Results) -> str:
