@@ -1,16 +1,13 @@
 """The coroutine that renews one lease, in the lease renewer's thread.
 
-Each step does one of four things:
-
-* If a keep-alive is due, it renews the lease, repeats unconfirmed releases, and sweeps (sweep.py).
-* If the last sweep may have left a stray key, it sweeps again.
-* If the lease is in doubt, it asks the node whether the lease still exists (decision 0045).
-* Otherwise, it pauses. Other threads end the pause with `LeaseState.wake`.
+Until the lease is lost, `_choose_step` picks a Step and its deadline, and `_carry_out` performs it.
+Other threads end a pause with `LeaseState.wake`, which makes the task choose again.
 """
 
 import math
 from collections.abc import Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from typing import Protocol
 
 from metastore.client import ops
@@ -33,12 +30,22 @@ KEYS_POLL_S = 4.0  # check a lease's keys this often, even if its keep-alives ar
 RETRY_S = 0.1  # delay before retrying a failed keep-alive or an unfinished sweep
 # Extra time for the node to reply after this process was starved or the node was loading.
 GRACE_S = 5.0
-ATTEMPT_S = GRACE_S / 2
+ATTEMPT_S = GRACE_S / 2  # the time for one attempt to resolve a doubt
 # While a request waits, the client pings its node once per second (connections/health.py).
 SILENCE_S_MIN = 1.5
 # A step of the renewer that ends this late shows that the process was starved. One step takes at
 # most a third of the TTL, so this must be less than a third of the shortest TTL.
 STARVED_S = 0.25
+
+
+class Step(Enum):
+    """What a task can do next, the most urgent step first."""
+
+    EXPIRE = auto()  # give up a lease that is in doubt
+    RESOLVE_DOUBT = auto()  # ask the node whether the lease still exists (decision 0045)
+    RENEW = auto()  # send a keep-alive, repeat unconfirmed releases, and sweep (sweep.py)
+    FINISH_SWEEP = auto()  # sweep again, because the last sweep may have left a stray key
+    REST = auto()  # pause until the next keep-alive is due
 
 
 class Renewer(Protocol):
@@ -62,7 +69,8 @@ class LeaseTask:
         self._lease = lease
         self._renewer = renewer
         self._background = background
-        self._grace_ends_at = -math.inf  # a lease that is in doubt after this time is lost
+        self._renew_at = math.inf  # when the next keep-alive is due
+        self._grace_ends_at = -math.inf  # a lease that is in doubt does not expire before this time
         self._is_sweep_unfinished = False  # whether the last sweep may have left a stray key
 
     async def run(self) -> None:
@@ -77,6 +85,7 @@ class LeaseTask:
         lease.protection.end()
         self._renewer.remove(lease)
         self._renewer.unpin_unwanted()
+        # Collected first, because `report_losses` removes the keys from the lease.
         held = [
             leased for leased in list(lease.leased_keys) if leased.is_held and leased.protects_work
         ]
@@ -88,34 +97,53 @@ class LeaseTask:
 
     async def _renew_until_lost(self) -> None:
         lease = self._lease
-        due_at = min(lease.now() + lease.interval_s, lease.ends_at - lease.ttl_s + lease.interval_s)
-        step_ends_at = due_at
+        confirmed_at = lease.ends_at - lease.ttl_s  # infinite if the lease is not granted yet
+        self._renew_at = min(lease.now(), confirmed_at) + lease.interval_s
+        deadline = self._renew_at
         while (validity := lease.validity) is not Validity.LOST:
             now = lease.now()
-            if now > step_ends_at + STARVED_S or self._renewer.environment.is_loading():
+            was_starved = now > deadline + STARVED_S
+            if was_starved or self._renewer.environment.is_loading():
                 self._grace_ends_at = now + GRACE_S
             lease.report_losses()
             lease.prune_protection()
+            step, deadline = self._choose_step(validity, now)
+            await self._carry_out(step, now, deadline)
+
+    def _choose_step(self, validity: Validity, now: float) -> tuple[Step, float]:
+        """Returns the next step, and the time by which it should end. Changes nothing."""
+        lease = self._lease
+        if validity is Validity.IN_DOUBT:
             # A node that answers keeps the lease, even if a slow disk or a large delete delays it.
             silent_s = now - self._background.driver.heard_at
-            is_answering = silent_s < max(SILENCE_S_MIN, lease.ttl_s - lease.interval_s)
-            if validity is Validity.IN_DOUBT and now >= self._grace_ends_at and not is_answering:
+            if silent_s < max(SILENCE_S_MIN, lease.ttl_s - lease.interval_s):
+                return Step.RESOLVE_DOUBT, now + max(ATTEMPT_S, lease.ttl_s)
+            if now < self._grace_ends_at:
+                return Step.RESOLVE_DOUBT, now + ATTEMPT_S
+            return Step.EXPIRE, now
+        if lease.is_due or now >= self._renew_at:
+            return Step.RENEW, min(now + lease.interval_s, lease.ends_at)
+        if self._is_sweep_unfinished:
+            return Step.FINISH_SWEEP, min(self._renew_at, lease.ends_at)
+        return Step.REST, min(self._renew_at, lease.ends_at)
+
+    async def _carry_out(self, step: Step, now: float, deadline: float) -> None:
+        lease = self._lease
+        match step:
+            case Step.EXPIRE:
                 lease.lose(EXPIRED.format(lease.ttl_s))
-            elif validity is Validity.IN_DOUBT:
-                attempt_s = max(ATTEMPT_S, lease.ttl_s) if is_answering else ATTEMPT_S
-                step_ends_at, due_at = now + attempt_s, now
+            case Step.RESOLVE_DOUBT:
+                self._renew_at = now  # a renewal follows as soon as the doubt has ended
                 lease.protection.refresh()
-                await self._resolve_doubt(step_ends_at)
-            elif lease.is_due or now >= due_at:
-                step_ends_at, lease.is_due = min(now + lease.interval_s, lease.ends_at), False
+                await self._resolve_doubt(deadline)
+            case Step.RENEW:
+                lease.is_due = False
                 lease.protection.refresh()
-                due_at = await self._renew_and_sweep()
-            elif self._is_sweep_unfinished:
-                step_ends_at = min(due_at, lease.ends_at)
-                await self._finish_sweep(step_ends_at)
-            else:
-                step_ends_at = min(due_at, lease.ends_at)
-                await self._rest(step_ends_at)
+                self._renew_at = await self._renew_and_sweep()
+            case Step.FINISH_SWEEP:
+                await self._finish_sweep(deadline)
+            case Step.REST:
+                await self._rest(deadline)
 
     async def _resolve_doubt(self, deadline: float) -> None:
         """Makes one attempt, after which the lease is valid, lost or still in doubt."""
@@ -136,39 +164,8 @@ class LeaseTask:
         except (Unavailable, OutcomeUnknown):
             await pause(lease.now() + RETRY_S)
 
-    async def _rest(self, until: float) -> None:
-        """Pauses at most until this time. After a restore, a long lease protects nothing, so an
-        idle holder must not wait for its next keep-alive to learn of that."""
-        lease = self._lease
-        look_at = lease.now() + KEYS_POLL_S
-        await pause(min(until, look_at))
-        if look_at <= lease.now() < until and lease.leased_keys and lease.is_granted:
-            with suppress(Unavailable, OutcomeUnknown):
-                await self._sweep(min(until, lease.now() + KEYS_POLL_S))
-
-    async def _finish_sweep(self, deadline: float) -> None:
-        """Sends no keep-alive, because that would make the writes of a busy client older again."""
-        lease = self._lease
-        retry_at = lease.now() + RETRY_S
-        await pause(min(deadline, retry_at))
-        if retry_at <= lease.now() < deadline and not lease.has_older_write:
-            with suppress(Unavailable, OutcomeUnknown):
-                await self._sweep(deadline)
-
-    async def _revoke_after(self, held: Sequence[LeasedKey]) -> None:
-        """Ends a lease that the new timeline may have, as soon as no work relies on it. Its keys
-        would otherwise keep everybody waiting for a whole time to live."""
-        lease = self._lease
-        deadline = lease.now() + lease.ttl_s
-        while any(leased.is_wanted for leased in held):
-            if lease.now() >= deadline:
-                return
-            await pause(lease.now() + RETRY_S)
-        with suppress(MetastoreError):
-            await self._renewer.perform([ops.lease_revoke(lease.id)])
-
     async def _renew_and_sweep(self) -> float:
-        """Renews the lease and reconciles its keys. Returns the time of the next call."""
+        """Renews the lease and reconciles its keys. Returns when the next renewal is due."""
         lease = self._lease
         due_at = lease.now() + lease.interval_s
         lease.release_unwanted()
@@ -191,7 +188,28 @@ class LeaseTask:
             return lease.now() + RETRY_S
         return due_at
 
+    async def _finish_sweep(self, deadline: float) -> None:
+        """Sweeps again after a short pause, unless a write from before the last keep-alive is still
+        in flight. Sends no keep-alive, because a busy client would then have more such writes."""
+        lease = self._lease
+        retry_at = lease.now() + RETRY_S
+        await pause(min(deadline, retry_at))
+        if retry_at <= lease.now() < deadline and not lease.has_older_write:
+            with suppress(Unavailable, OutcomeUnknown):
+                await self._sweep(deadline)
+
+    async def _rest(self, until: float) -> None:
+        """Pauses at most until this time. After a restore, a long lease protects nothing, so an
+        idle holder must not wait for its next keep-alive to learn of that."""
+        lease = self._lease
+        look_at = lease.now() + KEYS_POLL_S
+        await pause(min(until, look_at))
+        if look_at <= lease.now() < until and lease.leased_keys and lease.is_granted:
+            with suppress(Unavailable, OutcomeUnknown):
+                await self._sweep(min(until, lease.now() + KEYS_POLL_S))
+
     async def _sweep(self, deadline: float) -> None:
+        """Repeats unconfirmed releases, notes which keys are lost, and deletes stray keys."""
         lease = self._lease
         await self._send_release_ops(deadline)
         if not lease.has_keys:
@@ -217,10 +235,24 @@ class LeaseTask:
         """Raises the error of a request that got no reply, which is then repeated later."""
         lease = self._lease
         requests = [[release_op] for release_op in list(lease.release_ops)]
-        for request in await self._background.perform(requests, deadline) if requests else ():
+        if not requests:
+            return
+        for request in await self._background.perform(requests, deadline):
             if isinstance(request.error, Unavailable | OutcomeUnknown):
                 raise request.error
             lease.release_ops.popleft()
+
+    async def _revoke_after(self, held: Sequence[LeasedKey]) -> None:
+        """Ends a lease that the new timeline may have, as soon as no work relies on it. Its keys
+        would otherwise keep everybody waiting for a whole time to live."""
+        lease = self._lease
+        deadline = lease.now() + lease.ttl_s
+        while any(leased.is_wanted for leased in held):
+            if lease.now() >= deadline:
+                return
+            await pause(lease.now() + RETRY_S)
+        with suppress(MetastoreError):
+            await self._renewer.perform([ops.lease_revoke(lease.id)])
 
 
 def record_keep_alive(lease: LeaseState, result: BatchResult, sent_at: float) -> bool:
