@@ -15,8 +15,8 @@ from metastore.client.connections.watch_state import QueueWait
 from metastore.client.namespace import WHOLE_STORE
 from metastore.client.queues.queue import AsyncQueue
 from metastore.client.watch import Watch, open_watch
-from metastore.node.services import queue_waits
-from metastore.node.services.queue_waits import LAG_S_MAX, PATIENCE_S
+from metastore.node.services import queue_line
+from metastore.node.services.queue_line import LAG_S_MAX, PATIENCE_S
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import WaitedQueue
 from metastore.transport.protocol.operations import QuarantineChange
@@ -223,7 +223,7 @@ def test_a_wait_for_a_revision_that_never_comes_is_woken_anyway(crowd: Crowd) ->
 def test_a_jump_of_the_leaders_clock_is_noticed_by_few_claims(
     crowd: Crowd, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(queue_waits, "CLOCK_CHECK_S", 2)
+    monkeypatch.setattr(queue_line, "CLOCK_CHECK_S", 2)
     crowd.add(6)
     crowd.queue.put("", delay_s=3600)
     crowd.cluster.run_for(5)

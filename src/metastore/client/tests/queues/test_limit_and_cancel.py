@@ -10,7 +10,7 @@ from metastore.client.coroutine_runner import run
 from metastore.client.queues.advancing import advance_messages
 from metastore.client.tests.failing_requests import count_requests, keys_of
 from metastore.client.tests.queues.test_queue import take
-from metastore.node.services.queue_waits import PATIENCE_S
+from metastore.node.services.queue_line import PATIENCE_S
 from metastore.transport.protocol.operations import Claim, Ending, Operation, Settle
 from metastore.transport.protocol.queue_keys import TAKEN
 
