@@ -3,6 +3,7 @@
     manager               maintains the list, and handles requests on the leader
     failure_detector      which members take part, and for how long the others have been silent
     standstills           whose log does not advance, and when a leader must give way
+    registrant            tells the leader who has sent a registration
     planning              plans a change, and checks it
     held_refusals         delays the refusal of a registration until the leader is confirmed
     succession_policy     chooses learners to promote, and the next leader

@@ -5,9 +5,10 @@ from collections.abc import Callable, Collection
 from metastore.node.membership.address_book import AddressBook
 from metastore.node.membership.follower_reports import FollowerReports
 from metastore.node.membership.held_refusals import HeldRefusals
-from metastore.node.membership.manager import MembershipManager
+from metastore.node.membership.manager import Callbacks, MembershipManager
 from metastore.node.membership.split_brain_guard import SplitBrainGuard
 from metastore.node.membership.standstills import Cause, Standstills
+from metastore.node.membership.succession_policy import SuccessionPolicy
 from metastore.node.replies import Replies
 from metastore.node.runtime.environment import AllSockets
 from metastore.node.runtime.leader_search import (
@@ -72,14 +73,16 @@ class ClusterParts:
             self.own_membership.applied,
             replies,
             self.connections,
-            election_timeout_ticks=timeout_ticks,
+            SuccessionPolicy(
+                core, timeout_ticks, self._unfit, self.follower_reports.nodes_with_slow_disk
+            ),
+            Callbacks(
+                answer_probe=lambda probe: self.split_brain_guard.answer(probe),
+                answer_if_confirmed=self._held_refusals.add,
+                on_applicant=make_applicant_handler(resources, address_book, sockets),
+                why_not_admit=lambda: self.split_brain_guard.why_not_admit(),
+            ),
             own_peer=self.own_addresses.peer,
-            answer_probe=lambda probe: self.split_brain_guard.answer(probe),
-            answer_if_confirmed=self._held_refusals.add,
-            on_applicant=make_applicant_handler(resources, address_book, sockets),
-            why_not_admit=lambda: self.split_brain_guard.why_not_admit(),
-            unfit=self._unfit,
-            slow=self.follower_reports.nodes_with_slow_disk,
             logger=resources.log,
         )
         self.split_brain_guard: SplitBrainGuard = SplitBrainGuard(

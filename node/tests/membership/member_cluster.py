@@ -14,7 +14,8 @@ import pytest
 
 from metastore.base.decoding import unpack
 from metastore.node.member_record import MemberRecord, Membership
-from metastore.node.membership.manager import MembershipManager
+from metastore.node.membership.manager import Callbacks, MembershipManager
+from metastore.node.membership.succession_policy import SuccessionPolicy
 from metastore.node.raft.messages import Message
 from metastore.node.raft.model import Entry, Snapshot
 from metastore.node.raft.node import RaftCore
@@ -87,10 +88,12 @@ class MemberServer(Server):
             membership or Membership(),
             replies,
             self,
-            election_timeout_ticks=ELECTION_TIMEOUT_TICKS,
+            SuccessionPolicy(self.core, ELECTION_TIMEOUT_TICKS),
+            Callbacks(
+                answer_probe=lambda probe: pytest.fail("no test sends a probe"),
+                answer_if_confirmed=lambda waiter, results: replies.answer([waiter], [results]),
+            ),
             own_peer=record(node_id).peer,
-            answer_probe=lambda probe: pytest.fail("no test sends a probe"),
-            answer_if_confirmed=lambda waiter, results: replies.answer([waiter], [results]),
         )
 
     def follow(self, membership: Membership) -> None:
