@@ -27,6 +27,7 @@ from integration.simulator.recovery import Recovery
 from integration.simulator.simulation import Simulation
 from integration.support.store_contents import records_of
 from metastore.client import gate
+from metastore.client.queues import retries
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.records import KeyValue
 from metastore.node.raft.model import RaftRole
@@ -139,8 +140,12 @@ class Run:
     def play(self) -> RunResult:
         """Plays the run and returns its outcome. Errors of the cluster are not raised, but reported
         in the outcome."""
-        # The size of the gate is a constant, which no option of a client changes.
-        with patch.object(gate, "WAITERS_MAX", self.options.gate_places):
+        with (
+            # The size of the gate is a constant, which no option of a client changes.
+            patch.object(gate, "WAITERS_MAX", self.options.gate_places),
+            # A real traceback would make the run depend on the path and the layout of the code.
+            patch.object(retries, "traceback_of", lambda _: "a traceback"),
+        ):
             return self._play_and_close()
 
     def _play_and_close(self) -> RunResult:
