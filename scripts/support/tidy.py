@@ -1,4 +1,4 @@
-"""Checks what ruff and import-linter cannot: the core's imports, portability and package maps.
+"""Checks what ruff and import-linter cannot: imports, loggers, portability and package maps.
 
 Prints every violation, and exits with code 1 if there are any.
 """
@@ -49,6 +49,11 @@ MACHINES_MAY_IMPORT = {
     "msgspec",
     "typing",
 }
+
+# This code runs under the driver's lock, where a logging handler that blocks would stop renewals.
+CONNECTIONS = "src/metastore/client/connections"
+LOGGING_NAMES = r"(logging|metastore\.client\.log)(\..+)?|.+\.LOG"
+CONNECTIONS_MAY_IMPORT = {"metastore.client.log.DeferredLog", "metastore.client.log.emit"}
 
 SYSTEM_MODULE = "src/metastore/base/system.py"  # the only module for calls that differ
 # Names that Python 3.11 lacks on macOS
@@ -123,6 +128,13 @@ def check_core_imports(source: Source) -> Iterator[str]:
                 yield f"the core may not import {name}"
 
 
+def check_deferred_logging(source: Source) -> Iterator[str]:
+    if source.path.is_relative_to(CONNECTIONS):
+        for name in source.imports:
+            if re.fullmatch(LOGGING_NAMES, name) and name not in CONNECTIONS_MAY_IMPORT:
+                yield f"{name} would log under the driver's lock; use `discovery.log.logger()`"
+
+
 def check_portable(source: Source) -> Iterator[str]:
     """Finds what would fail on macOS. A file with tests that are marked `linux` may use it."""
     is_marked = source.is_test and "mark.linux" in source.text
@@ -153,7 +165,7 @@ def check_map(source: Source) -> Iterator[str]:
             yield f"the docstring does not mention {path.name}"
 
 
-RULES = (check_core_imports, check_portable, check_map)
+RULES = (check_core_imports, check_deferred_logging, check_portable, check_map)
 
 
 def read_tree() -> Iterator[Source]:

@@ -38,7 +38,7 @@ from metastore.cli.terminal.printing import (
 )
 from metastore.client.arguments import LEVELS, Level
 from metastore.client.client import Client
-from metastore.client.connections.watch_manager import LOG
+from metastore.client.connections.watch_manager import LOGGER_NAME
 from metastore.client.coroutine_runner import run_each
 from metastore.client.ops import Order, OrderBy
 from metastore.client.paging import scan_pages
@@ -271,8 +271,9 @@ def watch(
     # Show outages, which would otherwise look like periods without changes.
     outages = logging.StreamHandler()
     outages.setFormatter(logging.Formatter("metastore: %(message)s"))
-    LOG.logger.addHandler(outages)
-    ctx.call_on_close(lambda: LOG.logger.removeHandler(outages))
+    logger = logging.getLogger(LOGGER_NAME)
+    logger.addHandler(outages)
+    ctx.call_on_close(lambda: logger.removeHandler(outages))
     start, end = range_of(ctx, key, is_prefix, range_end)
     with until_interrupted(), exit_on_closed_stdout(), open_client(ctx) as client:
         events = client.watch(start, end, start_revision=revision, prev_kv=prev)

@@ -23,19 +23,58 @@ class SafeLogger(logging.LoggerAdapter[logging.Logger]):
         super().__init__(logging.getLogger(name))
 
     def log(self, level: int, msg: object, *args: object, **options: Any) -> None:
-        """With the option `defer_to`, only appends the record to that list, for a later `emit`."""
-        deferred = options.pop("defer_to", None)
         try:
-            if deferred is None and not isinstance(threading.current_thread(), ShieldedThread):
+            if not self.isEnabledFor(level):
+                return
+            if self._may_call_handlers():
                 self.logger.log(level, msg, *args, stacklevel=2, **options)
-            elif self.isEnabledFor(level):
-                cause = sys.exception() if (given := options.get("exc_info")) is True else given
-                exc_info = (type(cause), cause, cause.__traceback__) if cause else None
-                path, line, function, _ = self.logger.findCaller(stacklevel=2)
-                fields = (self.name, level, path, line, msg, args, exc_info, function)
-                (emit if deferred is None else deferred.append)(self.logger.makeRecord(*fields))
+            else:
+                self._defer(self._make_record(level, msg, args, options.get("exc_info")))
         except Exception as error:
             _print_instead(error, level, msg, args, options.get("exc_info"))
+
+    def _may_call_handlers(self) -> bool:
+        return not isinstance(threading.current_thread(), ShieldedThread)
+
+    def _defer(self, record: logging.LogRecord) -> None:
+        emit(record)
+
+    def _make_record(self, level: int, msg: object, args: Any, given: Any) -> logging.LogRecord:
+        """Returns a record for the caller of `log`. `given` is the option `exc_info`."""
+        cause = sys.exception() if given is True else given
+        exc_info = (type(cause), cause, cause.__traceback__) if cause else None
+        path, line, function, _ = self.logger.findCaller(stacklevel=3)
+        return self.logger.makeRecord(self.name, level, path, line, msg, args, exc_info, function)
+
+
+class DeferredLog:
+    """The log of the code that runs under the driver's lock, which also guards this object.
+
+    Its loggers only collect records. The driver takes them after its turn, and emits them without
+    the lock. scripts/support/tidy.py refuses any other logger in connections/.
+    """
+
+    def __init__(self) -> None:
+        self.records: list[logging.LogRecord] = []
+
+    def logger(self, name: str = "metastore.client") -> SafeLogger:
+        return _DeferredLogger(name, self)
+
+    def take(self) -> list[logging.LogRecord]:
+        records, self.records = self.records, []
+        return records
+
+
+class _DeferredLogger(SafeLogger):
+    def __init__(self, name: str, log: DeferredLog) -> None:
+        super().__init__(name)
+        self._deferred = log
+
+    def _may_call_handlers(self) -> bool:
+        return False
+
+    def _defer(self, record: logging.LogRecord) -> None:
+        self._deferred.records.append(record)
 
 
 class ShieldedThread(threading.Thread):

@@ -4,13 +4,12 @@ Discovery reports the events. Nothing here affects where a request is sent. Only
 holds the driver's lock may report events, but any thread may read the explanations.
 """
 
-import logging
 import math
 from collections.abc import Callable
 from enum import Enum, auto
 
 from metastore.client.connections.client_keys import NO_HANDSHAKE, OTHER_KEY
-from metastore.client.log import LOG
+from metastore.client.log import DeferredLog
 from metastore.transport.addresses import address_for_client
 
 # Seconds for which a node must refuse the client before a warning. Short refusals are normal while
@@ -39,7 +38,8 @@ class Diagnosis:
     node that is only down does not hide what an operator must fix: a refusal or a missing leader.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, log: DeferredLog) -> None:
+        self._logger = log.logger()
         self.reason = "no node has been reached yet"
         # Returns why the folder's local node is failing, or "".
         self.local_failure: Callable[[], str] = str
@@ -47,8 +47,6 @@ class Diagnosis:
         self._no_leader_cause = Cause.NO_MAJORITY  # depends on the number of members
         self._last_refusal = ""
         self._refusing: dict[str, float] = {}  # endpoint that refused last time -> when to warn
-        # Logged under the driver's lock. The driver emits them after its turn, without the lock.
-        self.records: list[logging.LogRecord] = []
         # What has been logged, so that each event is logged once.
         self._logged_leader_id = 0
         self._unresponsive_leaders: set[str] = set()
@@ -90,7 +88,7 @@ class Diagnosis:
         if is_last_key and now >= self._refusing.setdefault(endpoint, now + REFUSAL_WARNING_S):
             self._refusing[endpoint] = _WARNED
             text = "node keeps refusing this client: endpoint=%s reason=%s"
-            LOG.warning(text, address_for_client(endpoint), reason, defer_to=self.records)
+            self._logger.warning(text, address_for_client(endpoint), reason)
         self.set_reason(f"{address_for_client(endpoint)}: {reason}")
 
     def on_disconnected(self, refusal: str) -> None:
@@ -110,7 +108,7 @@ class Diagnosis:
         if leader_id != self._logged_leader_id and (is_own_report or not has_failed):
             self._logged_leader_id = leader_id
             address = endpoint and address_for_client(endpoint)
-            LOG.info("leader found: node=%d endpoint=%s", leader_id, address, defer_to=self.records)
+            self._logger.info("leader found: node=%d endpoint=%s", leader_id, address)
 
     def on_leader_lost(self) -> None:
         self._logged_leader_id = 0
@@ -118,8 +116,7 @@ class Diagnosis:
     def on_leader_unresponsive(self, endpoint: str) -> None:
         """Logs the silence once, even if other nodes keep reporting this node as the leader."""
         if endpoint not in self._unresponsive_leaders:
-            text = "leader not responding: endpoint=%s"
-            LOG.info(text, address_for_client(endpoint), defer_to=self.records)
+            self._logger.info("leader not responding: endpoint=%s", address_for_client(endpoint))
             self._unresponsive_leaders.add(endpoint)
         self._logged_leader_id = 0
 

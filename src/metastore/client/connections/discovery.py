@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from metastore.client.connections.diagnosis import Diagnosis
 from metastore.client.errors import MetastoreError, WrongCluster
-from metastore.client.log import LOG
+from metastore.client.log import DeferredLog
 from metastore.transport.addresses import address_for_client, folder_or_none, folder_status
 from metastore.transport.limits import RequestLimits
 from metastore.transport.protocol.envelope import MemberAddresses, TimelineId
@@ -77,7 +77,9 @@ class Discovery:
     def __init__(self, endpoints: Sequence[str], is_pinned: bool) -> None:
         self.given = tuple(dict.fromkeys(endpoints))
         self.is_pinned = is_pinned
-        self.diagnosis = Diagnosis()
+        self.log = DeferredLog()  # shared by all parts of the driver
+        self._logger = self.log.logger()
+        self.diagnosis = Diagnosis(self.log)
         # The error of a node that refused this client permanently.
         self.refusal: MetastoreError | None = None
 
@@ -221,10 +223,9 @@ class Discovery:
 
     def forget_cluster(self) -> None:
         """Removes all information about a cluster that was replaced by another one."""
-        LOG.warning(
+        self._logger.warning(
             "the store was restored, recovered or replaced: this client has lost its locks, "
-            "leases and watches, and continues on the new timeline",
-            defer_to=self.diagnosis.records,
+            "leases and watches, and continues on the new timeline"
         )
         self.timeline = None
         self.on_new_timeline()
@@ -304,8 +305,8 @@ class Discovery:
             self.suspect_leader(endpoint, now)
         if backs_off:
             if record.backoff is None:  # log once per outage, not once per attempt
-                text, address = "node lost: endpoint=%s reason=%s", address_for_client(endpoint)
-                LOG.info(text, address, reason, defer_to=self.diagnosis.records)
+                address = address_for_client(endpoint)
+                self._logger.info("node lost: endpoint=%s reason=%s", address, reason)
                 record.backoff = Backoff()
             record.backoff.extend(now)
         if endpoint == self.leader_endpoint_or_none() and not self._is_forwarding:

@@ -12,11 +12,10 @@ from metastore.client.connections.pool import ConnectionPool
 from metastore.client.connections.request import PendingRequest, refusal_error
 from metastore.client.connections.watch_state import EventBatch, QueueWait, Reconnected, WatchState
 from metastore.client.errors import Compacted, InvalidRequest, MetastoreError, Unavailable
-from metastore.client.log import SafeLogger
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode, Events, Watched, WatchEvent, Woken
 
-LOG = SafeLogger("metastore.client.watches")
+LOGGER_NAME = "metastore.client.watches"
 
 # Seconds without a frame for a watch; a node sends a progress notification every 5 s.
 SILENCE_S_MAX = 12.0
@@ -38,7 +37,7 @@ class WatchManager:
         # Watches that have lost their node and have no other one yet, and since when; oldest first.
         self._moving: dict[WatchState, float] = {}
         self._is_outage_logged = False
-        self._diagnosis = nodes.discovery.diagnosis
+        self._logger = nodes.discovery.log.logger(LOGGER_NAME)
         # The last event list, encoded and decoded.
         self._decoded: tuple[bytes, Sequence[WatchEvent]] = (b"", ())
 
@@ -123,7 +122,7 @@ class WatchManager:
             if now - since > MOVE_S_MAX:
                 self._is_outage_logged = True
                 text = "watches and mirrors are not current: reason=%s"
-                LOG.warning(text, watch.stale_reason, defer_to=self._diagnosis.records)
+                self._logger.warning(text, watch.stale_reason)
         for watch in list(self.unassigned):
             if watch.is_created:
                 self._moving.setdefault(watch, now)
@@ -207,7 +206,7 @@ class WatchManager:
             self._is_outage_logged = False
             # A warning, so that every log with the start of the outage also contains its end.
             text = "watches and mirrors are current again: endpoint=%s"
-            LOG.warning(text, connection.address, defer_to=self._diagnosis.records)
+            self._logger.warning(text, connection.address)
 
     def _on_refused(self, watch: WatchState, stale_reason: str, now: float) -> None:
         """Tries the next node. There is no backoff until all nodes have refused, because each new

@@ -14,12 +14,12 @@ MEMBERS = [
 def picture(*, leader_id: int = 1, is_pinned: bool = False) -> Discovery:
     discovery = Discovery(["tcp://alias:7002"], is_pinned)
     discovery.on_welcome("tcp://alias:7002", 5, 1, leader_id, MEMBERS)
-    discovery.diagnosis.records.clear()
+    discovery.log.records.clear()
     return discovery
 
 
 def logged(discovery: Discovery, level: str = "INFO") -> list[str]:
-    return [one.getMessage() for one in discovery.diagnosis.records if one.levelname == level]
+    return [one.getMessage() for one in discovery.log.records if one.levelname == level]
 
 
 def test_an_endpoint_that_worked_is_preferred_to_the_advertised_address() -> None:
@@ -201,7 +201,7 @@ def test_a_failed_leader_that_a_follower_still_names_is_not_logged_as_found(
     discovery = picture(leader_id=2)
     discovery.on_lost("tcp://n2:7002", "the connection broke", now=1.0)
     caplog.set_level("INFO", "metastore.client")
-    discovery.diagnosis.records.clear()
+    discovery.log.records.clear()
     discovery.on_welcome("tcp://n3:7002", 5, 3, 2, MEMBERS)
     assert logged(discovery) == []
     discovery.on_welcome("tcp://n2:7002", 5, 2, 2, MEMBERS)  # node 2 itself, restarted
