@@ -11,6 +11,7 @@ external_sort      sorts more items than fit into memory
 log_lines          writes the log of a node or a gateway
 service_manager    reports the state of the process to its service manager, usually systemd
 standard_streams   replaces standard streams that the caller has closed
+stalled_output     writes to a pipe or a terminal without waiting for a reader that has stalled
 etcd_options       defaults and formats of the options of etcd
 tls, certificates  the certificates of servers for HTTP and gRPC, and when they expire
 redirection        lets a test runner replace the stores of a process

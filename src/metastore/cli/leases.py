@@ -3,19 +3,15 @@
 Lease ids are hexadecimal numbers.
 """
 
-import select
 import time
 from typing import TypeVar
 
 import click
 
+from metastore.base.stalled_output import drop_stalled_errors, drop_stalled_output
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import fail, warn
-from metastore.cli.terminal.interrupts import (
-    STANDARD_OUTPUT,
-    exit_on_closed_stdout,
-    until_interrupted,
-)
+from metastore.cli.terminal.interrupts import exit_on_closed_stdout, until_interrupted
 from metastore.cli.terminal.json_lines import encode_field
 from metastore.cli.terminal.printing import (
     JSON,
@@ -34,7 +30,6 @@ from metastore.client.leases.lease_state import KEEP_ALIVES_PER_TTL
 from metastore.client.results import KeepAlive, RevisionResult, decode_only
 from metastore.transport.protocol.operations import Operation
 
-STANDARD_ERROR = 2
 RETRY_S = 0.5  # delay before retrying a lease renewal while the cluster is unavailable
 
 Result = TypeVar("Result")
@@ -106,6 +101,9 @@ def keep_alive(ctx: click.Context, lease_id: int, once: bool, output: str) -> No
     Exits with 1 if the lease has expired. If the cluster is unavailable, the command keeps
     retrying.
     """
+    if not once:  # a renewal must not wait for a reader
+        drop_stalled_output(stall_s=0)
+        drop_stalled_errors(stall_s=0)
     with until_interrupted(), exit_on_closed_stdout(), open_client(ctx) as client:
         while True:
             try:
@@ -113,17 +111,15 @@ def keep_alive(ctx: click.Context, lease_id: int, once: bool, output: str) -> No
             except Unavailable as error:
                 if once:
                     raise
-                if _is_writable(STANDARD_ERROR):
-                    warn(f"{error}; retrying")
+                warn(f"{error}; retrying")
                 time.sleep(RETRY_S)
                 continue
             if renewed.ttl_s <= 0:
                 fail(f"lease {lease_id:x} not found; it has expired or was revoked")
-            if once or _is_writable(STANDARD_OUTPUT):  # a renewal must not wait for the reader
-                if output == JSON:
-                    write_item({"lease": f"{lease_id:x}", "ttl_s": renewed.ttl_s})
-                else:
-                    write_line_now(b"%x %d" % (lease_id, renewed.ttl_s))
+            if output == JSON:
+                write_item({"lease": f"{lease_id:x}", "ttl_s": renewed.ttl_s})
+            else:
+                write_line_now(b"%x %d" % (lease_id, renewed.ttl_s))
             if once:
                 return
             time.sleep(renewed.ttl_s / KEEP_ALIVES_PER_TTL)
@@ -166,10 +162,3 @@ def list_(ctx: click.Context, output: str) -> None:
 
 def _perform(client: Client, operation: Operation, expected: type[Result]) -> Result:
     return decode_only(client.batch([operation], return_errors=True), expected)
-
-
-def _is_writable(descriptor: int) -> bool:
-    """Returns False if a line would block, as in a full pipe or on a paused terminal."""
-    poller = select.poll()
-    poller.register(descriptor, select.POLLOUT)
-    return bool(poller.poll(0))  # any other event means a device or an error, and no wait

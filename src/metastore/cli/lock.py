@@ -15,6 +15,7 @@ import click
 import psutil
 
 from metastore.base.private_files import inherited_umask
+from metastore.base.stalled_output import drop_stalled_errors
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import ExitCode, fail, warn
 from metastore.cli.process_tree import Orphans, stop_tree, tree_of, wait_for_tree, watchdog
@@ -120,6 +121,7 @@ def lock(
     are not found. If COMMAND ends without a signal, its background processes keep running without
     the lock, so a script must `wait` for them.
     """
+    drop_stalled_errors()
     with ExitStack() as stack:
         stack.enter_context(interrupted_by_sigterm())
         client = stack.enter_context(open_client(ctx)).namespace(os.fsencode(namespace))
@@ -236,7 +238,7 @@ def _stop(process: "subprocess.Popen[bytes]", orphans: Orphans, remaining_s: flo
     """Stops the command. `remaining_s` is the time in seconds until another client may get the
     lock. If it is 0.0, another client may already have the lock."""
     stop_tree(tree_of(process.pid), remaining_s or STOP_S_MAX, orphans.workers)
-    # Print only now, because a full pipe or a paused terminal blocks, and a closed one raises.
+    # Print only now, because a stalled pipe or terminal delays this, and a closed one raises.
     state = "cannot be renewed" if remaining_s else "was lost"
     warn(f"the lock {state}; stopping the command")
     process.wait()
@@ -293,6 +295,7 @@ def elect(
                     else:
                         write_line_now(pair_line(leader))
             return
+        drop_stalled_errors()
         with election:
             key = os.fsencode(namespace) + election.key
             hold(election, held_line(key, election.fencing_token, output))

@@ -7,11 +7,11 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+from metastore.base.stalled_output import RETRY_S, STANDARD_OUTPUT, is_writable
 from metastore.cli.terminal.printing import write_line_now
 from metastore.client.recipes.contender import Contender
 
 POLL_INTERVAL_S_MAX = 1.0  # maximum interval between two checks of a lease
-STANDARD_OUTPUT = 1
 
 
 def stop_signals() -> list[signal.Signals]:
@@ -80,6 +80,10 @@ def hold(held: Contender, line: bytes) -> None:
     # The block includes the printing, because a reader of the line may interrupt this process at
     # once.
     with until_interrupted():
+        # A slow reader still needs the line, but must not keep this process from noticing a loss.
+        while not is_writable(STANDARD_OUTPUT):
+            held.check()
+            never.wait(RETRY_S)
         write_line_now(line)
         while True:
             held.check()

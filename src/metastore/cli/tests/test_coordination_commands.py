@@ -17,6 +17,7 @@ import psutil
 import pytest
 from click.testing import Result
 
+from integration.support.stalled_outputs import full_pipe
 from metastore.cli import lock
 from metastore.cli.process_tree import stop_tree, tree_of
 from metastore.cli.terminal import interrupts
@@ -38,9 +39,8 @@ def running(cluster: Any, *arguments: str, **options: Any) -> Iterator["subproce
     """Runs the command in a new process. Kills the process if the block fails or takes too long."""
     command = [sys.executable, "-m", "metastore.cli.main"]
     command += ["--endpoints", cluster.leader.address, *arguments]
-    with subprocess.Popen(
-        command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, **options
-    ) as process:
+    options = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE} | options
+    with subprocess.Popen(command, **options) as process:
         watchdog = threading.Timer(WAIT_S, process.kill)
         watchdog.start()
         try:
@@ -241,6 +241,31 @@ def test_the_command_is_stopped_even_if_nobody_reads_the_errors(run: Run, cluste
         eventually("the command has ended", lambda: not tree_of(command), WAIT_S / 2)
         assert b"was lost; stopping the command" in errors_of(process)
     assert process.returncode == 75
+
+
+@pytest.mark.parametrize("streams", [["stderr"], ["stdout", "stderr"]], ids=" and ".join)
+@pytest.mark.parametrize(
+    ("arguments", "code"),
+    [("lock jobs", 75), ("lock jobs -- sleep 60", 75), ("elect jobs host-a", 1)],
+)
+def test_a_holder_exits_after_a_loss_even_if_nobody_reads_its_output(
+    run: Run, cluster: Any, arguments: str, code: int, streams: list[str]
+) -> None:
+    use_real_state(cluster)
+    name, *rest = arguments.split()
+    with full_pipe() as pipe:
+        outputs = dict.fromkeys(streams, pipe)
+        with running(cluster, name, "--ttl", "3", *rest, **outputs) as process:
+            eventually("it has a key", lambda: "jobs" in run("get", "_", "--prefix").stdout, WAIT_S)
+            run("del", "_", "--prefix")
+    assert process.returncode == code
+
+
+def test_lease_keep_alive_exits_after_a_loss_even_if_nobody_reads_its_errors(cluster: Any) -> None:
+    use_real_state(cluster)
+    with full_pipe() as pipe, running(cluster, "lease", "keep-alive", "5f", stderr=pipe) as process:
+        pass
+    assert process.returncode == 1
 
 
 def test_the_command_is_stopped_before_another_client_can_get_the_lock(
