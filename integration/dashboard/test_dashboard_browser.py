@@ -421,6 +421,20 @@ def test_dead_letters_are_requeued_at_once_and_discarded_after_a_confirmation(
         shows(page, "queues", "", f"{PROCESS}3 at a time", "^0", "^1$", "^0$", "^0$", "^Pause$")
 
 
+def test_a_queue_limit_does_not_hide_the_process_of_a_consumer(
+    one_node: LocalCluster, open_page: Open
+) -> None:
+    with one_node.client() as client:
+        client.namespace("limits/").queue("limited", limit=30).consume(print, concurrency=15)
+        client.namespace("limits/").queue("plain").consume(print, concurrency=15)
+        page = open_page(one_node.etcd_endpoints[0], "jobs?prefix=limits/")
+        processes = page.locator("#list-of-queues td .line .one-line")
+        api.expect(processes).to_have_count(2)
+        api.expect(page.locator("#list-of-queues")).to_contain_text("queue limit 30")
+        limited, plain = processes.evaluate_all("all => all.map(one => one.offsetWidth)")
+        assert limited == plain
+
+
 def test_a_failing_queue_groups_equal_errors(one_node: LocalCluster, open_page: Open) -> None:
     with one_node.client() as client:
         texts = client.namespace("sms/").queue("texts", max_attempts=3, retry_delay_s=0)

@@ -13,9 +13,14 @@ export function queueRow(queue, { title, href, isOpen, selection }) {
   const count = (value) => el("span", { class: value ? "count" : "count zero" }, number(value));
   const isOld = queue.rules.includes("queue_backlog");
   const hung = queue.rules.includes("queue_hanging") && queue.oldest_claim;
-  const limitOf = ({ limit }) => (limit ? `, queue limit ${number(limit)}` : "");
+  // The limit has its own line, because the column is too narrow for it beside the process.
   const consumer = (one) =>
-    line(oneLine(processOf(one)), note(`${number(one.concurrency)} at a time${limitOf(one)}`));
+    el(
+      "div",
+      {},
+      line(oneLine(processOf(one)), note(`${number(one.concurrency)} at a time`)),
+      Boolean(one.limit) && note(`queue limit ${number(one.limit)}`),
+    );
   const buttons = [
     queue.is_paused
       ? actionButton("Resume", "resume", queue)
