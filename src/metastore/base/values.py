@@ -82,11 +82,11 @@ def _convert(kind: Any, plain: object) -> object:
 
 
 def _convert_with_pydantic(kind: Any, plain: object) -> object:
-    from pydantic import PydanticSchemaGenerationError, TypeAdapter
+    from pydantic import PydanticUserError, TypeAdapter
 
     try:
         adapter = TypeAdapter(kind)
-    except PydanticSchemaGenerationError as error:
+    except PydanticUserError as error:  # such as for a `typing.TypedDict` on Python 3.11
         problem = f"{_name_of(kind)} mixes pydantic's types with a class that pydantic cannot build"
         raise TypeError(f"{problem}; {_ADVICE}") from error
     return _in_either_mode(adapter.validate_python, adapter.validate_json, plain)
