@@ -21,6 +21,7 @@ from typing import Any
 
 from metastore.base import log_lines, system
 from metastore.base.service_manager import WATCHDOG_SHARE, ServiceManager
+from metastore.base.stalled_output import drop_stalled_errors
 from metastore.node import logs, opening
 from metastore.node.address_check import AddressCheck
 from metastore.node.exit_codes import NodeExitCode, describe
@@ -106,6 +107,7 @@ def _describe(leader_id: int) -> str:
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Like `run`, for the arguments after the program name. If `argv` is None, uses sys.argv."""
+    drop_stalled_errors()
     try:
         flags = parse_flags(sys.argv[1:] if argv is None else argv)
     except NodeSettingsInvalid as error:
@@ -116,6 +118,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 def run(flags: Mapping[str, Any]) -> int:
     """Runs the node until a stop is requested, and returns the exit code. `flags` has the values
     of the command line by the names of their settings."""
+    drop_stalled_errors()
     settings = None
     try:
         settings = from_flags(flags, os.environ)

@@ -6,11 +6,13 @@ import json
 import logging
 import os
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 
-from metastore.base import log_lines
+from integration.support.stalled_outputs import unread_terminal
+from metastore.base import log_lines, stalled_output
 from metastore.node import logs
 from metastore.node.raft.configuration import Configuration
 from metastore.node.raft.events import EventKind
@@ -140,16 +142,27 @@ def test_log_lines_are_dropped_without_waiting_while_the_pipe_is_full(
     assert writer.lost == 0
 
 
+def test_log_lines_are_dropped_without_waiting_while_a_terminal_is_not_read() -> None:
+    def fill() -> None:
+        while not writer.lost:
+            writer.write("x" * 3000 + "\n")
+
+    with ThreadPoolExecutor(1) as pool, unread_terminal() as terminal:
+        writer = log_lines.LossyWriter(terminal)
+        pool.submit(fill).result(timeout=10)
+
+
 def test_a_line_that_is_written_in_pieces_is_complete_or_counted_as_lost(
     pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(log_lines.select, "PIPE_BUF", 512)  # as on macOS
+    monkeypatch.setattr(stalled_output.select, "PIPE_BUF", 512)  # as on macOS
     reader, descriptor = pipe
     writer, line = log_lines.LossyWriter(descriptor), "x" * 2000 + "\n"
     writer.write(line)
     assert os.read(reader, 4096) == line.encode()
+    answers = iter([True, False])
     with monkeypatch.context() as filling:
-        filling.setattr(writer, "_is_writable", iter([True, False]).__next__)
+        filling.setattr(stalled_output, "is_writable", lambda _: next(answers))
         writer.write(line)
     writer.write("next\n")
     notice = "(1 log lines were lost before this one)"

@@ -16,6 +16,7 @@ from typing import Any, cast
 
 import pytest
 
+from integration.support.stalled_outputs import full_pipe
 from metastore.base import log_lines
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.engines.rocksdb.binding import EngineMissing
@@ -384,3 +385,22 @@ large = "aiohttp asyncio importlib.metadata prometheus_client psutil rich ssl".s
 sys.exit(" ".join(name for name in large if name in sys.modules) or 0)
 """
     subprocess.run([sys.executable, "-c", code], check=True)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ["metastore.node", "--no-such-flag"],
+        ["metastore", "serve", "--config", "missing.toml"],
+        ["metastore", "gateway", "--node", "127.0.0.1:1", "--secret-file", "missing"],
+    ],
+    ids=["module", "serve", "gateway"],
+)
+def test_a_failed_process_exits_even_if_nobody_reads_its_log(
+    arguments: list[str], tmp_path: Path
+) -> None:
+    command = [sys.executable, "-m", *arguments]
+    with full_pipe() as pipe:
+        ended = subprocess.run(command, stderr=pipe, cwd=tmp_path, timeout=20, check=False)
+    assert ended.returncode == NodeExitCode.CONFIGURATION

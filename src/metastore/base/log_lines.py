@@ -1,17 +1,17 @@
 """Writes the log of a node or a gateway as structured lines on standard error.
 
-The thread that logs writes each line at once or drops it, so a full pipe whose reader is paused
+The thread that logs writes each line at once or drops it, so a pipe or terminal that nobody reads
 cannot block the process. The fields of a line come from a LogEvent, or from the argument `extra`.
 """
 
 import json
 import logging
-import os
-import select
 import sys
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, TextIO
+
+from metastore.base.stalled_output import write_some
 
 LINE_BYTES_MAX = 4096  # PIPE_BUF on Linux, so that each line is written atomically
 LEVELS = ("debug", "info", "warning", "error")
@@ -24,16 +24,10 @@ _STANDARD_ATTRIBUTES = {*vars(logging.makeLogRecord({})), "message", "asctime"}
 
 class LossyWriter:
     """Writes lines to a file descriptor. A line that cannot be written at once is dropped and
-    counted.
-
-    If poll() reports a pipe as writable, select.PIPE_BUF bytes can be written without waiting. So
-    no write is longer, which is only 512 bytes on macOS. The descriptor stays in blocking mode,
-    because all processes that share the pipe share that flag."""
+    counted."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        self._poller = select.poll()
-        self._poller.register(descriptor, select.POLLOUT)
         self._is_line_cut = False
         self.lost = 0
 
@@ -46,16 +40,11 @@ class LossyWriter:
         if len(data) > LINE_BYTES_MAX:
             data = data[: LINE_BYTES_MAX - 4] + b"...\n"
         with suppress(OSError):  # if the stream is closed or the disk is full, the line is lost
-            while data and self._is_writable():
-                data = data[os.write(self._descriptor, data[: select.PIPE_BUF]) :]
+            while data and (count := write_some(self._descriptor, data)):
+                data = data[count:]
                 self._is_line_cut = bool(data)
         self.lost = self.lost + 1 if data else 0
         return len(text)
-
-    def _is_writable(self) -> bool:
-        # macOS cannot poll devices such as /dev/tty, and reports POLLNVAL for them.
-        wanted = select.POLLOUT | select.POLLNVAL
-        return any(events & wanted for _, events in self._poller.poll(0))
 
     def flush(self) -> None:
         """Does nothing, because there is no buffer."""

@@ -20,6 +20,7 @@ import click
 from metastore.base import log_lines
 from metastore.base.etcd_options import TlsFilesInvalid
 from metastore.base.service_manager import WATCHDOG_SHARE, ServiceManager
+from metastore.base.stalled_output import drop_stalled_errors
 from metastore.client.errors import InvalidRequest
 from metastore.etcd.access.tokens import TokenSpecInvalid
 from metastore.etcd.calls import ApiError
@@ -40,6 +41,7 @@ def main(ctx: click.Context, /, **options: Any) -> None:
 
 def run(options: Mapping[str, Any]) -> int:
     """Serves until SIGTERM or SIGINT arrives, and returns the exit code."""
+    drop_stalled_errors()
     try:
         settings = settings_of(options)
         log_lines.configure(settings.log_level, settings.log_format, is_root=True)
