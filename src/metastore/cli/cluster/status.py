@@ -39,6 +39,7 @@ from metastore.client.cluster.status_client import (
 from metastore.client.errors import Unavailable
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding
 from metastore.health.releases import judge_release
+from metastore.health.rules import SLOW_DNS
 from metastore.health.verdict import Health, Verdict, evaluate
 from metastore.transport.addresses import FOLDER_STATUS, IPC, NodeAddress, address_for_client
 from metastore.transport.protocol.detailed_status import (
@@ -91,7 +92,7 @@ def view_cluster(ctx: click.Context, previous: ClusterView | None = None) -> Clu
             known, endpoint = previous.addresses, previous.endpoint
         addresses, replies = _ask(ctx, known)
     except Unavailable as error:
-        advice = f"tried {', '.join(find_endpoints(ctx))}{folder_hint(ctx)}"
+        advice = f"tried {', '.join(find_endpoints(ctx))}{folder_hint(ctx)}; {SLOW_DNS}"
         finding = Finding(ERROR, str(error), advice, rule="no_reply")
         return ClusterView(datetime.now(UTC), {}, {}, Verdict.of([finding]))
     now = datetime.now(UTC)

@@ -94,6 +94,7 @@ def test_status_without_any_answer_prints_all_addresses_and_a_verdict(
     assert found.exit_code == 3
     problem, verdict = found.stdout.splitlines()
     assert f"tried {unused_address}, tcp://127.0.0.1:1, tcp://127.0.0.1:2" in problem
+    assert "DNS" in problem
     assert verdict.startswith("unavailable: no node")
 
 
