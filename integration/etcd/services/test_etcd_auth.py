@@ -24,6 +24,8 @@ from metastore.etcd.protocol.messages import rpc
 
 INVALID_TOKEN = "etcdserver: invalid auth token"
 LEASED = 4711
+TIMEOUT_CODES = (4, 14)  # DEADLINE_EXCEEDED, and UNAVAILABLE for etcd's own timeout
+ATTEMPTS_MAX = 3
 
 
 def with_users(place: Endpoint) -> None:
@@ -146,6 +148,17 @@ def plain(answer: Any) -> Any:
     return {name: value for name, value in found.items() if name != "dbSizeQuota"}
 
 
+def ask_etcd(etcd: Endpoint, method: str, request: Any, who: str) -> Any:
+    """Repeats a membership change that times out. etcd silently drops one that arrives right after
+    its reply to the previous change, and logs "ignoring conf change"."""
+    for _ in range(ATTEMPTS_MAX):
+        answer = etcd.ask(method, request, who)
+        has_timed_out = isinstance(answer, tuple) and answer[0] in TIMEOUT_CODES
+        if not (method.startswith("Member") and has_timed_out):
+            break
+    return answer
+
+
 def test_users_have_the_same_permissions_as_in_etcd(tmp_path: Path) -> None:
     with both_systems(tmp_path) as (etcd, ours):
         for place in (etcd, ours):
@@ -155,7 +168,7 @@ def test_users_have_the_same_permissions_as_in_etcd(tmp_path: Path) -> None:
             if who == "root":
                 questions = [KEYS_OF_A_LEASE, ("Watch", watching(b"a", b"\0")), *questions, *ALARMS]
             for question in questions:
-                expected = REFUSED[who].get(question[0]) or plain(etcd.ask(*question, who))
+                expected = REFUSED[who].get(question[0]) or plain(ask_etcd(etcd, *question, who))
                 assert plain(ours.ask(*question, who)) == expected, (who, question)
             if who == "ann":  # before root revokes the lease
                 for name, *question, answer in OURS:
