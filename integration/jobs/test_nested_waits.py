@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import signal
 import threading
 import weakref
 from collections.abc import Callable, Iterator
@@ -13,9 +14,9 @@ from typing import Any
 import pytest
 
 from integration.jobs.job_runs import WAIT_S
-from metastore import Client, ConsumedMessage, ops
+from metastore import Client, ConsumedMessage, Unavailable, ops
 from metastore.client import gate
-from metastore.client.jobs import handles
+from metastore.client.jobs import dispatcher, handles
 from metastore.client.jobs.calls import Call
 from metastore.client.jobs.dispatcher import dispatchers
 from metastore.client.queues.claims import ClaimRequest
@@ -130,8 +131,10 @@ AWAITS = WAITS | {
 
 
 async def ignore_cancellation(_: object) -> None:
-    with suppress(asyncio.CancelledError):
+    try:
         await asyncio.sleep(WAIT_S)
+    except asyncio.CancelledError:
+        asyncio.current_task().uncancel()  # type: ignore[union-attr]
 
 
 @pytest.mark.parametrize("wait", AWAITS.values(), ids=AWAITS)
@@ -184,23 +187,90 @@ def test_a_coroutine_that_ignores_the_end_of_its_event_loop_does_not_complete_it
     assert attempts(second) == [1]
 
 
-def test_a_coroutine_that_cancels_itself_for_a_timeout_completes_its_message(
+def test_a_coroutine_that_ignores_the_end_of_its_event_loop_does_not_complete_once(
     node: LocalCluster, second: Client
 ) -> None:
-    """Older libraries do this without a call of `uncancel`."""
-
-    async def work(_: object) -> None:
-        asyncio.current_task().cancel()  # type: ignore[union-attr]
+    async def work() -> None:
+        has_begun.set()
         await ignore_cancellation(None)
 
     async def main() -> None:
-        async with node.aio_client(timeout_s=WAIT_S) as client:
-            client.queue("q", max_attempts=1).consume(work)
-            await asyncio.to_thread(eventually, "it ends", lambda: not second.queue("q").count())
+        tasks.append(asyncio.create_task(node.aio_client(timeout_s=WAIT_S).once("job", work)))
+        await has_begun.wait()
 
+    has_begun, tasks = asyncio.Event(), list[asyncio.Task[bool]]()
+    asyncio.run(main())
+    assert second.once("job", lambda: None)
+
+
+def test_a_coroutine_that_ignores_ctrl_c_does_not_complete_once(first: Client) -> None:
+    async def work() -> None:
+        asyncio.get_running_loop().call_soon(signal.raise_signal, signal.SIGINT)
+        await ignore_cancellation(None)
+
+    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            first.once("job", work)
+    finally:
+        signal.signal(signal.SIGINT, handler)
+    assert first.once("job", lambda: None)
+
+
+def test_a_coroutine_that_has_cancelled_itself_completes_its_message_during_a_stop(
+    node: LocalCluster, second: Client
+) -> None:
+    """Older timeouts, and a failed TaskGroup on Python 3.11, do not call `uncancel`."""
+
+    async def work(message: Any) -> None:
+        asyncio.current_task().cancel()  # type: ignore[union-attr]
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(WAIT_S)
+        has_begun.set()
+        await message.stop.wait()
+
+    async def main() -> None:
+        async with node.aio_client(timeout_s=WAIT_S) as client:
+            client.queue("q").consume(work)
+            await has_begun.wait()
+
+    has_begun = asyncio.Event()
     second.queue("q").put("")
     asyncio.run(main())
-    assert not list(second.queue("q").dead_letters())
+    assert attempts(second) == []
+
+
+@pytest.mark.parametrize("is_coroutine", [False, True])
+def test_a_wait_that_fails_before_its_lost_run_is_abandoned_is_cancelled(
+    node: LocalCluster, first: Client, monkeypatch: pytest.MonkeyPatch, is_coroutine: bool
+) -> None:
+    """After a pause, the waiter can notice the expiry of the shared lease before the renewer."""
+
+    async def fail_with_the_run(*_: object) -> bool:
+        (call,) = waiting_calls()
+        call.leased.lost_reason = "it expired"  # without waking the renewer
+        raise Unavailable("no reply")
+
+    def function(_: object) -> None:
+        with suppress(Exception):
+            WAITS["lock"](first)
+
+    async def main() -> None:
+        async def coroutine(_: object) -> None:
+            with suppress(Exception):
+                await WAITS["lock"](client)
+
+        async with node.aio_client(timeout_s=WAIT_S) as client:
+            client.queue("q", ttl_s=600).consume(coroutine if is_coroutine else function)
+            await asyncio.to_thread(eventually, "the call ends", lambda: failures)
+
+    failures: list[BaseException | None] = []
+    monkeypatch.setattr(Waiter, "wait", fail_with_the_run)
+    monkeypatch.setattr(dispatcher, "CALL_OBSERVERS", [lambda _, error: failures.append(error)])
+    first.queue("q").put("")
+    asyncio.run(main())
+    assert isinstance(failures[0], asyncio.CancelledError)
+    assert first.queue("q").count() == 1
 
 
 def test_a_coroutine_that_ignores_the_cancellation_of_once_does_not_complete_the_job(

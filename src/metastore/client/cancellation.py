@@ -4,6 +4,7 @@ A coroutine is cancelled through its task (jobs/execution.py). A thread cannot b
 module only ends its wait for a lock, a permit, a message or the like. The rules are:
 
 * Only a wait in progress ends, so cleanup code can begin a new one.
+* Such a wait ends with CancelledError, even if it has met an error or won in the meantime.
 * A wait belongs only to the innermost run. A `once` job inside a consumer's call has its own lease,
   and can finish even if that call cannot.
 * Only the run's own thread is interrupted. Other threads may be shielded, or meant to outlive it.
@@ -47,7 +48,7 @@ class WaitCancelled(asyncio.CancelledError):
 
 
 class Cancellable:
-    """A run of an application's function. `leased` is the right of this process to make it."""
+    """A run of an application's function. It may continue while `leased` is valid."""
 
     def __init__(self, leased: LeasedKey) -> None:
         self.leased = leased
@@ -63,6 +64,12 @@ class Cancellable:
     @property
     def is_abandoned(self) -> bool:
         return self.state >= RunState.ABANDONED
+
+    @property
+    def can_finish(self) -> bool:
+        """False once the run is abandoned, or is about to be. Its own wait can notice the loss of
+        a shared lease before the renewer does."""
+        return not (self.is_abandoned or self.leased.is_lost)
 
     def advance(self, state: RunState) -> None:
         self._reached_states.append(state)
@@ -87,25 +94,42 @@ class Cancellable:
 class CancelScope:
     """Surrounds one wait of a thread, with all its retries. The thread blocks in `driver`.
 
-    Inside the scope, `block` and `check_wait` raise WaitCancelled once the thread's run has been
-    abandoned. Outside a scope, they never do. Scopes can be nested.
+    Inside the scope, `block` and `check_wait` raise WaitCancelled once the thread's run can no
+    longer finish. Outside a scope, they never do. Scopes can be nested.
     """
 
     def __init__(self, driver: Driver) -> None:
         self.driver = driver
         run = _run_of_this_thread()
-        # The function can notice a lost lease, and begin its cleanup, before it is abandoned.
-        is_cleanup = run is not None and (run.is_abandoned or run.leased.is_lost)
-        self._run = None if is_cleanup else run
+        self._run = run if run is not None and run.can_finish else None
         self._outer = None if run is None else run.cancel_scope
 
-    def __enter__(self) -> None:
+    async def __aenter__(self) -> None:
         if self._run is not None:
             self._run.cancel_scope = self
 
-    def __exit__(self, *_: object) -> None:
+    async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
         if self._run is not None:
             self._run.cancel_scope = self._outer
+            if isinstance(error, Exception):
+                _cancel_unless_it_can_finish(self._run)
+
+
+class TaskCancelScope:
+    """Surrounds one wait of a task. The cancellation of the run's task ends that wait, and respects
+    `asyncio.shield`. This scope only keeps an error from arriving before the cancellation."""
+
+    def __init__(self) -> None:
+        run = _innermost_run()
+        self._run = run if run is not None and run.can_finish else None
+
+    async def __aenter__(self) -> None:
+        pass
+
+    async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
+        if isinstance(error, Exception) and self._run is not None and not self._run.can_finish:
+            self._run.abandon()
+            await asyncio.sleep(0)  # lets the event loop deliver the cancellation
 
 
 def block(driver: Driver, is_done: Predicate, deadline: float) -> bool:
@@ -118,15 +142,25 @@ def block(driver: Driver, is_done: Predicate, deadline: float) -> bool:
 
 
 def check_wait() -> None:
-    """Raises WaitCancelled if this thread is in a CancelScope whose run has been abandoned."""
-    if (run := _run_in_scope()) and run.is_abandoned:
-        run.advance(RunState.CANCELLED)
-        raise run.cancellation()
+    """Raises WaitCancelled if this thread is in a CancelScope whose run can no longer finish.
+
+    A cancellation does not interrupt a request. A wait therefore calls this after its last request,
+    before it hands a lock, a permit or a message to the application.
+    """
+    if (run := _run_in_scope()) is not None:
+        _cancel_unless_it_can_finish(run)
 
 
 def check_not_cancelled() -> None:
     """Raises WaitCancelled if the function of the current run has ignored its cancellation."""
     if (run := _innermost_run()) and run.state is RunState.CANCELLED:
+        raise run.cancellation()
+
+
+def _cancel_unless_it_can_finish(run: Cancellable) -> None:
+    if not run.can_finish:
+        run.abandon()
+        run.advance(RunState.CANCELLED)
         raise run.cancellation()
 
 

@@ -72,6 +72,7 @@ class Dispatcher(ABC):
     kind: str  # the noun used in logs and errors, such as "job"
     backend: RunnerBackend  # set when the dispatcher starts
     timed_out_max = TIMED_OUT_MAX
+    _sentinel: "asyncio.Task[None] | None" = None  # see Call.sentinel
 
     def __init__(
         self,
@@ -133,6 +134,11 @@ class Dispatcher(ABC):
     def call_at_end(self, function: Callable[[], object]) -> None:
         """`function` must not block."""
         self._on_end = function
+
+    def stop_with(self, sentinel: "asyncio.Task[None]") -> None:
+        """Stops when this idle task ends. The calls learn from it that their loop is ending."""
+        self._sentinel = sentinel
+        sentinel.add_done_callback(lambda _: self.stop())
 
     def start(self) -> None:
         """Starts in this process, which can be a child of the one that has declared it."""
@@ -306,7 +312,9 @@ class Dispatcher(ABC):
     def begin(self, call: Call, late_after_s: float) -> None:
         """Begins a call, which `ended_calls` returns later. Without a time limit, a call that takes
         longer than `late_after_s` is logged once."""
-        self._backoff_s, call.time_limit_s = BACKOFF_S_MIN, self.time_limit_s
+        self._backoff_s = BACKOFF_S_MIN
+        call.time_limit_s = self.time_limit_s
+        call.sentinel = self._sentinel
         self._calls[call] = (
             call.started_at + late_after_s if self.time_limit_s == math.inf else math.inf
         )

@@ -112,10 +112,6 @@ def _invoke(call: Call, stop: object) -> Any:
 
 def _start_task(call: Call, part: _AsyncPart, on_end: Callable[[], object]) -> None:
     def end(task: "asyncio.Task[Any]") -> None:
-        # At its end, `asyncio.run` cancels all tasks, which also stops their jobs. Without a stop,
-        # the count can come from a library that uses a cancellation for a timeout.
-        if task.cancelling() and call.stop.is_set():
-            call.advance(RunState.CANCELLED)
         is_cancelled = task.cancelled()
         call.end(asyncio.CancelledError() if is_cancelled else task.exception() or task.result())
         on_end()
@@ -167,6 +163,8 @@ async def _supervise(
             awaitable = make()
             call.location.set_coroutine(awaitable)
             call.function.check_result(await awaitable)
+            if call.sentinel is not None and call.sentinel.cancelling():
+                call.advance(RunState.CANCELLED)
             await call.stop.check_awaited()
     except (Exception, SystemExit) as error:  # SystemExit would end the event loop
         return error
@@ -176,8 +174,16 @@ async def _supervise(
 
 
 def _run_in_new_loop(part: _AsyncPart) -> BaseException | None:
+    async def main() -> BaseException | None:
+        # In the main thread, Ctrl-C cancels this task. The function gets a task of its own, so that
+        # it cannot undo this cancellation, and its own timeouts are not mistaken for it.
+        failure = await asyncio.create_task(part())
+        if (task := asyncio.current_task()) is not None and task.cancelling():
+            raise asyncio.CancelledError  # `asyncio.run` turns this into KeyboardInterrupt
+        return failure
+
     def run() -> BaseException | None:
-        return asyncio.run(part())
+        return asyncio.run(main())
 
     try:
         asyncio.get_running_loop()

@@ -113,7 +113,7 @@ class AsyncHandle(BaseHandle[Started], AsyncOnly, AwaitOptional):
 
         dispatcher.call_at_end(report_end)
         # `asyncio.run` cancels this task at its end, perhaps before it has begun.
-        start_task(wait()).add_done_callback(lambda _: dispatcher.stop())
+        dispatcher.stop_with(start_task(wait()))
         dispatcher.start()
 
     async def stop(self, timeout_s: float | timedelta | None = None) -> bool:

@@ -193,14 +193,18 @@ class AsyncOnce(Once):
             with suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(finished.set)
 
-        start_call(call, Threads(), loop, contextvars.copy_context(), report)
-        while not call.is_done:  # wait even after a cancellation, so that runs never overlap
-            try:
-                await finished.wait()
-            except asyncio.CancelledError as error:
-                cancellation = error
-                call.cancel_with_caller()
-            finished.clear()
+        call.sentinel = start_task(asyncio.Event().wait())
+        try:
+            start_call(call, Threads(), loop, contextvars.copy_context(), report)
+            while not call.is_done:  # wait even after a cancellation, so that runs never overlap
+                try:
+                    await finished.wait()
+                except asyncio.CancelledError as error:
+                    cancellation = error
+                    call.cancel_with_caller()
+                finished.clear()
+        finally:
+            call.sentinel.cancel()
         return cancellation
 
     async def _store(self, result: Run) -> None:

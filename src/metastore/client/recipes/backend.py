@@ -6,11 +6,12 @@ aio/client.py (asyncio), jobs/runner.py (jobs) and etcd/services/lock_backend.py
 
 import math
 from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
 from metastore.client import ops
 from metastore.client.arguments import to_level
+from metastore.client.cancellation import CancelScope, TaskCancelScope
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.watch_state import QueueWait
 from metastore.client.gate import Place
@@ -100,10 +101,10 @@ class Backend(LockQueueBackend, Protocol):
 
     async def sleep(self, seconds: float) -> None: ...
 
-    def cancel_scope(self) -> AbstractContextManager[None]:
+    def cancel_scope(self) -> CancelScope | TaskCancelScope:
         """Returns the context for a wait that ends if the run around it is abandoned. This default
-        is for an event loop, where the cancellation of the task ends the wait."""
-        return nullcontext()
+        is for an event loop."""
+        return TaskCancelScope()
 
     async def wait_for_admission(self, place: Place, deadline: float) -> None:
         """Waits until a gate has admitted the caller, at most until the deadline. This default is

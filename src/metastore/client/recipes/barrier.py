@@ -48,7 +48,7 @@ class _Party(Holder):
     async def wait(self, timeout_s: float | timedelta | None) -> bool:
         arrive = partial(self._arrive, self._backend.deadline(to_timeout(timeout_s)))
         try:
-            with self._backend.cancel_scope():
+            async with self._backend.cancel_scope():
                 return await self._take(self._participant.lease(), arrive)
         finally:
             leased, self._leased = self._leased, None
@@ -63,7 +63,7 @@ class _Party(Holder):
             has_passed = await self._wait_until_open(waiter, view, deadline)
             if not has_passed:
                 await waiter.leave()
-            check_wait()  # a cancellation does not end a request
+            check_wait()
         return has_passed
 
     async def _wait_until_open(self, waiter: Waiter, view: QueueView, deadline: float) -> bool:

@@ -80,7 +80,7 @@ class _PermitRequest(KeyOwner):
                 await waiter.leave()
             else:
                 is_granted = await self._ask_late(waiter)
-            check_wait()  # a cancellation does not end a request
+            check_wait()
         return is_granted
 
     async def _wait_for_permit(self, waiter: Waiter, deadline: float) -> bool:

@@ -54,7 +54,7 @@ class Wait:
         Raises the errors of the attempt, Unavailable if the client is closed or the callers ahead
         have met an outage, and CancelledError if the run around the wait is abandoned.
         """
-        with self._backend.cancel_scope():
+        async with self._backend.cancel_scope():
             try:
                 self._enter_gate()
                 if not self.was_held_back or await self._wait_at_gate():
