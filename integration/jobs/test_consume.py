@@ -20,6 +20,7 @@ from metastore import (
     RequestRefused,
     RetryAfter,
     TimedOut,
+    Unavailable,
     aio,
     ops,
 )
@@ -225,6 +226,27 @@ def test_a_success_after_a_lost_lease_prevents_further_attempts(
     settle(consumer)
     other.fail()
     assert (len(calls.messages), queue.count()) == (1, 0)
+
+
+def test_a_consumer_repeats_a_late_success_that_meets_an_outage(
+    first: Client, second: Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def fail_once(*_: object) -> None:
+        monkeypatch.undo()
+        raise Unavailable("no reply")
+
+    calls, queue = Calls(), second.queue("q")
+    queue.put("slow")
+    consumer = first.queue("q", ttl_s=600).consume(calls)
+    calls.wait_for(1)
+    second.delete(taken(second)[0].key)
+    other = queue.take(WAIT_S)
+    monkeypatch.setattr(RunnerBackend, "txn", fail_once)
+    calls.gate.set()
+    settle(consumer)
+    other.fail()
+    assert queue.count() == 0
+    assert "cannot run" not in caplog.text
 
 
 @pytest.mark.long
