@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 from fastapi import FastAPI, HTTPException
 
 import metastore
+from metastore import create_revision, ops
 
 # Keep the data out of the project's folder, which a deployment may replace.
 store = metastore.aio.open("~/shop-store")
@@ -14,7 +15,7 @@ receipts = store.queue("receipts")
 
 
 async def fill_stock():
-    await store.put("tickets", json=100)
+    await store.put("tickets", json=100, if_absent=True)  # a late run must not undo any sales
 
 
 async def report(tick):
@@ -42,12 +43,14 @@ app = FastAPI(lifespan=lifespan)
 
 @app.post("/tickets")
 async def sell():
-    async with store.lock("sale"):
+    async with store.lock("sale") as held:
         left = await store.get_json("tickets", default=0)
         if left == 0:
             raise HTTPException(409, "sold out")
-        await store.put("tickets", json=left - 1)
-    await receipts.put(str(left))
+        still_held = create_revision(held.key) == held.fencing_token
+        sale = [ops.put("tickets", json=left - 1), ops.enqueue("receipts", str(left))]
+        if not await store.txn(still_held, sale):
+            raise RuntimeError("the lock was lost")
     return {"ticket": left}
 
 

@@ -4,13 +4,14 @@ import os
 from flask import Flask, abort
 
 import metastore
+from metastore import create_revision, ops
 
 app = Flask(__name__)
 store = metastore.open("~/shop-store")  # outside the code, so it survives deployments
 
 
 def fill_stock():
-    store.put("tickets", json=100)
+    store.put("tickets", json=100, if_absent=True)  # a late run must not undo any sales
 
 
 def report(tick):
@@ -24,9 +25,11 @@ store.every(5, report)  # runs in one worker
 
 @app.post("/tickets")
 def sell():
-    with store.lock("sale"):
+    with store.lock("sale") as held:
         left = store.get_json("tickets", default=0)
         if left == 0:
             abort(409, "sold out")
-        store.put("tickets", json=left - 1)
+        still_held = create_revision(held.key) == held.fencing_token
+        if not store.txn(still_held, [ops.put("tickets", json=left - 1)]):
+            raise RuntimeError("the lock was lost")
     return {"ticket": left}

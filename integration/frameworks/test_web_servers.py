@@ -288,6 +288,54 @@ def test_a_development_server_without_a_reloader_runs_the_job_itself(
     assert shop.start(server) == shop.reports()[0].pid
 
 
+LOSE_THE_LOCK = """
+
+def lose_the_lock():
+    with metastore.open("~/shop-store") as other:
+        (holder,) = other.scan("_locks/sale/", prefix=True)
+        other.batch([metastore.ops.lease_revoke(holder.lease)])
+"""
+
+
+def lose_the_lock_in_a_sale(shop: Shop, name: str, line: str, replacement: str) -> None:
+    code = (shop.root / name).read_text()
+    assert line in code
+    (shop.root / name).write_text(code.replace(line, replacement) + LOSE_THE_LOCK)
+
+
+@pytest.mark.parametrize(
+    ("framework", "server", "name"),
+    [
+        ("fastapi", UVICORN, "shop.py"),
+        ("flask", FLASK, "shop.py"),
+        ("django", DJANGO, "shop/tickets.py"),
+    ],
+    ids=["fastapi", "flask", "django"],
+)
+def test_a_worker_that_has_lost_its_lease_does_not_overwrite_the_stock(
+    shop: Shop, framework: str, server: str, name: str
+) -> None:
+    shop.write(framework)
+    lose_the_lock_in_a_sale(shop, name, "if left == 0:", "if lose_the_lock() or left == 0:")
+    shop.store.put("tickets", json=7)  # as if another worker had filled the stock and sold some
+    shop.start(server)
+    assert shop.store.get_json("tickets") == 7
+
+    assert shop.post("/tickets") == 500
+    assert shop.store.get_json("tickets") == 7
+
+
+def test_a_sold_ticket_gets_its_receipt_although_the_release_of_the_lock_fails(shop: Shop) -> None:
+    shop.write("fastapi")
+    line = 'raise RuntimeError("the lock was lost")'
+    lose_the_lock_in_a_sale(shop, "shop.py", line, f"{line}\n        lose_the_lock()")
+    shop.start(UVICORN)
+
+    assert shop.post("/tickets") == 500
+    assert shop.store.get_json("tickets") == 99
+    eventually("the receipt is sent", lambda: shop.store.get("receipts/100"), WAIT_S)
+
+
 @pytest.mark.parametrize(("framework", "count"), [("flask", 2), ("fastapi", 3)])
 def test_the_tests_of_an_example_pass_with_pytest(shop: Shop, framework: str, count: int) -> None:
     shop.write(framework, job="every(5, report)")
