@@ -8,7 +8,8 @@ import metastore
 
 
 async def main(url):
-    async with metastore.aio.open("data") as store, httpx.AsyncClient(timeout=10) as http:
+    # The store must close first, because the calls that it waits for still need `http`.
+    async with httpx.AsyncClient(timeout=10) as http, metastore.aio.open("data") as store:
         texts = store.queue("texts", limit=3)  # at most 3 calls at a time, across all workers
 
         async def send(message):

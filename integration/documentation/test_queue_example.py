@@ -2,6 +2,8 @@
 
 import asyncio
 import os
+import signal
+import socket
 import sys
 from collections import Counter
 from typing import Any
@@ -53,6 +55,33 @@ def test_the_example_limits_retries_gives_up_and_cancels(programs: Programs) -> 
     ]
     assert api.calls == {"ann": 1, "bob": 2, "eve": 1, "joe": 1, "kim": 1, "nobody": 1}
     assert api.taken_count == 3
+
+
+SHORT_SHUTDOWN = """
+import signal
+from metastore.client.jobs import handles
+
+handles.FINISH_S = 0.1
+signal.signal(signal.SIGINT, signal.default_int_handler)  # a background process ignores SIGINT
+"""
+
+
+def test_a_call_that_outlasts_the_shutdown_uses_up_no_attempt(programs: Programs) -> None:
+    code = SHORT_SHUTDOWN + (ROOT / "examples/queues/send_texts.py").read_text("utf-8")
+    texts = programs.open().queue("texts")
+    with socket.create_server(("127.0.0.1", 0)) as silent_api:
+        silent_api.settimeout(60)
+        url = f"http://127.0.0.1:{silent_api.getsockname()[1]}/"
+        variables = os.environ | {"no_proxy": "*"}
+        process = programs.start_command([sys.executable, "-c", code, url], variables)
+        calls = [silent_api.accept()[0] for _ in range(3)]
+        for call in calls:
+            call.recv(1)
+        process.send_signal(signal.SIGINT)
+        process.communicate(timeout=60)
+        for call in calls:
+            call.close()
+    assert [message.attempts for message in texts.messages("ready")] == [0] * 6
 
 
 def test_the_recipe_sends_an_item_again_only_when_its_message_is_gone(programs: Programs) -> None:
