@@ -1,7 +1,8 @@
-"""Tells the leader who has sent a JoinRequest, before planning.py checks the request itself.
+"""Classifies the sender of a JoinRequest, before planning.py checks the request itself.
 
 Copies of a data directory have the same IDs, and restores of one backup have the same origin. These
 functions keep such nodes from changing the member list. They have no side effects.
+Decision 0019 defines bootstrap, origin and seal.
 """
 
 from enum import Enum, auto

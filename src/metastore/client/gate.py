@@ -3,21 +3,28 @@
 A waiter in the store's queue costs the node a key, a watch and a read of the whole queue, so that
 the cost of N waiters grows with the square of N. Only the first WAITERS_MAX callers of each client
 and name therefore join the queue. The others are held back in this process, in the order of their
-arrival, and cost the store nothing.
+arrival, and cost the store nothing. recipes/wait.py uses the gate, and has two exceptions.
 
-The gate excludes nobody, so mutual exclusion does not depend on it. A caller leaves the gate when
-its wait ends, and not when it releases the lock. A semaphore can therefore have any number of
-holders. The lease renewer's lock protects a gate. See recipes/wait.py for its use.
+The gate only delays callers, and mutual exclusion does not depend on it. A caller leaves the gate
+when its wait ends, and not when it releases the lock. A semaphore can therefore have any number of
+holders. The lease renewer's lock protects a gate.
 """
 
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
+from enum import Enum, auto
 from itertools import islice, takewhile
 
 from metastore.client.callbacks import noop
 
 WAITERS_MAX = 16
+
+
+class PlaceState(Enum):
+    HELD_BACK = auto()  # the caller waits in this process
+    ADMITTED = auto()  # it may join the store's queue
+    FAILED = auto()  # it must report the outage in `failure`
 
 
 @dataclass(eq=False, slots=True)
@@ -26,11 +33,19 @@ class Place:
 
     arrived_at: float = 0.0  # on the client's clock
     wake: Callable[[], None] = noop  # ends the wait of a caller that is held back
-    is_admitted: bool = False
+    state: PlaceState = PlaceState.HELD_BACK
+    failure: str = ""
     # The caller sets this with a plain assignment, which KeyboardInterrupt cannot prevent. If its
     # call of `leave` is interrupted, the next caller that comes or goes removes the place.
     has_left: bool = False
-    failure: str = ""  # if set, the caller was woken to report this outage
+
+    @property
+    def is_held_back(self) -> bool:
+        return self.state is PlaceState.HELD_BACK
+
+    @property
+    def is_admitted(self) -> bool:
+        return self.state is PlaceState.ADMITTED
 
 
 class Gate:
@@ -53,24 +68,25 @@ class Gate:
 
     def fail_held_back(self, failure: str, arrived_by: float) -> None:
         for place in list(takewhile(lambda one: one.arrived_at <= arrived_by, self.places)):
-            if not place.is_admitted:
+            if place.is_held_back:
                 place.failure = failure
-                _wake(place)
+                _wake(place, PlaceState.FAILED)
 
     def _admit(self) -> None:
+        """Admits the first callers. Repeats that after removing any that have left meanwhile."""
         while True:
             first = self.first(WAITERS_MAX)
             for place in first:
-                if not place.is_admitted:
-                    _wake(place)
+                if place.is_held_back:
+                    _wake(place, PlaceState.ADMITTED)
             if not (gone := [place for place in first if place.has_left]):
                 return
             for place in gone:
                 self.places.pop(place, None)
 
 
-def _wake(place: Place) -> None:
-    place.is_admitted = True
+def _wake(place: Place, state: PlaceState) -> None:
+    place.state = state
     try:
         place.wake()
     except RuntimeError:  # the caller's event loop was closed, so its task will never run again

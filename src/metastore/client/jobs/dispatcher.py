@@ -334,27 +334,17 @@ class Dispatcher(ABC):
     def ended_calls(self) -> list[tuple[Call, BaseException | None]]:
         """Returns the calls that are over, each with its exception. A call that has exceeded its
         time limit has TimedOut, and is not `is_done`. One without `has_begun` is not an attempt."""
-        now, ended = self.renewer.now(), list[tuple[Call, BaseException | None]]()
+        now = self.renewer.now()
+        ended: list[tuple[Call, BaseException | None]] = []
         for call, late_at in self._calls.items():
-            age_s = now - call.started_at
             if call.is_done:
                 ended.append((call, call.take_failure()))
-            elif (call.stop.is_set() or call.leased.is_lost) and call.withdraw():
+            elif self._maybe_withdraw(call, now):
                 ended.append((call, None))
-            elif age_s >= self.ttl_s and call.withdraw():
-                ended.append((call, None))
-                self._give_way(
-                    f"a run has been waiting to start for {age_s:.3g} s; its event loop may be "
-                    "blocked"
-                )
             elif call.has_begun and now - call.started_at >= self.time_limit_s:
                 ended.append((call, self._time_out(call)))
             elif now >= late_at:
-                self._calls[call] = math.inf
-                late = TimedOut(f"still running after {age_s:.0f} s; the traceback shows where")
-                text = "%s run is taking unusually long: %s; if it is hung, set time_limit_s"
-                late = late.with_traceback(call.location.stack())
-                LOG.error(text, self.kind, self.describe(call), exc_info=late)
+                self._report_late(call, now)
         for call, failure in ended:
             del self._calls[call]
             for observe in CALL_OBSERVERS:
@@ -364,6 +354,26 @@ class Dispatcher(ABC):
     def describe(self, call: Call) -> str:
         """Names a running call in the log."""
         return f"name={self.name!r}"
+
+    def _maybe_withdraw(self, call: Call, now: float) -> bool:
+        """Withdraws a call that has not begun and no longer should. Returns whether it did."""
+        if call.stop.is_set() or call.leased.is_lost:
+            return call.withdraw()
+        age_s = now - call.started_at
+        if age_s < self.ttl_s or not call.withdraw():
+            return False
+        self._give_way(
+            f"a run has been waiting to start for {age_s:.3g} s; its event loop may be blocked"
+        )
+        return True
+
+    def _report_late(self, call: Call, now: float) -> None:
+        self._calls[call] = math.inf  # report each call only once
+        age_s = now - call.started_at
+        late = TimedOut(f"still running after {age_s:.0f} s; the traceback shows where")
+        late = late.with_traceback(call.location.stack())
+        text = "%s run is taking unusually long: %s; if it is hung, set time_limit_s"
+        LOG.error(text, self.kind, self.describe(call), exc_info=late)
 
     def _time_out(self, call: Call) -> TimedOut:
         error = TimedOut(
@@ -382,6 +392,8 @@ class Dispatcher(ABC):
         self._is_blocked = True
 
     async def _wait_until_fit(self) -> None:
+        """Waits until the event loop runs again and few enough calls hang, or until a stop."""
+
         def unblock() -> None:
             self._is_blocked = False
             self.wake()

@@ -1,4 +1,13 @@
-"""Starts jobs and consumers, and stops them on request, at `close` or when the process exits."""
+"""Starts jobs and consumers, and stops them on request, at `close` or when the process exits.
+
+Each way of ending sets `stop` for the running calls, and then waits:
+
+    `stop()`            `_stop`       until the dispatcher has ended, or the caller's timeout
+    the end of `with`   `finish`      up to FINISH_S for the runs, which continue afterwards
+    `close()`, exit     `_shut_down`  the same, and then up to UNWIND_S for the runs that it cancels
+
+These generators yield the seconds to sleep, so that threads and coroutines can share them.
+"""
 
 import asyncio
 import atexit
@@ -78,8 +87,8 @@ class Handle(BaseHandle[Started]):
             timeout_s: How many seconds to wait, or None to wait indefinitely.
 
         Returns:
-            False if the function is still running. This process then keeps its tick or its messages
-            until the function returns.
+            False if the function is still running, or its result is not stored yet. This process
+            keeps its tick or its messages until then.
         """
         for pause_s in self._stop(timeout_s):
             time.sleep(pause_s)
@@ -165,7 +174,7 @@ def _shut_down(stopped: list[Dispatcher], timeout_s: float | None) -> Iterator[f
 
 
 def finish(stopped: Iterable[Dispatcher], timeout_s: float | None) -> Iterator[float]:
-    """As `finish_runs`, for these jobs and consumers, but cancels nothing."""
+    """Stops these jobs and consumers, and waits for their runs. Cancels nothing."""
     started_at, limit_s = clock.now(), FINISH_S if timeout_s is None else timeout_s
     awaited = []
     for one in stopped:

@@ -116,9 +116,20 @@ class Once:
         result = result_of(run, call, failure)
         if failure is None and cancellation is None:
             self._run = run
-            await self._retry(partial(self._store, result), leased)
-            return
-        is_replaced = not call.has_begun or (result.outcome == INTERRUPTED and leased.is_lost)
+            await self._retry(partial(self._store, result), at_least_while=leased)
+        else:
+            await self._end_early(call, result, failure, cancellation)
+
+    async def _end_early(
+        self,
+        call: Call,
+        result: Run,
+        failure: BaseException | None,
+        cancellation: BaseException | None,
+    ) -> None:
+        """Ends a run that has failed, or whose caller was cancelled. Raises the cancellation or the
+        failure, but returns after a lost lease, so that the caller campaigns again."""
+        is_replaced = not call.has_begun or (result.outcome == INTERRUPTED and call.leased.is_lost)
         if call.has_begun:
             # Try only once, so that the caller's exception is not delayed.
             try:
@@ -159,18 +170,22 @@ class Once:
         await self._stored.update(partial(_with_result, result), ended=result)
 
     async def _retry(
-        self, request: Callable[[], Awaitable[T]], succeeded: LeasedKey | None = None
+        self, request: Callable[[], Awaitable[T]], at_least_while: LeasedKey | None = None
     ) -> T:
-        """Repeats a request during an outage, until the time limit. The result of a function that
-        has `succeeded` waits at least as long as its lease."""
+        """Repeats a request during an outage, and raises TimedOut at the deadline.
+
+        Raises _Replaced after a lost lease, which makes `ensure` start over. A request that stores
+        a success is repeated `at_least_while` the key of its run is not lost.
+        """
         while True:
             try:
                 return await request()
             except (LeaseLost, Unavailable, OutcomeUnknown) as error:
                 self._renewer.check_open()
-                if self._backend.now() >= self._deadline and (not succeeded or succeeded.is_lost):
+                is_extended = at_least_while is not None and not at_least_while.is_lost
+                if self._backend.now() >= self._deadline and not is_extended:
                     text = f"{self._name!r} did not complete within {self._timeout_s:g} s: {error}"
-                    if succeeded:
+                    if at_least_while is not None:
                         text += "; the function has returned, but may run again"
                     raise TimedOut(text) from error
                 if not self._has_warned:

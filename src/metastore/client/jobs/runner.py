@@ -22,7 +22,7 @@ from metastore.client.watch import Event, Feed, Watch, make_watch_state
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.operations import Operation
 
-# By the process, and the renewer of the client.
+# (process ID, the client's renewer) -> its runner
 _RUNNERS: dict[tuple[int, LeaseRenewer], "Runner"] = {}
 
 

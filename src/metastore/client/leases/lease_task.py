@@ -33,8 +33,8 @@ GRACE_S = 5.0
 ATTEMPT_S = GRACE_S / 2  # the time for one attempt to resolve a doubt
 # While a request waits, the client pings its node once per second (connections/health.py).
 SILENCE_S_MIN = 1.5
-# A step of the renewer that ends this late shows that the process was starved. One step takes at
-# most a third of the TTL, so this must be less than a third of the shortest TTL.
+# A step of the renewer that ends this late shows that the process was starved. A step of a valid
+# lease takes at most a third of the TTL, so this must be less than a third of the shortest TTL.
 STARVED_S = 0.25
 
 
@@ -45,7 +45,7 @@ class Step(Enum):
     RESOLVE_DOUBT = auto()  # ask the node whether the lease still exists (decision 0045)
     RENEW = auto()  # send a keep-alive, repeat unconfirmed releases, and sweep (sweep.py)
     FINISH_SWEEP = auto()  # sweep again, because the last sweep may have left a stray key
-    REST = auto()  # pause until the next keep-alive is due
+    REST = auto()  # pause until the next keep-alive is due, and check the keys of a long lease
 
 
 class Renewer(Protocol):

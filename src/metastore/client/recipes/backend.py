@@ -107,11 +107,11 @@ class Backend(LockQueueBackend, Protocol):
         return TaskCancelScope()
 
     async def wait_for_admission(self, place: Place, deadline: float) -> None:
-        """Waits until a gate has admitted the caller, at most until the deadline. This default is
+        """Waits while a gate holds the caller back, at most until the deadline. This default is
         for an event loop. It does not poll, because any number of tasks can be waiting."""
         admitted = AsyncSignal()
         place.wake = admitted.set
-        if not place.is_admitted and (remaining_s := deadline - self.now()) > 0:
+        if place.is_held_back and (remaining_s := deadline - self.now()) > 0:
             await admitted.wait(None if remaining_s == math.inf else remaining_s)
 
     async def feed(self, key: bytes, range_end: bytes, start_revision: int) -> Feed:

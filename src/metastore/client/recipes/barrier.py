@@ -67,6 +67,7 @@ class _Party(Holder):
         return has_passed
 
     async def _wait_until_open(self, waiter: Waiter, view: QueueView, deadline: float) -> bool:
+        """The last party to join sees all others in its `view`, and opens the barrier."""
         leased = waiter.leased
         key = self._state_key
         while True:
@@ -79,7 +80,7 @@ class _Party(Holder):
             if sum(one.create_revision > changed for one in view.participants) >= self._parties:
                 opening = exempt(ops.put(key, OPEN))
                 await self._backend.txn(mod_revision(key) == changed, [opening])
-            elif not await waiter.watch((key, b""), found.revision, bool, deadline):
+            elif not await waiter.watch((key, b""), found.revision, lambda _: True, deadline):
                 return False
 
 
@@ -114,7 +115,9 @@ class BaseBarrier(ProcessBound):
         backend = self._client._make_backend()
         prefix = backend.namespace.whole_key(RESERVED + self._name + b"/")
         key = prefix + b"state"
-        is_passed = [value(key) == OPEN, mod_revision(key) < (self._passed or INT64_MAX - 1) + 1]
+        # An object that has passed must not close a later round.
+        revision_limit = self._passed + 1 if self._passed else INT64_MAX
+        is_passed = [value(key) == OPEN, mod_revision(key) < revision_limit]
         with naming_permission("write", prefix):
             await backend.txn(is_passed, [exempt(ops.put(key, CLOSED))])
 

@@ -3,6 +3,11 @@
 Python can raise KeyboardInterrupt at the start of any function, and asyncio can cancel any `await`.
 An object therefore first gives up its LeasedKey with a plain assignment to `_leased`, and only then
 tries to delete the key. If that attempt does not complete, the lease renewer deletes the key.
+
+    _use_key   makes a LeasedKey for one call; leases/lease_state.py has the steps of such a key
+    _take      also holds the key after the call, and pins its owner, so that neither is collected
+    _detach    gives up a key that is held
+    _end       deletes a key that was given up, or leaves that to the renewer
 """
 
 import os
@@ -25,7 +30,7 @@ def deletion_of(leased: LeasedKey) -> Operation:
 
 
 class KeyOwner(ProcessBound):
-    """An object with at most one LeasedKey at a time, which it needs only during a call."""
+    """An object with at most one LeasedKey at a time. Only a Holder keeps it after a call."""
 
     _leased: LeasedKey | None = None
     _kind = ""  # what logs and errors call this object, such as "registration"
@@ -126,6 +131,7 @@ class Holder(KeyOwner):
 
     @property
     def _is_not_lost(self) -> bool:
+        """Unlike `_is_valid`, also true while the lease is in doubt. Never waits."""
         return self._validity is not Validity.LOST
 
     @property

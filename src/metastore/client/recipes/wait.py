@@ -4,14 +4,14 @@ Locks, semaphores, elections, rate limits and `once` all wait in this way. Each 
 *attempt*, which joins the store's queue once (waiter.py), and decides what to do at the front.
 A barrier has no gate, because all its parties must join.
 
-See docs/internals/client-threads.md for the way of a wait through the modules.
+See docs/internals/client-threads.md for the steps of a wait, from the call to its end.
 """
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from metastore.client.errors import ClientClosed, LeaseLost, OutcomeUnknown, Unavailable
-from metastore.client.gate import Gate, Place
+from metastore.client.gate import Gate, Place, PlaceState
 from metastore.client.recipes.waiter import Participant
 
 REJOIN_S = 0.1  # delay before a waiter that has lost its position rejoins the queue
@@ -24,7 +24,7 @@ class Wait:
     """One wait of the application.
 
     Args:
-        participant: The caller's part in the queue.
+        participant: The queue, and how the caller joins it.
         deadline: On the client's clock.
         skips_gate: Returns whether a caller that the gate holds back must go on at once.
 
@@ -35,7 +35,10 @@ class Wait:
     """
 
     def __init__(
-        self, participant: Participant, deadline: float, skips_gate: Callable[[], bool] = bool
+        self,
+        participant: Participant,
+        deadline: float,
+        skips_gate: Callable[[], bool] = lambda: False,
     ) -> None:
         self.was_held_back = False
         self.has_succeeded = False
@@ -70,7 +73,7 @@ class Wait:
         with self._renewer.lock:
             self._gate = self._renewer.gates.setdefault(self._participant.queue.prefix, self._gate)
             self._gate.enter(self._place)
-            self.was_held_back = not self._place.is_admitted
+            self.was_held_back = self._place.is_held_back
 
     async def _wait_at_gate(self) -> bool:
         """Returns whether the caller goes on to the store's queue."""
@@ -82,7 +85,7 @@ class Wait:
             await self._backend.wait_for_admission(place, self._deadline)
         if self._renewer.is_closing:
             raise Unavailable("the client was closed")
-        if place.failure:
+        if place.state is PlaceState.FAILED:
             raise Unavailable(place.failure)
         # At its deadline, a caller still tries if the callers ahead cannot fill a semaphore.
         with self._renewer.lock:
@@ -115,12 +118,15 @@ class Wait:
         node has cost it its position, because it has lost no work."""
         participant = self._participant
         folder, environment = self._renewer.folder, self._renewer.environment
-        if folder is None or not folder.has_one_node() or participant.given_lease is not None:
+        if folder is None or not folder.has_one_node():
             return False
+        if participant.given_lease is not None:
+            return False  # only a shared lease is replaced after its loss
         if was_loading or environment.is_loading():
-            return True
+            return True  # the node replies as soon as it has loaded its data
         if not isinstance(error, LeaseLost) and environment.local_failure():
             return False  # the node cannot run, and the error names the cause
+        # A caller that has not been waiting yet gets the error, like any other request.
         has_joined = participant.joins_count > self._earlier_joins_count
         return has_joined or self.was_held_back
 

@@ -50,7 +50,7 @@ def naming_permission(permission: str, prefix: bytes) -> Iterator[None]:
 
 
 class Participant:
-    """The part of one object in a queue, which is the same in all its attempts.
+    """A queue, and the settings with which one object joins it in all its attempts.
 
     Args:
         role: The kind of recipe, such as "lock". The names of the keys record it.
@@ -120,13 +120,12 @@ class Waiter:
             self.give_up()
 
     async def is_turned_away(self, deadline: float) -> bool:
-        """Returns whether the caller has no time to wait, and would have to."""
+        """Returns whether the deadline has already passed and the queue is full."""
         # With a lost lease, `join` raises LeaseLost, which a refusal would hide.
         if self._backend.now() < deadline or self.leased.is_lost:
             return False
         queue = self._queue
-        count = min(self._holders_max + FIRST_READ_KEYS, COUNTED_KEYS_MAX)
-        reading = schema.range_(queue.start, queue.end, limit=count, keys_only=True, no_count=True)
+        reading = self._read_keys(min(self._holders_max + FIRST_READ_KEYS, COUNTED_KEYS_MAX))
         limit_s = min(self._renewer.timeout_s, REQUEST_S_MIN)
         given_up = set(self._renewer.given_up.copy())  # `join` would delete these keys
         with suppress(ResponseTooLarge), naming_permission("write", self._needed_prefix):
@@ -137,29 +136,17 @@ class Waiter:
 
     async def join(self, value: bytes, deadline: float) -> QueueView:
         """Writes the key, and returns the queue."""
-        queue, leased = self._queue, self.leased
+        queue, leased, given_up = self._queue, self.leased, self._renewer.given_up
         label = self._participant.label()
-        reading = schema.range_(
-            queue.start, queue.end, limit=FIRST_READ_KEYS, keys_only=True, no_count=True
-        )
-
         # A barrier would count the keys of earlier attempts, and a lock would wait for them.
-        given_up = self._renewer.given_up
         earlier = [key for key in given_up.copy() if key.startswith(queue.prefix)]
 
         def make() -> list[Operation]:
-            lease = leased.lease
-            if leased.key:
-                given_up.append(leased.key)
+            if leased.key:  # the renewer repeats the write under a new lease
                 earlier.append(leased.key)
-            leased.key = b"%s-%x%s" % (queue.key_of(lease.id), next(lease.numbers), label)
-            leased.release_op = schema.delete_range(leased.key)
-            # Mark the key as waiting, so that a folder's node can evict it if this process stalls.
-            # Otherwise, the key would block the contenders behind it.
-            if leased.protects_work:
-                lease.protection.add_waiter(leased, leased.key)
-            writing = exempt(schema.put(leased.key, value, lease=lease.id))
-            return [writing, *map(schema.delete_range, earlier), reading]
+                self.give_up()
+            writing = self._write_new_key(value, label)
+            return [writing, *map(schema.delete_range, earlier), self._read_keys(FIRST_READ_KEYS)]
 
         limit_s = min(self._renewer.timeout_s, max(REQUEST_S_MIN, deadline - self._backend.now()))
         perform = partial(self._backend.perform, timeout_s=limit_s)
@@ -174,6 +161,21 @@ class Waiter:
         view = queue.view_of(found.revision, found.items)
         self._is_crowded = len(view.participants) == FIRST_READ_KEYS
         return await self._read() if found.more else view
+
+    def _write_new_key(self, value: bytes, label: bytes) -> Operation:
+        """Gives `leased` a new key, and returns the operation that writes it."""
+        leased, lease = self.leased, self.leased.lease
+        leased.key = b"%s-%x%s" % (self._queue.key_of(lease.id), next(lease.numbers), label)
+        leased.release_op = schema.delete_range(leased.key)
+        # Mark the key as waiting, so that a folder's node can evict it if this process stalls.
+        # Otherwise, the key would block the contenders behind it.
+        if leased.protects_work:
+            lease.protection.add_waiter(leased, leased.key)
+        return exempt(schema.put(leased.key, value, lease=lease.id))
+
+    def _read_keys(self, count: int) -> Operation:
+        queue = self._queue
+        return schema.range_(queue.start, queue.end, limit=count, keys_only=True, no_count=True)
 
     async def wait(self, view: QueueView, deadline: float) -> bool:
         """Returns True when this participant becomes a holder, and False at the deadline."""
