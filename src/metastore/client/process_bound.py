@@ -6,8 +6,7 @@ ProcessBound is the base class of clients, leases, locks, elections, watches and
 import os
 import threading
 from abc import ABC, abstractmethod
-from collections.abc import Generator
-from typing import TYPE_CHECKING, NoReturn, Self, SupportsIndex
+from typing import TYPE_CHECKING, NoReturn, SupportsIndex
 
 from metastore.client.errors import ClientMisused
 
@@ -75,34 +74,6 @@ class AsyncOnly:
 
         def __exit__(self, *_: object) -> None:
             """Is never called, but Python looks for it before it calls `__enter__`."""
-
-
-class AwaitOptional:
-    """An object of the asyncio client that is ready at once, so that `await` just returns it."""
-
-    __slots__ = ()
-
-    if not TYPE_CHECKING:  # hidden, so that type checkers do not report a missing `await`
-
-        def __await__(self) -> Generator[None, None, Self]:
-            yield from ()
-            return self
-
-
-class AwaitRefused:
-    """An object of the asyncio client for which `await` must fail, because the caller would
-    continue as if its turn had come."""
-
-    __slots__ = ()
-    _instead_of_await: str
-
-    if not TYPE_CHECKING:  # hidden, so that type checkers still reject an `await`
-
-        def __await__(self) -> NoReturn:
-            raise ClientMisused(
-                f"an {type(self).__name__} cannot be awaited; create it without `await`, and then "
-                f"use {self._instead_of_await}"
-            )
 
 
 class ProcessBound:

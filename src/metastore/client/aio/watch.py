@@ -17,7 +17,7 @@ from metastore.client.connections.driver import FOREVER_S, Predicate
 from metastore.client.connections.watch_state import CREDIT_FRAMES, EventBatch, WatchState
 from metastore.client.errors import ClientMisused, MetastoreError, Unavailable
 from metastore.client.namespace import Namespace
-from metastore.client.process_bound import AsyncOnly, AwaitOptional, leak
+from metastore.client.process_bound import AsyncOnly, leak
 from metastore.client.timeouts import Timeout
 from metastore.client.watch import BaseWatch, Event, Revision
 
@@ -59,7 +59,7 @@ class _Inbox:
                 self.loop.call_soon_threadsafe(self.changed.set)
 
 
-class Watch(BaseWatch, AsyncOnly, AwaitOptional):
+class Watch(BaseWatch, AsyncOnly):
     """An asynchronous iterator over events. Iteration stops when the watch is closed.
 
     Leaving an `async with` block closes the watch. Errors, attributes and behaviour after a fork

@@ -29,7 +29,7 @@ from metastore.client.jobs.servers import start_or_defer
 from metastore.client.jobs.threads import Threads
 from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.renewer import LeaseRenewer
-from metastore.client.process_bound import AsyncOnly, AwaitOptional, ProcessBound
+from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.leader import start_task
 
 # The time for a run to end when its client or its application ends. gunicorn and Kubernetes kill a
@@ -102,7 +102,7 @@ class Handle(BaseHandle[Started]):
             time.sleep(pause_s)
 
 
-class AsyncHandle(BaseHandle[Started], AsyncOnly, AwaitOptional):
+class AsyncHandle(BaseHandle[Started], AsyncOnly):
     """A job or a consumer of the asyncio client."""
 
     def __init__(self, dispatcher: Started) -> None:

@@ -28,7 +28,7 @@ from metastore.client.errors import (
 )
 from metastore.client.machines.follower import MachineFollower
 from metastore.client.machines.machine import Applying, SomeMachine, encode
-from metastore.client.process_bound import AsyncOnly, AwaitOptional, ForkAware, ProcessBound
+from metastore.client.process_bound import AsyncOnly, ForkAware, ProcessBound
 from metastore.client.recipes.backend import HasBackend
 
 STALE_S = 5.0  # how long a local copy trusts its watch before checking with the cluster
@@ -324,7 +324,7 @@ class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
                 self._user = 0
 
 
-class AsyncReplicatedMachine(BaseReplicatedMachine, AsyncOnly, AwaitOptional, Generic[Machine]):
+class AsyncReplicatedMachine(BaseReplicatedMachine, AsyncOnly, Generic[Machine]):
     """The asyncio version of ReplicatedMachine, whose methods are coroutines."""
 
     def __init__(self, client: HasBackend, name: str | bytes, machine: Machine) -> None:

@@ -19,7 +19,7 @@ from metastore.client.comparisons import mod_revision, value
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import OperationalError
 from metastore.client.leases.lease_state import LeasedKey
-from metastore.client.process_bound import AwaitRefused, ProcessBound
+from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.holder import Holder
@@ -156,10 +156,8 @@ class Barrier(BaseBarrier):
         run(self._reset())
 
 
-class AsyncBarrier(BaseBarrier, AwaitRefused):
+class AsyncBarrier(BaseBarrier):
     """The asyncio version of Barrier, whose methods are coroutines."""
-
-    _instead_of_await = "`await barrier.wait()`"
 
     async def wait(self, timeout_s: float | timedelta | None = None) -> bool:
         """Waits until all parties have arrived.

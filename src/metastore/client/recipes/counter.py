@@ -3,7 +3,7 @@
 from metastore.client import ops
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest
-from metastore.client.process_bound import AwaitOptional, ProcessBound
+from metastore.client.process_bound import ProcessBound
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.results import AddResult, decode_only
 
@@ -55,7 +55,7 @@ class Counter(BaseCounter):
         return run(self._add(amount))
 
 
-class AsyncCounter(BaseCounter, AwaitOptional):
+class AsyncCounter(BaseCounter):
     """The asyncio version of Counter, whose methods are coroutines."""
 
     async def value(self) -> int:

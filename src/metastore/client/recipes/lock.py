@@ -14,7 +14,7 @@ from metastore.activity.locks import PREFIX_OF_KIND
 from metastore.client.arguments import check_flag, check_number, to_timeout, to_wait_limit
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import ClientMisused
-from metastore.client.process_bound import AsyncOnly, AwaitRefused, ProcessBound
+from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.acquisition import Acquisition, AsyncAcquisition, BaseAcquisition
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import LockOptions
@@ -196,11 +196,10 @@ class Lock(BaseLock[Acquisition]):
         run(self._end_block(sys._getframe(1), error))
 
 
-class AsyncLock(BaseLock[AsyncAcquisition], AsyncOnly, AwaitRefused):
+class AsyncLock(BaseLock[AsyncAcquisition], AsyncOnly):
     """The asyncio version of Lock. A waiter that is cancelled leaves the lock's queue."""
 
     _acquisition_type = AsyncAcquisition
-    _instead_of_await = "`async with lock` or `await lock.acquire()`"
 
     async def acquire(
         self, blocking: bool | None = None, timeout_s: float | timedelta | None = None

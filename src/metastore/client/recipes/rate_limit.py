@@ -25,7 +25,7 @@ from metastore.client.arguments import (
 from metastore.client.cancellation import check_wait
 from metastore.client.coroutine_runner import run
 from metastore.client.leases.lease_state import LeasedKey
-from metastore.client.process_bound import AsyncOnly, AwaitRefused, ProcessBound
+from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.holder import KeyOwner
@@ -178,10 +178,8 @@ class RateLimit(BaseRateLimit):
         """Does nothing, because a permit is never returned."""
 
 
-class AsyncRateLimit(BaseRateLimit, AsyncOnly, AwaitRefused):
+class AsyncRateLimit(BaseRateLimit, AsyncOnly):
     """The asyncio version of RateLimit. A waiter that is cancelled leaves the queue."""
-
-    _instead_of_await = "`async with limit` or `await limit.acquire()`"
 
     async def acquire(
         self, blocking: bool = True, timeout_s: float | timedelta | None = None
