@@ -5,6 +5,11 @@ the cost of N waiters grows with the square of N. Only the first WAITERS_MAX cal
 and name therefore join the queue. The others are held back in this process, in the order of their
 arrival, and cost the store nothing. recipes/wait.py uses the gate, and has two exceptions.
 
+The gate must not use up the time of callers with a timeout. Under a steady overload, the oldest one
+would always be admitted just before its deadline, and only other clients would get a turn. Each
+caller that is held back and then times out in the queue therefore adds a place, up to
+EXTRA_PLACES_MAX, and each success removes one.
+
 The gate only delays callers, and mutual exclusion does not depend on it. A caller leaves the gate
 when its wait ends, and not when it releases the lock. A semaphore can therefore have any number of
 holders. The lease renewer's lock protects a gate.
@@ -19,6 +24,7 @@ from itertools import islice, takewhile
 from metastore.client.callbacks import noop
 
 WAITERS_MAX = 16
+EXTRA_PLACES_MAX = 240
 
 
 class PlaceState(Enum):
@@ -54,6 +60,7 @@ class Gate:
     def __init__(self) -> None:
         # Unlike a dict, an OrderedDict finds its first keys quickly after many deletions.
         self.places: OrderedDict[Place, None] = OrderedDict()
+        self._extra_places = 0
 
     def first(self, count: int) -> list[Place]:
         return list(islice(self.places, count))
@@ -66,6 +73,12 @@ class Gate:
         self.places.pop(place, None)
         self._admit()
 
+    def widen(self) -> None:
+        self._extra_places = min(self._extra_places + 1, EXTRA_PLACES_MAX)
+
+    def narrow(self) -> None:
+        self._extra_places = max(self._extra_places - 1, 0)
+
     def fail_held_back(self, failure: str, arrived_by: float) -> None:
         for place in list(takewhile(lambda one: one.arrived_at <= arrived_by, self.places)):
             if place.is_held_back:
@@ -75,7 +88,7 @@ class Gate:
     def _admit(self) -> None:
         """Admits the first callers. Repeats that after removing any that have left meanwhile."""
         while True:
-            first = self.first(WAITERS_MAX)
+            first = self.first(WAITERS_MAX + self._extra_places)
             for place in first:
                 if place.is_held_back:
                     _wake(place, PlaceState.ADMITTED)

@@ -62,6 +62,7 @@ class Wait:
                 self._enter_gate()
                 if not self.was_held_back or await self._wait_at_gate():
                     self.has_succeeded = await self._attempt_repeatedly(attempt)
+                    self._resize_gate()
             finally:
                 self._place.has_left = True  # first, because Ctrl-C can prevent the next call
                 self._leave_gate()
@@ -91,6 +92,13 @@ class Wait:
         with self._renewer.lock:
             return place.is_admitted or place in self._gate.first(self._participant.holders_max)
 
+    def _resize_gate(self) -> None:
+        with self._renewer.lock:
+            if self.has_succeeded:
+                self._gate.narrow()
+            elif self.was_held_back and self._has_joined:
+                self._gate.widen()  # an earlier admission might have been in time
+
     def _leave_gate(self) -> None:
         gates, prefix = self._renewer.gates, self._participant.queue.prefix
         with self._renewer.lock:
@@ -99,6 +107,10 @@ class Wait:
                 del gates[prefix]
 
     # The queue
+
+    @property
+    def _has_joined(self) -> bool:
+        return self._participant.joins_count > self._earlier_joins_count
 
     async def _attempt_repeatedly(self, attempt: Attempt) -> bool:
         while True:
@@ -116,19 +128,17 @@ class Wait:
     def _may_rejoin(self, error: Exception, *, was_loading: bool) -> bool:
         """On a folder with one node, a waiter joins the queue again if a busy process or a silent
         node has cost it its position, because it has lost no work."""
-        participant = self._participant
         folder, environment = self._renewer.folder, self._renewer.environment
         if folder is None or not folder.has_one_node():
             return False
-        if participant.given_lease is not None:
+        if self._participant.given_lease is not None:
             return False  # only a shared lease is replaced after its loss
         if was_loading or environment.is_loading():
             return True  # the node replies as soon as it has loaded its data
         if not isinstance(error, LeaseLost) and environment.local_failure():
             return False  # the node cannot run, and the error names the cause
         # A caller that has not been waiting yet gets the error, like any other request.
-        has_joined = participant.joins_count > self._earlier_joins_count
-        return has_joined or self.was_held_back
+        return self._has_joined or self.was_held_back
 
     def _fail_held_back(self, error: Exception) -> None:
         """Passes an outage on to the callers that have been held back for the client's timeout. In

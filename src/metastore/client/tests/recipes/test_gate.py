@@ -17,7 +17,7 @@ from integration.simulator.recipes.backend import SimulatedBackend, SimulatedLoo
 from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, MetastoreError, OperationalError, Unavailable, aio
 from metastore.client.client import TIMEOUT_S
-from metastore.client.gate import WAITERS_MAX, Gate, Place
+from metastore.client.gate import EXTRA_PLACES_MAX, WAITERS_MAX, Gate, Place
 from metastore.client.jobs.once import Once
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.tests.aio_running import eventually
@@ -30,9 +30,9 @@ CROWD = 5 * WAITERS_MAX
 class Process:
     """Another process, whose tasks run while the test continues."""
 
-    def __init__(self, simulated: SimulatedCluster) -> None:
+    def __init__(self, simulated: SimulatedCluster, name: str = "other") -> None:
         nodes = simulated._machines
-        self.agent = Agent(simulated.simulation, nodes.networks.clients, nodes.endpoints, "other")
+        self.agent = Agent(simulated.simulation, nodes.networks.clients, nodes.endpoints, name)
         self.backend = SimulatedBackend(self.agent.turning, self.agent.renewer, lambda: None)
         self.results: dict[int, Any] = {}  # by the number of the call, in the order of their ends
         self.tasks: list[asyncio.Task[None]] = []
@@ -121,6 +121,31 @@ def test_a_caller_that_is_held_back_keeps_its_timeout(
     simulated.wait_for("it has timed out", lambda: bool(process.results))
     assert simulated.now - began == pytest.approx(timeout_s, abs=0.1)
     assert "has held it" in str(process.results[CROWD])
+
+
+def test_an_overloaded_client_with_timeouts_gets_turns_beside_a_patient_one(
+    simulated: SimulatedCluster, process: Process
+) -> None:
+    """The gate admits its oldest caller, whose time would always be too short for the queue."""
+    patient = Process(simulated, "patient")
+    patient.start(aio.RateLimit(patient.backend, "api", 4, 1).acquire, CROWD)
+    limit = aio.RateLimit(process.backend, "api", 4, 1)
+    for _ in range(160):
+        process.start(partial(limit.acquire, timeout_s=6))
+        simulated.run_for(0.1)
+    simulated.wait_for("all have ended", lambda: process.is_done() and patient.is_done())
+    patient.agent.close()
+    assert sum(process.results[number] for number in range(70, 110)) >= 4
+
+
+def test_late_admissions_widen_the_gate_up_to_a_limit_and_successes_narrow_it() -> None:
+    gate = Gate()
+    for _ in range(2 * EXTRA_PLACES_MAX):
+        gate.widen()
+    gate.narrow()
+    for _ in range(2 * EXTRA_PLACES_MAX):
+        gate.enter(Place())
+    assert sum(place.is_admitted for place in gate.places) == WAITERS_MAX + EXTRA_PLACES_MAX - 1
 
 
 def test_cancelled_callers_make_way_for_the_others(
