@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import signal
 import threading
 import weakref
 from collections.abc import Callable, Iterator
@@ -131,10 +130,8 @@ AWAITS = WAITS | {
 
 
 async def ignore_cancellation(_: object) -> None:
-    try:
+    with suppress(asyncio.CancelledError):
         await asyncio.sleep(WAIT_S)
-    except asyncio.CancelledError:
-        asyncio.current_task().uncancel()  # type: ignore[union-attr]
 
 
 @pytest.mark.parametrize("wait", AWAITS.values(), ids=AWAITS)
@@ -203,18 +200,25 @@ def test_a_coroutine_that_ignores_the_end_of_its_event_loop_does_not_complete_on
     assert second.once("job", lambda: None)
 
 
-def test_a_coroutine_that_ignores_ctrl_c_does_not_complete_once(first: Client) -> None:
-    async def work() -> None:
-        asyncio.get_running_loop().call_soon(signal.raise_signal, signal.SIGINT)
-        await ignore_cancellation(None)
+@pytest.mark.parametrize("has_own_loop", [True, False])
+def test_a_coroutine_that_cancels_all_other_tasks_completes_its_message(
+    node: LocalCluster, first: Client, has_own_loop: bool
+) -> None:
+    async def work(_: object) -> None:
+        others = asyncio.all_tasks() - {asyncio.current_task(), *main_tasks}
+        for task in others:
+            task.cancel()
+        await asyncio.sleep(0)
 
-    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
-    try:
-        with pytest.raises(KeyboardInterrupt):
-            first.once("job", work)
-    finally:
-        signal.signal(signal.SIGINT, handler)
-    assert first.once("job", lambda: None)
+    async def main() -> None:
+        main_tasks.append(asyncio.current_task())
+        async with node.aio_client(timeout_s=WAIT_S) as client:
+            (first if has_own_loop else client).queue("q").consume(work)
+            await asyncio.to_thread(eventually, "it is done", lambda: not first.queue("q").count())
+
+    main_tasks: list[object] = []
+    first.queue("q").put("")
+    asyncio.run(main())
 
 
 def test_a_coroutine_that_has_cancelled_itself_completes_its_message_during_a_stop(
@@ -224,8 +228,7 @@ def test_a_coroutine_that_has_cancelled_itself_completes_its_message_during_a_st
 
     async def work(message: Any) -> None:
         asyncio.current_task().cancel()  # type: ignore[union-attr]
-        with suppress(asyncio.CancelledError):
-            await asyncio.sleep(WAIT_S)
+        await ignore_cancellation(None)
         has_begun.set()
         await message.stop.wait()
 

@@ -163,7 +163,7 @@ async def _supervise(
             awaitable = make()
             call.location.set_coroutine(awaitable)
             call.function.check_result(await awaitable)
-            if call.sentinel is not None and call.sentinel.cancelling():
+            if _is_loop_ending(call):
                 call.advance(RunState.CANCELLED)
             await call.stop.check_awaited()
     except (Exception, SystemExit) as error:  # SystemExit would end the event loop
@@ -173,17 +173,16 @@ async def _supervise(
     return None
 
 
-def _run_in_new_loop(part: _AsyncPart) -> BaseException | None:
-    async def main() -> BaseException | None:
-        # In the main thread, Ctrl-C cancels this task. The function gets a task of its own, so that
-        # it cannot undo this cancellation, and its own timeouts are not mistaken for it.
-        failure = await asyncio.create_task(part())
-        if (task := asyncio.current_task()) is not None and task.cancelling():
-            raise asyncio.CancelledError  # `asyncio.run` turns this into KeyboardInterrupt
-        return failure
+def _is_loop_ending(call: Call) -> bool:
+    """Returns whether all tasks were cancelled, as at the end of `asyncio.run`. One task cannot
+    show that, because a function can cancel its own task for a timeout, or only the others."""
+    tasks = (call.sentinel, asyncio.current_task())
+    return all(task is not None and task.cancelling() for task in tasks)
 
+
+def _run_in_new_loop(part: _AsyncPart) -> BaseException | None:
     def run() -> BaseException | None:
-        return asyncio.run(main())
+        return asyncio.run(part())
 
     try:
         asyncio.get_running_loop()
