@@ -10,6 +10,7 @@ import io
 import os
 import select
 import sys
+import threading
 import time
 from contextlib import suppress
 from typing import Any, TextIO
@@ -17,6 +18,7 @@ from typing import Any, TextIO
 STANDARD_OUTPUT, STANDARD_ERROR = 1, 2
 STALL_S = 2.0  # a reader that accepts nothing for this long has stalled
 RETRY_S = 0.01
+LAST_TRY_S = 0.1  # the time for a blocking write after a stall
 
 
 def is_writable(descriptor: int) -> bool:
@@ -89,6 +91,7 @@ class _DroppingOutput(io.RawIOBase):
         self._stall_s = stall_s
         # None while the reader keeps up. It outlasts a write, so that a stall delays only one.
         self._blocked_since: float | None = None
+        self._last_try: threading.Thread | None = None
 
     def fileno(self) -> int:
         return self._descriptor
@@ -106,10 +109,27 @@ class _DroppingOutput(io.RawIOBase):
                 rest = rest[count:]
                 self._blocked_since = None
             elif self._has_stalled():
+                self._try_in_thread(rest)
                 break
             else:
                 time.sleep(RETRY_S)
         return len(data)
+
+    def _try_in_thread(self, data: bytes) -> None:
+        """Makes a blocking write in another thread, unless an earlier one is still blocked.
+
+        `poll` reports a pipe or a socket as full while it still has space for a few lines, such as
+        the reason why this process exits."""
+
+        def write() -> None:
+            with suppress(OSError):
+                os.write(self._descriptor, data)
+
+        if self._last_try is None or not self._last_try.is_alive():
+            self._last_try = threading.Thread(target=write, name="metastore-output", daemon=True)
+            with suppress(RuntimeError):  # no thread can start
+                self._last_try.start()
+                self._last_try.join(LAST_TRY_S)
 
     def _has_stalled(self) -> bool:
         now, since = time.monotonic(), self._blocked_since

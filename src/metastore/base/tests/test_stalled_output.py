@@ -60,6 +60,19 @@ def test_a_stalled_reader_delays_only_the_first_line(monkeypatch: pytest.MonkeyP
     assert clock.now == 2
 
 
+def test_the_last_line_is_written_if_it_fits_although_poll_reports_no_space(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(stalled_output, "LAST_TRY_S", WAIT_S)
+    monkeypatch.setattr(stalled_output, "is_writable", lambda _: False)
+    reader, writer = os.pipe()
+    use_as_stderr(writer, 0, monkeypatch)
+    sys.stderr.write("the reason\n")
+    os.close(writer)
+    with open(reader, "rb") as received:
+        assert received.read() == b"the reason\n"
+
+
 def test_a_terminal_with_space_for_part_of_the_text_does_not_block(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
