@@ -3,7 +3,7 @@
 A waiter in the store's queue costs the node a key, a watch and a read of the whole queue, so that
 the cost of N waiters grows with the square of N. Only the first WAITERS_MAX callers of each client
 and name therefore join the queue. The others are held back in this process, in the order of their
-arrival, and cost the store nothing. recipes/wait.py uses the gate, and has two exceptions.
+arrival, and cost the store nothing. recipes/wait.py uses the gate.
 
 The gate must not use up the time of callers with a timeout. Under a steady overload, the oldest one
 would always be admitted just before its deadline, and only other clients would get a turn. Each

@@ -88,7 +88,7 @@ class Handle(BaseHandle[Started]):
 
         Returns:
             False if the function is still running, or its result is not stored yet. This process
-            keeps its tick or its messages until then.
+            keeps its tick or its messages until then. A run past its time limit does not count.
         """
         for pause_s in self._stop(timeout_s):
             time.sleep(pause_s)
