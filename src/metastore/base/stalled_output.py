@@ -103,6 +103,8 @@ class _DroppingOutput(io.RawIOBase):
         return True
 
     def write(self, data: Any) -> int:
+        if self._last_try is not None and self._last_try.is_alive():
+            return len(data)  # that thread would take the space that `write_some` relies on
         rest = bytes(data)
         while rest:
             if count := write_some(self._descriptor, rest):
@@ -116,7 +118,7 @@ class _DroppingOutput(io.RawIOBase):
         return len(data)
 
     def _try_in_thread(self, data: bytes) -> None:
-        """Makes a blocking write in another thread, unless an earlier one is still blocked.
+        """Makes a blocking write in another thread, which does not keep the process alive.
 
         `poll` reports a pipe or a socket as full while it still has space for a few lines, such as
         the reason why this process exits."""
@@ -125,11 +127,12 @@ class _DroppingOutput(io.RawIOBase):
             with suppress(OSError):
                 os.write(self._descriptor, data)
 
-        if self._last_try is None or not self._last_try.is_alive():
-            self._last_try = threading.Thread(target=write, name="metastore-output", daemon=True)
-            with suppress(RuntimeError):  # no thread can start
-                self._last_try.start()
-                self._last_try.join(LAST_TRY_S)
+        if sys.is_finalizing():
+            return  # the thread would never start, and Python 3.11 waits for that
+        self._last_try = threading.Thread(target=write, name="metastore-output", daemon=True)
+        with suppress(RuntimeError):  # no thread can start
+            self._last_try.start()
+            self._last_try.join(LAST_TRY_S)
 
     def _has_stalled(self) -> bool:
         now, since = time.monotonic(), self._blocked_since

@@ -73,6 +73,24 @@ def test_the_last_line_is_written_if_it_fits_although_poll_reports_no_space(
         assert received.read() == b"the reason\n"
 
 
+def test_no_write_competes_with_a_blocked_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The blocked write could take the space that `poll` has just reported."""
+    with full_pipe() as pipe:
+        use_as_stderr(pipe, 0, monkeypatch)
+        sys.stderr.write("one\n")
+        monkeypatch.setattr(stalled_output, "write_some", lambda *_: pytest.fail("it wrote"))
+        sys.stderr.write("two\n")
+
+
+def test_no_thread_starts_during_finalization(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Python 3.11 would wait for that thread forever."""
+    monkeypatch.setattr(sys, "is_finalizing", lambda: True)
+    monkeypatch.setattr(stalled_output, "threading", None)
+    with full_pipe() as pipe:
+        use_as_stderr(pipe, 0, monkeypatch)
+        sys.stderr.write("one\n")
+
+
 def test_a_terminal_with_space_for_part_of_the_text_does_not_block(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
