@@ -5,10 +5,10 @@ the cost of N waiters grows with the square of N. Only the first WAITERS_MAX cal
 and name therefore join the queue. The others are held back in this process, in the order of their
 arrival, and cost the store nothing. recipes/wait.py uses the gate.
 
-The gate must not use up the time of callers with a timeout. Under a steady overload, the oldest one
-would always be admitted just before its deadline, and only other clients would get a turn. Each
-caller that is held back and then times out in the queue therefore adds a place, up to
-EXTRA_PLACES_MAX, and each success removes one.
+A client that gets no turns widens its gate until it does. Under a steady overload, the oldest
+caller would otherwise always be admitted just before its timeout, and only other clients would get
+a turn. Each caller that is held back and then leaves the queue without a turn adds a place, up to
+EXTRA_PLACES_MAX. Each turn halves these places, so a client that is served keeps a narrow gate.
 
 The gate only delays callers, and mutual exclusion does not depend on it. A caller leaves the gate
 when its wait ends, and not when it releases the lock. A semaphore can therefore have any number of
@@ -77,7 +77,7 @@ class Gate:
         self._extra_places = min(self._extra_places + 1, EXTRA_PLACES_MAX)
 
     def narrow(self) -> None:
-        self._extra_places = max(self._extra_places - 1, 0)
+        self._extra_places //= 2
 
     def fail_held_back(self, failure: str, arrived_by: float) -> None:
         for place in list(takewhile(lambda one: one.arrived_at <= arrived_by, self.places)):

@@ -62,7 +62,6 @@ class Wait:
                 self._enter_gate()
                 if not self.was_held_back or await self._wait_at_gate():
                     self.has_succeeded = await self._attempt_repeatedly(attempt)
-                    self._resize_gate()
             finally:
                 self._place.has_left = True  # first, because Ctrl-C can prevent the next call
                 self._leave_gate()
@@ -92,16 +91,13 @@ class Wait:
         with self._renewer.lock:
             return place.is_admitted or place in self._gate.first(self._participant.holders_max)
 
-    def _resize_gate(self) -> None:
+    def _leave_gate(self) -> None:
+        gates, prefix = self._renewer.gates, self._participant.queue.prefix
         with self._renewer.lock:
             if self.has_succeeded:
                 self._gate.narrow()
             elif self.was_held_back and self._has_joined:
                 self._gate.widen()  # an earlier admission might have been in time
-
-    def _leave_gate(self) -> None:
-        gates, prefix = self._renewer.gates, self._participant.queue.prefix
-        with self._renewer.lock:
             self._gate.leave(self._place)
             if not self._gate.places and gates.get(prefix) is self._gate:
                 del gates[prefix]

@@ -145,7 +145,7 @@ def test_late_admissions_widen_the_gate_up_to_a_limit_and_successes_narrow_it() 
     gate.narrow()
     for _ in range(2 * EXTRA_PLACES_MAX):
         gate.enter(Place())
-    assert sum(place.is_admitted for place in gate.places) == WAITERS_MAX + EXTRA_PLACES_MAX - 1
+    assert sum(place.is_admitted for place in gate.places) == WAITERS_MAX + EXTRA_PLACES_MAX // 2
 
 
 def test_cancelled_callers_make_way_for_the_others(
