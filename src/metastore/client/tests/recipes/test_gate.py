@@ -328,7 +328,12 @@ def test_tasks_that_were_abandoned_with_their_event_loop_do_not_keep_the_gate(
     for place in places:
         gate.enter(place)
     waits = [process.backend.wait_for_admission(one, math.inf) for one in places[WAITERS_MAX:-1]]
-    loop.run_until_complete(asyncio.wait([*map(loop.create_task, waits)], timeout=0))
+    tasks = [loop.create_task(wait) for wait in waits]
+    loop.run_until_complete(asyncio.wait(tasks, timeout=0))
     loop.close()
     gate.leave(places[0])
+    # Python 3.11 can crash if the garbage collector closes a coroutine inside `asyncio.timeout`,
+    # and that timeout has the last reference to its task.
+    for wait in waits:
+        wait.close()
     assert places[-1].is_admitted
