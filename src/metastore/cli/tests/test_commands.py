@@ -139,8 +139,10 @@ def test_status_lists_every_node_and_reports_nodes_that_do_not_answer(
 ) -> None:
     cluster = make_cluster(2, leader_id=2)
     endpoints = ("--endpoints", cluster[2].address, "--timeout", "0.4")
-    cluster.infos = [cluster.members()[0]._replace(role="learner"), cluster.members()[1]]
     cluster[1].stop()
+    # A node of a parallel test could get the stopped node's ports, and reply with its own members.
+    cluster[1].client_address, cluster[1].status_address = "tcp://127.0.0.1:2", "tcp://127.0.0.1:3"
+    cluster.infos = [cluster.members()[0]._replace(role="learner"), cluster.members()[1]]
     shown = run(*endpoints, "status")
     assert shown.exit_code == 1
     rows = [line.split() for line in shown.stdout.splitlines()]
