@@ -39,7 +39,7 @@ STARVED_S = 0.25
 
 
 class Step(Enum):
-    """What a task can do next, the most urgent step first."""
+    """The steps of a lease task, the most urgent one first."""
 
     EXPIRE = auto()  # give up a lease that is in doubt
     RESOLVE_DOUBT = auto()  # ask the node whether the lease still exists (decision 0045)
