@@ -517,6 +517,24 @@ def test_cleanup_code_can_wait_after_a_cancellation(first: Client, second: Clien
         assert has_cleaned_up.wait(WAIT_S)
 
 
+@pytest.mark.usefixtures("busy")
+def test_a_coroutine_whose_blocking_wait_was_cancelled_can_clean_up(first: Client) -> None:
+    async def work(_: object) -> None:
+        try:
+            WAITS["lock"](first)
+        finally:
+            await asyncio.sleep(0.01)
+            has_cleaned_up.set()
+
+    has_cleaned_up = threading.Event()
+    first.queue("q").put("")
+    with first.queue("q").consume(work) as consumer:
+        eventually("the function waits", lambda: len(first.range("_locks/", prefix=True)) == 2)
+        consumer.stop(timeout_s=0)
+        waiting_calls()[0].abandon()
+    assert has_cleaned_up.is_set()
+
+
 def test_a_shielded_wait_outlasts_the_cancellation(node: LocalCluster, second: Client) -> None:
     async def main() -> None:
         async with node.aio_client(timeout_s=WAIT_S) as client:

@@ -142,13 +142,14 @@ async def _supervise(
 ) -> BaseException | None:
     """Awaits the result of `make`, and passes interruptions on to it. Returns its exception."""
     loop = asyncio.get_running_loop()
-    tasks = [*filter(None, [asyncio.current_task()])]
+    task = asyncio.current_task()
 
     def pass_on() -> None:
         stop.set()
-        if call.state is not RunState.ACTIVE and tasks:
+        # Cancel only once, so that the function can clean up. A blocking wait may have done it.
+        if task is not None and RunState.ACTIVE < call.state < RunState.CANCELLED:
             call.advance(RunState.CANCELLED)
-            tasks.pop().cancel()  # cancel only once, so that the function can clean up
+            task.cancel()
 
     def pass_on_soon() -> None:
         with suppress(RuntimeError):  # the loop is closed
@@ -169,7 +170,7 @@ async def _supervise(
     except (Exception, SystemExit) as error:  # SystemExit would end the event loop
         return error
     finally:
-        tasks.clear()
+        task = None
     return None
 
 
