@@ -15,6 +15,7 @@ from integration import ROOT
 from integration.documentation.test_guides import blocks
 from integration.support.opened_folders import Programs
 from metastore import Client, DoNotRetry
+from metastore.testing.waiting import eventually
 
 
 class Api:
@@ -57,31 +58,30 @@ def test_the_example_limits_retries_gives_up_and_cancels(programs: Programs) -> 
     assert api.taken_count == 3
 
 
-SHORT_SHUTDOWN = """
+CTRL_C = """
 import signal
-from metastore.client.jobs import handles
 
-handles.FINISH_S = 0.1
 signal.signal(signal.SIGINT, signal.default_int_handler)  # a background process ignores SIGINT
 """
 
 
-def test_a_call_that_outlasts_the_shutdown_uses_up_no_attempt(programs: Programs) -> None:
-    code = SHORT_SHUTDOWN + (ROOT / "examples/queues/send_texts.py").read_text("utf-8")
-    texts = programs.open().queue("texts")
-    with socket.create_server(("127.0.0.1", 0)) as silent_api:
-        silent_api.settimeout(60)
-        url = f"http://127.0.0.1:{silent_api.getsockname()[1]}/"
+def test_a_signal_lets_the_running_calls_of_the_example_finish(programs: Programs) -> None:
+    code = CTRL_C + (ROOT / "examples/queues/send_texts.py").read_text("utf-8")
+    store = programs.open()
+    with socket.create_server(("127.0.0.1", 0)) as api:
+        api.settimeout(60)
+        url = f"http://127.0.0.1:{api.getsockname()[1]}/"
         variables = os.environ | {"no_proxy": "*"}
         process = programs.start_command([sys.executable, "-c", code, url], variables)
-        calls = [silent_api.accept()[0] for _ in range(3)]
-        for call in calls:
-            call.recv(1)
+        calls = [api.accept()[0] for _ in range(3)]
         process.send_signal(signal.SIGINT)
+        eventually("the consumer stops", lambda: not store.activity().queues[0].consumers)
+        for call in calls:
+            call.sendall(b"HTTP/1.1 204 No Content\r\n\r\n")
         process.communicate(timeout=60)
         for call in calls:
             call.close()
-    assert [message.attempts for message in texts.messages("ready")] == [0] * 6
+    assert [message.attempts for message in store.queue("texts").messages("ready")] == [0] * 3
 
 
 def test_the_recipe_sends_an_item_again_only_when_its_message_is_gone(programs: Programs) -> None:

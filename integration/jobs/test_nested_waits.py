@@ -78,8 +78,16 @@ class Waiting:
         assert cause in str(self.endings[0])
 
 
+def calls() -> list[Call]:
+    return [call for one in dispatchers() for call in list(one._calls)]
+
+
 def waiting_calls() -> list[Call]:
-    return [call for one in dispatchers() for call in list(one._calls) if call.is_cancellable]
+    return [call for call in calls() if call.is_waiting and not call.is_abandoned]
+
+
+def wait_for_coroutine() -> None:
+    eventually("the coroutine begins", lambda: any(call.task for call in calls()))
 
 
 def wait_for_waiters(count: int = 1) -> None:
@@ -112,29 +120,12 @@ def test_a_message_that_still_waits_at_the_end_of_close_loses_no_attempt(
     assert attempts(second) == [1] * count
 
 
-async def read_watch(client: Any) -> None:
-    async with client.watch("silent") as watch:
-        await watch.get()
-
-
-async def read_mirror(client: Any) -> None:
-    async with client.mirror("silent") as mirror:
-        await anext(mirror.changes())
-
-
-AWAITS = WAITS | {
-    "watch": read_watch,
-    "mirror": read_mirror,
-    "sleep": lambda _: asyncio.sleep(WAIT_S),
-}
-
-
 async def ignore_cancellation(_: object) -> None:
     with suppress(asyncio.CancelledError):
         await asyncio.sleep(WAIT_S)
 
 
-@pytest.mark.parametrize("wait", AWAITS.values(), ids=AWAITS)
+@each_wait
 @pytest.mark.usefixtures("busy")
 def test_a_coroutine_that_still_waits_at_the_end_of_close_loses_no_attempt(
     node: LocalCluster, second: Client, wait: Any
@@ -142,16 +133,12 @@ def test_a_coroutine_that_still_waits_at_the_end_of_close_loses_no_attempt(
     async def main() -> None:
         client = node.aio_client(timeout_s=WAIT_S)
 
-        has_begun = asyncio.Event()
-
         async def work(_: object) -> None:
-            has_begun.set()
             with suppress(asyncio.CancelledError):  # a return must not complete the message
                 await wait(client)
 
         client.queue("q").consume(work)
-        await has_begun.wait()
-        await client.get("any")  # lets the wait send its first request
+        await asyncio.to_thread(wait_for_waiters)
         await client.close(timeout_s=0)
 
     second.queue("q").put("")
@@ -159,12 +146,41 @@ def test_a_coroutine_that_still_waits_at_the_end_of_close_loses_no_attempt(
     assert attempts(second) == [1]
 
 
+@pytest.mark.parametrize("has_waiting_task", [False, True])
+@pytest.mark.usefixtures("busy")
+def test_a_coroutine_that_still_works_at_the_end_of_close_keeps_its_lock_and_its_message(
+    node: LocalCluster, second: Client, has_waiting_task: bool
+) -> None:
+    def block() -> None:
+        has_begun.set()
+        may_end.wait(WAIT_S)
+
+    async def main() -> None:
+        client = node.aio_client(timeout_s=WAIT_S)
+
+        async def work(_: object) -> None:
+            async with client.lock("ledger", ttl_s=600):
+                waits = [WAITS["lock"](client)] if has_waiting_task else []
+                await asyncio.gather(*waits, asyncio.to_thread(block))
+
+        client.queue("q", ttl_s=600).consume(work)
+        await asyncio.to_thread(has_begun.wait, WAIT_S)
+        await client.close(timeout_s=0)
+        may_end.set()
+
+    has_begun, may_end = threading.Event(), threading.Event()
+    second.queue("q").put("")
+    asyncio.run(main())
+    assert not second.lock("ledger").acquire(blocking=False)
+    assert attempts(second) == []
+
+
 def test_a_coroutine_that_ignores_the_loss_of_its_lease_does_not_complete_its_message(
     first: Client, second: Client
 ) -> None:
     second.queue("q").put("")
     consumer = first.queue("q", ttl_s=3).consume(ignore_cancellation)
-    wait_for_waiters()
+    wait_for_coroutine()
     consumer.stop(timeout_s=0)
     revoke_owner(second, "_queues/q/")
     assert consumer.stop(WAIT_S)
@@ -176,7 +192,7 @@ def test_a_coroutine_that_ignores_the_end_of_its_event_loop_does_not_complete_it
 ) -> None:
     async def main() -> None:
         node.aio_client(timeout_s=WAIT_S).queue("q").consume(ignore_cancellation)
-        await asyncio.to_thread(wait_for_waiters)
+        await asyncio.to_thread(wait_for_coroutine)
 
     second.queue("q").put("")
     asyncio.run(main())
@@ -547,7 +563,7 @@ def test_a_shielded_wait_outlasts_the_cancellation(node: LocalCluster, second: C
             with second.lock("busy"):
                 client.queue("q").consume(work)
                 await asyncio.to_thread(eventually, "it waits", lambda: len(busy_keys(second)) == 2)
-                waiting_calls()[0].abandon()
+                calls()[0].abandon()
             assert await tasks[0]
 
     tasks: list[asyncio.Task[Any]] = []

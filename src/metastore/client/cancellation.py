@@ -15,6 +15,7 @@ import asyncio
 import threading
 from contextvars import ContextVar
 from enum import IntEnum
+from typing import Any
 
 from metastore.client.connections.driver import Driver, Predicate
 from metastore.client.leases.lease_state import LeasedKey
@@ -54,6 +55,8 @@ class Cancellable:
         self.leased = leased
         self.thread_id: int | None = None
         self.cancel_scope: CancelScope | None = None  # the wait that `abandon` would end
+        self.task: asyncio.Task[Any] | None = None  # the task of a job's or a consumer's coroutine
+        self.task_scope: TaskCancelScope | None = None  # the wait that this task is in
         # Several threads advance the state. Appending needs no lock, and cannot undo a later state.
         self._reached_states = [RunState.ACTIVE]
 
@@ -64,6 +67,11 @@ class Cancellable:
     @property
     def is_abandoned(self) -> bool:
         return self.state >= RunState.ABANDONED
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the run's own thread or task is in a wait, and therefore not at work."""
+        return self.cancel_scope is not None or self.task_scope is not None
 
     @property
     def can_finish(self) -> bool:
@@ -117,16 +125,20 @@ class CancelScope:
 
 class TaskCancelScope:
     """Surrounds one wait of a task. The cancellation of the run's task ends that wait, and respects
-    `asyncio.shield`. This scope only keeps an error from arriving before the cancellation."""
+    `asyncio.shield`. This scope only records the wait, and keeps an error from arriving before the
+    cancellation."""
 
     def __init__(self) -> None:
         run = _innermost_run()
         self._run = run if run is not None and run.can_finish else None
 
     async def __aenter__(self) -> None:
-        pass
+        if self._run is not None and _is_current(self._run.task):
+            self._run.task_scope = self
 
     async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
+        if self._run is not None and self._run.task_scope is self:
+            self._run.task_scope = None
         if isinstance(error, Exception) and self._run is not None and not self._run.can_finish:
             self._run.abandon()
             await asyncio.sleep(0)  # lets the event loop deliver the cancellation
@@ -162,6 +174,10 @@ def _cancel_unless_it_can_finish(run: Cancellable) -> None:
         run.abandon()
         run.advance(RunState.CANCELLED)
         raise run.cancellation()
+
+
+def _is_current(task: "asyncio.Task[Any] | None") -> bool:
+    return task is not None and task is asyncio.current_task(task.get_loop())
 
 
 def _innermost_run() -> Cancellable | None:

@@ -160,9 +160,9 @@ class Dispatcher(ABC):
         else:
             self._runner.background.wake(self._run)
 
-    def cancel_calls(self) -> bool:
-        """Cancels the coroutines, and the threads' waits. Returns whether there were any."""
-        calls = [call for call in list(self._calls) if call.is_cancellable]
+    def cancel_waiting_calls(self) -> bool:
+        """Cancels the calls that are in a wait. Returns whether there were any."""
+        calls = [call for call in list(self._calls) if call.is_waiting and not call.is_abandoned]
         for call in calls:
             call.abandon()
         return bool(calls)

@@ -142,14 +142,14 @@ async def _supervise(
 ) -> BaseException | None:
     """Awaits the result of `make`, and passes interruptions on to it. Returns its exception."""
     loop = asyncio.get_running_loop()
-    task = asyncio.current_task()
+    call.task = asyncio.current_task()
 
     def pass_on() -> None:
         stop.set()
         # Cancel only once, so that the function can clean up. A blocking wait may have done it.
-        if task is not None and RunState.ACTIVE < call.state < RunState.CANCELLED:
+        if call.task is not None and RunState.ACTIVE < call.state < RunState.CANCELLED:
             call.advance(RunState.CANCELLED)
-            task.cancel()
+            call.task.cancel()
 
     def pass_on_soon() -> None:
         with suppress(RuntimeError):  # the loop is closed
@@ -170,7 +170,7 @@ async def _supervise(
     except (Exception, SystemExit) as error:  # SystemExit would end the event loop
         return error
     finally:
-        task = None
+        call.task = None
     return None
 
 

@@ -157,14 +157,15 @@ def finish_runs(renewer: LeaseRenewer, timeout_s: float | None) -> Iterator[floa
 
 
 def _shut_down(stopped: list[Dispatcher], timeout_s: float | None) -> Iterator[float]:
-    """Cancels the runs that can be cancelled at the limit, so that they hand their work back while
-    the client is open. Otherwise, the work would lose an attempt as if it had crashed."""
+    """Cancels the runs that are in a wait at the limit, so that they hand their work back while the
+    client is open, and lose no attempt. Any other run keeps what it holds. A cancelled coroutine
+    would release its locks, although a thread that it has started may still be working."""
     yield from finish(stopped, timeout_s)
     deadline = clock.now() + UNWIND_S
     ending: set[Dispatcher] = set()  # those that can be expected to store their results soon
     while clock.now() < deadline:
         for dispatcher in stopped:
-            has_cancelled = dispatcher.cancel_calls()
+            has_cancelled = dispatcher.cancel_waiting_calls()
             # After a second Ctrl-C, `asyncio.run` has cancelled the calls already.
             if has_cancelled or not dispatcher.is_calling:
                 ending.add(dispatcher)
