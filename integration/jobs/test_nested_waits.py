@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from integration.jobs.job_runs import WAIT_S
-from metastore import Client, ConsumedMessage, Unavailable, ops
+from integration.jobs.job_runs import WAIT_S, job_of
+from metastore import Client, ConsumedMessage, LeaseLost, Unavailable, ops
 from metastore.client import gate
 from metastore.client.jobs import dispatcher, handles
 from metastore.client.jobs.calls import Call
@@ -173,6 +173,44 @@ def test_a_coroutine_that_still_works_at_the_end_of_close_keeps_its_lock_and_its
     asyncio.run(main())
     assert not second.lock("ledger").acquire(blocking=False)
     assert attempts(second) == []
+
+
+@pytest.mark.parametrize("outer", ["consumer", "every"])
+def test_a_run_that_outlasts_close_is_abandoned_only_when_it_can_release_nothing(
+    first: Client, second: Client, monkeypatch: pytest.MonkeyPatch, outer: str
+) -> None:
+    def work(_: object) -> None:
+        held = first.lock("ledger", ttl_s=601).acquire()  # its lease is closed last
+        assert held is not None
+        has_begun.set()
+        is_abandoned.wait(WAIT_S)
+        with suppress(LeaseLost):
+            held.release()
+        has_ended.set()
+
+    def unwind_at_once(_: Call) -> None:
+        is_abandoned.set()
+        has_ended.wait(WAIT_S)
+
+    def delay_close(leadership: Any) -> None:
+        is_leading.set()
+        leadership.lost.wait(WAIT_S)
+        handle._dispatcher.wake()
+        eventually("the dispatcher notices the close", lambda: handle._dispatcher.has_ended)
+
+    has_begun, is_leading, is_abandoned, has_ended = (threading.Event() for _ in range(4))
+    monkeypatch.setattr(handles, "FINISH_S", 0)
+    monkeypatch.setattr(Call, "abandon", unwind_at_once)
+    first.queue("q").put("")
+    consume, every = first.queue("q", ttl_s=600).consume, partial(first.every, 0.05, name="job")
+    handle = consume(work) if outer == "consumer" else every(work, ttl_s=600)
+    assert has_begun.wait(WAIT_S)
+    first.lead_in_background("leader", delay_close)
+    assert is_leading.wait(WAIT_S)
+    first.close()
+    assert has_ended.is_set()
+    assert not second.lock("ledger").acquire(blocking=False)
+    assert outer == "consumer" or job_of(second).leader is not None
 
 
 def test_a_coroutine_that_ignores_the_loss_of_its_lease_does_not_complete_its_message(

@@ -201,8 +201,8 @@ class Dispatcher(ABC):
                 break
             except Exception as error:
                 await self._back_off(error)
-        for call in self._calls:
-            call.abandon()
+        # A call that outlasts `close` is abandoned only by the loss of its lease, because it can
+        # then release nothing.
         if self._runner is not None:
             self._runner.leave()
         self._end()

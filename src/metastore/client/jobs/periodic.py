@@ -253,7 +253,8 @@ class Scheduler(Dispatcher):
                 else:
                     await self._store_result(leased, result, failure)
         finally:
-            self.is_busy = leased.protects_work = False
+            self.is_busy = False
+            leased.protects_work = election.call is not None  # a call can outlast `close`
             leased.unprotect()
 
     def _late_after_ms(self, record: Record, now_ms: int) -> int:

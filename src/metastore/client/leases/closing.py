@@ -30,14 +30,14 @@ def in_use_at_exit(main: threading.Thread) -> IsInUse:
 
 
 def close_lease(lease: LeaseState, is_in_use: IsInUse) -> list[Operation]:
-    """Stops using the lease. Returns the operations that release what is not in use."""
+    """Stops using the lease. Returns the operations that release what is not in use. The caller
+    must report the losses."""
     if lease.lost_reason:
         return []
     leased_keys = list(lease.leased_keys)
     unused = [leased for leased in leased_keys if not (leased.is_held and is_in_use(leased))]
     lease.lose(CLOSED)
     lease.protection.end()
-    lease.report_losses()
     if lease.is_renewed and len(unused) == len(leased_keys):
         return [*lease.release_ops, ops.lease_revoke(lease.id)]
     return [
