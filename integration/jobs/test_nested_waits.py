@@ -375,6 +375,22 @@ def test_a_shutdown_does_not_repeat_a_waiting_message_that_has_one_attempt(
     assert len(list(second.queue("q").dead_letters())) == 1
 
 
+def test_the_end_of_an_event_loop_does_not_repeat_a_message_that_has_one_attempt(
+    node: LocalCluster, second: Client
+) -> None:
+    async def work(_: object) -> None:
+        await asyncio.sleep(WAIT_S)
+
+    async def main() -> None:
+        node.aio_client(timeout_s=WAIT_S).queue("q", max_attempts=1).consume(work)
+        await asyncio.to_thread(wait_for_coroutine)
+
+    second.queue("q").put("")
+    asyncio.run(main())
+    eventually("the consumer ends", lambda: not dispatchers())
+    assert len(list(second.queue("q").dead_letters())) == 1
+
+
 def test_a_shutdown_waits_for_a_result_that_is_being_stored(
     first: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

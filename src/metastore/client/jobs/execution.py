@@ -164,12 +164,12 @@ async def _supervise(
             awaitable = make()
             call.location.set_coroutine(awaitable)
             call.function.check_result(await awaitable)
-            if _is_loop_ending(call):
-                call.advance(RunState.CANCELLED)
             await call.stop.check_awaited()
     except (Exception, SystemExit) as error:  # SystemExit would end the event loop
         return error
     finally:
+        if _is_loop_ending(call):
+            call.advance(RunState.CANCELLED)
         call.task = None
     return None
 
@@ -177,8 +177,7 @@ async def _supervise(
 def _is_loop_ending(call: Call) -> bool:
     """Returns whether all tasks were cancelled, as at the end of `asyncio.run`. One task cannot
     show that, because a function can cancel its own task for a timeout, or only the others."""
-    tasks = (call.sentinel, asyncio.current_task())
-    return all(task is not None and task.cancelling() for task in tasks)
+    return all(task is not None and task.cancelling() for task in (call.sentinel, call.task))
 
 
 def _run_in_new_loop(part: _AsyncPart) -> BaseException | None:
