@@ -1,5 +1,6 @@
 # send_texts.py
 import asyncio
+import signal
 import sys
 
 import httpx
@@ -8,6 +9,9 @@ import metastore
 
 
 async def main(url):
+    stop = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
+
     # The store must close first, because the calls that it waits for still need `http`.
     async with httpx.AsyncClient(timeout=10) as http, metastore.aio.open("data") as store:
         texts = store.queue("texts", limit=3)  # at most 3 calls at a time, across all workers
@@ -29,7 +33,7 @@ async def main(url):
             print("cancelled the reminder")
 
         async with texts.consume(send, concurrency=10):
-            while await texts.count():  # a real worker would run until it is stopped
+            while not stop.is_set() and await texts.count():  # a real worker: await stop.wait()
                 await asyncio.sleep(0.1)
 
         for letter in await texts.dead_letters():

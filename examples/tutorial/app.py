@@ -1,8 +1,11 @@
 import os
+import signal
+import sys
 import time
 
 import metastore
 
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # lets a running job finish
 store = metastore.open("data")
 
 

@@ -128,6 +128,31 @@ def test_the_examples_of_rate_limits_run_without_an_error(programs: Programs) ->
     assert "fetching" in output
 
 
+SEND_MAIL = """
+import asyncio
+
+async def send_mail(message):
+    print("sending")
+    await message.stop.wait()
+    await asyncio.sleep(0.1)
+"""
+
+
+@pytest.mark.parametrize("client", ["metastore.open", "metastore.aio.open"])
+def test_the_handlers_for_sigterm_let_a_running_call_finish(
+    programs: Programs, capfd: pytest.CaptureFixture[str], client: str
+) -> None:
+    (code,) = (text for _, text in blocks("forks-and-signals.md", "python") if client in text)
+    mails = programs.open().queue("mails")
+    mails.put("")
+    process = programs.start(SEND_MAIL + code)
+    assert process.stdout is not None
+    assert process.stdout.readline() == "sending\n"
+    process.terminate()
+    assert (process.wait(60), mails.count()) == (0, 0)
+    assert "Traceback" not in capfd.readouterr().err
+
+
 CHAT_USERS = """
 from fastapi.testclient import TestClient
 

@@ -8,6 +8,7 @@ import sys
 from collections import Counter
 from typing import Any
 
+import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
@@ -65,7 +66,10 @@ signal.signal(signal.SIGINT, signal.default_int_handler)  # a background process
 """
 
 
-def test_a_signal_lets_the_running_calls_of_the_example_finish(programs: Programs) -> None:
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=["SIGINT", "SIGTERM"])
+def test_a_signal_lets_the_running_calls_of_the_example_finish(
+    programs: Programs, number: int
+) -> None:
     code = CTRL_C + (ROOT / "examples/queues/send_texts.py").read_text("utf-8")
     store = programs.open()
     with socket.create_server(("127.0.0.1", 0)) as api:
@@ -74,7 +78,7 @@ def test_a_signal_lets_the_running_calls_of_the_example_finish(programs: Program
         variables = os.environ | {"no_proxy": "*"}
         process = programs.start_command([sys.executable, "-c", code, url], variables)
         calls = [api.accept()[0] for _ in range(3)]
-        process.send_signal(signal.SIGINT)
+        process.send_signal(number)
         eventually("the consumer stops", lambda: not store.activity().queues[0].consumers)
         for call in calls:
             call.sendall(b"HTTP/1.1 204 No Content\r\n\r\n")
