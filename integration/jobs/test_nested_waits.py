@@ -479,6 +479,34 @@ def test_a_lock_that_is_granted_just_after_the_cancellation_is_not_used(
     eventually("the lock is released", lambda: not busy_keys(first))
 
 
+def test_a_coroutine_does_not_use_a_lock_that_is_granted_just_after_the_cancellation(
+    node: LocalCluster, first: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def win_late(*_: object) -> bool:
+        consumers[0]._dispatcher.stop()
+        waiting_calls()[0].abandon()
+        return True
+
+    async def main() -> None:
+        async def work(_: object) -> None:
+            try:
+                async with client.lock("busy"):
+                    steps.append("locked")
+            finally:
+                steps.append("ended")
+
+        async with node.aio_client(timeout_s=WAIT_S) as client:
+            consumers.append(client.queue("q").consume(work))
+            await asyncio.to_thread(eventually, "the call ends", lambda: steps)
+            await asyncio.to_thread(eventually, "it is released", lambda: not busy_keys(first))
+
+    consumers, steps = list[Any](), list[str]()
+    monkeypatch.setattr(Waiter, "wait", win_late)
+    first.queue("q").put("")
+    asyncio.run(main())
+    assert steps == ["ended"]
+
+
 @pytest.mark.usefixtures("busy")
 @pytest.mark.parametrize("outer", ["consumer", "every"])
 def test_the_loss_of_the_lease_ends_a_wait(first: Client, outer: str) -> None:

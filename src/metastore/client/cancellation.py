@@ -125,8 +125,8 @@ class CancelScope:
 
 class TaskCancelScope:
     """Surrounds one wait of a task. The cancellation of the run's task ends that wait, and respects
-    `asyncio.shield`. This scope only records the wait, and keeps an error from arriving before the
-    cancellation."""
+    `asyncio.shield`. This scope only records the wait, and keeps its result or its error from
+    arriving before the cancellation."""
 
     def __init__(self) -> None:
         run = _innermost_run()
@@ -137,9 +137,12 @@ class TaskCancelScope:
             self._run.task_scope = self
 
     async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
-        if self._run is not None and self._run.task_scope is self:
+        if self._run is None:
+            return
+        if is_own := self._run.task_scope is self:
             self._run.task_scope = None
-        if isinstance(error, Exception) and self._run is not None and not self._run.can_finish:
+        would_continue = is_own if error is None else isinstance(error, Exception)
+        if would_continue and not self._run.can_finish:
             self._run.abandon()
             await asyncio.sleep(0)  # lets the event loop deliver the cancellation
 
