@@ -633,6 +633,27 @@ def test_a_coroutine_whose_blocking_wait_was_cancelled_can_clean_up(first: Clien
     assert has_cleaned_up.is_set()
 
 
+@pytest.mark.usefixtures("busy")
+def test_a_coroutine_is_cancelled_although_the_blocking_wait_of_its_child_task_has_ended(
+    first: Client,
+) -> None:
+    async def wait() -> None:
+        WAITS["lock"](first)
+
+    async def work(_: object) -> None:
+        async with asyncio.TaskGroup() as group:  # ignores a task that ends with CancelledError
+            group.create_task(wait())
+        has_continued.set()
+
+    has_continued = threading.Event()
+    first.queue("q").put("")
+    with first.queue("q").consume(work) as consumer:
+        eventually("the task waits", lambda: len(first.range("_locks/", prefix=True)) == 2)
+        consumer.stop(timeout_s=0)
+        calls()[0].abandon()
+    assert not has_continued.is_set()
+
+
 def test_a_shielded_wait_outlasts_the_cancellation(node: LocalCluster, second: Client) -> None:
     async def main() -> None:
         async with node.aio_client(timeout_s=WAIT_S) as client:

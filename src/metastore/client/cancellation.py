@@ -55,7 +55,7 @@ class Cancellable:
         self.leased = leased
         self.thread_id: int | None = None
         self.cancel_scope: CancelScope | None = None  # the wait that `abandon` would end
-        self.task: asyncio.Task[Any] | None = None  # the task of a job's or a consumer's coroutine
+        self.task: asyncio.Task[Any] | None = None  # the coroutine's task, until it is cancelled
         self.task_scope: TaskCancelScope | None = None  # the wait that this task is in
         # Several threads advance the state. Appending needs no lock, and cannot undo a later state.
         self._reached_states = [RunState.ACTIVE]
@@ -176,6 +176,8 @@ def _cancel_unless_it_can_finish(run: Cancellable) -> None:
     if not run.can_finish:
         run.abandon()
         run.advance(RunState.CANCELLED)
+        if _is_current(run.task):
+            run.task = None  # a second cancellation would interrupt its cleanup code
         raise run.cancellation()
 
 

@@ -146,10 +146,10 @@ async def _supervise(
 
     def pass_on() -> None:
         stop.set()
-        # Cancel only once, so that the function can clean up. A blocking wait may have done it.
-        if call.task is not None and RunState.ACTIVE < call.state < RunState.CANCELLED:
+        if call.task is not None and call.state is not RunState.ACTIVE:
             call.advance(RunState.CANCELLED)
             call.task.cancel()
+            call.task = None  # cancel only once, so that the function can clean up
 
     def pass_on_soon() -> None:
         with suppress(RuntimeError):  # the loop is closed
