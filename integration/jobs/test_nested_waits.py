@@ -490,7 +490,7 @@ def test_a_coroutine_does_not_use_a_lock_that_is_granted_just_after_the_cancella
     async def main() -> None:
         async def work(_: object) -> None:
             try:
-                async with client.lock("busy"):
+                async with client.lock("busy", ttl_s=600):
                     steps.append("locked")
             finally:
                 steps.append("ended")
