@@ -507,6 +507,32 @@ def test_a_coroutine_does_not_use_a_lock_that_is_granted_just_after_the_cancella
     assert steps == ["ended"]
 
 
+def test_a_message_that_a_coroutine_takes_just_after_the_cancellation_loses_no_attempt(
+    node: LocalCluster, first: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def claim_late(request: ClaimRequest, *args: Any) -> None:
+        await claim(request, *args)
+        for call in waiting_calls():
+            if request.taken and request.taken[0].queue == "q":
+                dispatchers()[0].stop()
+                call.abandon()
+
+    async def main() -> None:
+        async def work(_: object) -> None:
+            await client.queue("q").take()
+
+        async with node.aio_client(timeout_s=WAIT_S) as client:
+            client.queue("outer").consume(work)
+            await asyncio.to_thread(eventually, "the consumer ends", lambda: not dispatchers())
+
+    claim = ClaimRequest.claim
+    monkeypatch.setattr(ClaimRequest, "claim", claim_late)
+    first.queue("outer").put("")
+    first.queue("q").put("")
+    asyncio.run(main())
+    assert attempts(first) == [1]
+
+
 @pytest.mark.usefixtures("busy")
 @pytest.mark.parametrize("outer", ["consumer", "every"])
 def test_the_loss_of_the_lease_ends_a_wait(first: Client, outer: str) -> None:
