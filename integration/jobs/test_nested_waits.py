@@ -175,6 +175,27 @@ def test_a_coroutine_that_still_works_at_the_end_of_close_keeps_its_lock_and_its
     assert attempts(second) == []
 
 
+@pytest.mark.usefixtures("busy")
+def test_the_blocking_wait_of_a_child_task_does_not_let_close_cancel_its_run(
+    first: Client, second: Client
+) -> None:
+    async def wait() -> None:
+        WAITS["lock"](first)
+
+    async def work(_: object) -> None:
+        with first.lock("ledger", ttl_s=600):
+            await asyncio.gather(asyncio.to_thread(may_end.wait, WAIT_S), wait())
+
+    may_end = threading.Event()
+    first.queue("q").put("")
+    first.queue("q").consume(work)
+    eventually("the task waits", lambda: len(second.range("_locks/", prefix=True)) == 3)
+    first.close(timeout_s=0)
+    is_free = second.lock("ledger").acquire(blocking=False)
+    may_end.set()
+    assert not is_free
+
+
 @pytest.mark.parametrize("outer", ["consumer", "every"])
 def test_a_run_that_outlasts_close_is_abandoned_only_when_it_can_release_nothing(
     first: Client, second: Client, monkeypatch: pytest.MonkeyPatch, outer: str

@@ -71,7 +71,8 @@ class Cancellable:
     @property
     def is_waiting(self) -> bool:
         """Whether the run's own thread or task is in a wait, and therefore not at work."""
-        return self.cancel_scope is not None or self.task_scope is not None
+        scope = self.cancel_scope
+        return (scope is not None and scope.is_own) or self.task_scope is not None
 
     @property
     def can_finish(self) -> bool:
@@ -111,6 +112,8 @@ class CancelScope:
         run = _run_of_this_thread()
         self._run = run if run is not None and run.can_finish else None
         self._outer = None if run is None else run.cancel_scope
+        # False if another task of the run's coroutine blocks the thread.
+        self.is_own = run is not None and (run.task is None or _is_current(run.task))
 
     async def __aenter__(self) -> None:
         if self._run is not None:
