@@ -18,6 +18,10 @@ from metastore.client import gate
 from metastore.client.jobs import dispatcher, handles
 from metastore.client.jobs.calls import Call
 from metastore.client.jobs.dispatcher import dispatchers
+from metastore.client.leases import lease_task
+from metastore.client.leases.background import pause
+from metastore.client.leases.lease_state import LeaseState
+from metastore.client.leases.sweep import list_keys
 from metastore.client.queues.claims import ClaimRequest
 from metastore.client.recipes.waiter import Waiter
 from metastore.testing import LocalCluster
@@ -232,6 +236,26 @@ def test_a_run_that_outlasts_close_is_abandoned_only_when_it_can_release_nothing
     assert has_ended.is_set()
     assert not second.lock("ledger").acquire(blocking=False)
     assert outer == "consumer" or job_of(second).leader is not None
+
+
+def test_a_sweep_during_close_does_not_take_a_held_lock_for_a_stray_key(
+    first: Client, second: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def list_until_closed(lease: LeaseState, *args: Any) -> object:
+        listed = await list_keys(lease, *args)
+        is_listed.set()
+        while not lease.lost_reason:
+            await pause(lease.now() + WAIT_S)
+        return listed
+
+    is_listed = threading.Event()
+    first.lease(600)  # `close` waits for its revocation
+    with first.lock("ledger", ttl_s=600):
+        monkeypatch.setattr(lease_task, "list_keys", list_until_closed)
+        first.lock("other", ttl_s=600).acquire()._held.release_later()  # type: ignore[union-attr]
+        assert is_listed.wait(WAIT_S)
+        first.close()
+        assert not second.lock("ledger").acquire(timeout_s=0.2)
 
 
 def test_a_coroutine_that_ignores_the_loss_of_its_lease_does_not_complete_its_message(

@@ -228,7 +228,8 @@ class LeaseTask:
         deletions = [] if listed is None else reconcile(lease, listed)
         self._is_sweep_unfinished = may_spare_strays and bool(deletions)
         # A key whose release was queued meanwhile is not a stray: the release operation needs it.
-        if deletions and not lease.release_ops:
+        # Neither is a key that `close` has meanwhile left to expire.
+        if deletions and not lease.release_ops and not lease.lost_reason:
             await self._background.perform([[deletion] for deletion in deletions], deadline)
 
     async def _send_release_ops(self, deadline: float) -> None:
