@@ -258,6 +258,38 @@ def test_a_sweep_during_close_does_not_take_a_held_lock_for_a_stray_key(
         assert not second.lock("ledger").acquire(timeout_s=0.2)
 
 
+@pytest.mark.parametrize("block", ["lease", "message"])
+def test_a_block_that_close_has_cancelled_releases_nothing(
+    first: Client, second: Client, monkeypatch: pytest.MonkeyPatch, block: str
+) -> None:
+    def work(_: object) -> None:
+        held: Any = first.lease(600) if block == "lease" else first.queue("items").take()
+        with suppress(asyncio.CancelledError), held:
+            if block == "lease":
+                first.lock("ledger", lease=held).acquire()
+            has_begun.set()
+            is_abandoned.wait(WAIT_S)
+            raise asyncio.CancelledError
+        has_ended.set()
+
+    def unwind_at_once(_: Call) -> None:
+        is_abandoned.set()
+        has_ended.wait(WAIT_S)
+
+    has_begun, is_abandoned, has_ended = (threading.Event() for _ in range(3))
+    monkeypatch.setattr(Call, "abandon", unwind_at_once)
+    first.queue("items").put("")
+    first.queue("q").put("")
+    first.queue("q").consume(work)
+    assert has_begun.wait(WAIT_S)
+    first.close(timeout_s=0)
+    assert has_ended.is_set()
+    if block == "lease":
+        assert not second.lock("ledger").acquire(blocking=False)
+    else:
+        assert list(second.queue("items").messages("taken"))
+
+
 def test_a_coroutine_that_ignores_the_loss_of_its_lease_does_not_complete_its_message(
     first: Client, second: Client
 ) -> None:
