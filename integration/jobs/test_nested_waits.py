@@ -23,6 +23,7 @@ from metastore.client.leases.background import pause
 from metastore.client.leases.lease_state import LeaseState
 from metastore.client.leases.sweep import list_keys
 from metastore.client.queues.claims import ClaimRequest
+from metastore.client.recipes.acquisition import Acquisition
 from metastore.client.recipes.waiter import Waiter
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
@@ -288,6 +289,21 @@ def test_a_block_that_close_has_cancelled_releases_nothing(
         assert not second.lock("ledger").acquire(blocking=False)
     else:
         assert list(second.queue("items").messages("taken"))
+
+
+def test_a_blocking_wait_does_not_return_a_lock_once_a_shutdown_has_cancelled_it(
+    first: Client, second: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def shut_down(*_: object) -> None:
+        dispatchers()[0].stop()
+        assert dispatchers()[0].cancel_waiting_calls()
+
+    monkeypatch.setattr(Acquisition, "_on_win", shut_down)
+    work = Waiting(first.lock("ledger", ttl_s=600).acquire)
+    first.queue("q").put("")
+    with first.queue("q").consume(work):
+        work.check_cancelled("stopped")
+    eventually("the lock is free", lambda: not second.range("_locks/", prefix=True))
 
 
 def test_a_coroutine_that_ignores_the_loss_of_its_lease_does_not_complete_its_message(

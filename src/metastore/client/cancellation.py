@@ -122,7 +122,7 @@ class CancelScope:
     async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
         if self._run is not None:
             self._run.cancel_scope = self._outer
-            if isinstance(error, Exception):
+            if error is None or isinstance(error, Exception):
                 _cancel_unless_it_can_finish(self._run)
 
 
