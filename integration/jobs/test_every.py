@@ -1,10 +1,12 @@
 """`every` with a real node. Each client stands for one process."""
 
 import asyncio
+import gc
 import re
 import sys
 import threading
 import time
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from functools import partial, update_wrapper
@@ -300,6 +302,20 @@ def test_a_name_stands_for_one_function_of_a_client(first: Client) -> None:
     first.close()
     with pytest.raises(ClientClosed):
         first.every(60, north)
+
+
+def test_a_stopped_job_is_freed_and_a_running_one_keeps_its_name(first: Client) -> None:
+    def is_freed() -> bool:
+        gc.collect()
+        return function() is None
+
+    first.every(60, Runs(), name="running")
+    with first.every(60, runs := Runs(), name="stopped"):
+        function = weakref.ref(runs)
+    del runs
+    eventually("the function is freed", is_freed)
+    with pytest.raises(InvalidRequest, match="another job named 'running'"):
+        first.every(60, print, name="running")
 
 
 def test_two_clients_of_a_process_cannot_give_one_name_to_two_functions(

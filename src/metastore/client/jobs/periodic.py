@@ -11,6 +11,7 @@ from contextlib import suppress
 from datetime import timedelta, tzinfo
 from functools import partial
 from typing import Any
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
@@ -43,6 +44,7 @@ class Scheduler(Dispatcher):
 
     kind = "job"
     _election: Election | None = None
+    same_name: "_JobsOfName"  # keeps this job's entry in _JOBS alive
     due_ms: float = math.inf  # when the next run is due; updated only while this process leads
 
     def __init__(
@@ -347,7 +349,11 @@ class AsyncPeriodicJob(BasePeriodicJob, AsyncHandle[Scheduler]):
     """The asyncio version of PeriodicJob. It also stops when its event loop does."""
 
 
-_JOBS: dict[bytes, list[BasePeriodicJob]] = {}  # job key -> jobs, across all clients
+class _JobsOfName(list[BasePeriodicJob]):
+    """The jobs with one key, across all clients. Unlike a list, it allows weak references."""
+
+
+_JOBS: WeakValueDictionary[bytes, _JobsOfName] = WeakValueDictionary()  # job key -> jobs
 
 
 def every(
@@ -374,8 +380,9 @@ def every(
 def _start(kind: type[BasePeriodicJob], new: Scheduler) -> BasePeriodicJob:
     """Starts the job, or returns the same job if its client already has it. Raises InvalidRequest
     if this process has another function with this name."""
-    given, known = new.function.given, _JOBS.get(new.key, [])
-    known = [job for job in known if not (job._dispatcher.is_stopped or job._dispatcher.has_ended)]
+    given = new.function.given
+    jobs = new.same_name = _JOBS.setdefault(new.key, _JobsOfName())
+    known = [job for job in jobs if not (job._dispatcher.is_stopped or job._dispatcher.has_ended)]
     for job in known:
         old = job._dispatcher
         is_same_client = old.renewer is new.renewer
@@ -389,13 +396,13 @@ def _start(kind: type[BasePeriodicJob], new: Scheduler) -> BasePeriodicJob:
         elif is_same_client or not new.function.has_origin(old.function.origin):
             raise _name_in_use(old)
     started = kind(new)
-    _JOBS[new.key] = [*known, started]
+    jobs[:] = [*known, started]
     return started
 
 
 def first_record_or_none(backend: Backend, key: bytes) -> Record | None:
     """Returns a record for the job with this whole key, if this process has declared the job."""
-    for job in _JOBS.get(key, []):
+    for job in _JOBS.get(key, ()):
         one = job._dispatcher
         if not (one.is_stopped or one.has_ended) and one.has_store_of(backend):
             return Record(writer=0, function=one.function.origin, schedule=one.schedule.text)
