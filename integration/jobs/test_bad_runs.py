@@ -1,9 +1,11 @@
 """Runs of `every` that hang, block their event loop, are interrupted, or end too late."""
 
 import asyncio
+import gc
 import logging
 import threading
 import traceback
+import weakref
 from contextlib import suppress
 
 import greenlet
@@ -20,7 +22,7 @@ from integration.jobs.job_runs import (
 )
 from metastore import Client, InvalidRequest, Tick, TimedOut, aio
 from metastore.activity.jobs import FAILURES_KEPT, RUNS_KEPT, Run
-from metastore.client.jobs import dispatcher, periodic
+from metastore.client.jobs import dispatcher, handles, periodic
 from metastore.client.jobs.calls import CALLING, Call
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
@@ -220,6 +222,41 @@ def test_a_run_that_outlasts_close_keeps_its_job_until_its_lease_ends(
     eventually("the runner ends", lambda: not runner.is_alive())
     assert job_of(second).state == "running"
     runs.gate.set()
+
+
+def test_a_shutdown_names_the_runs_that_it_leaves_in_one_warning(
+    first: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    runs, quick_runs = Runs(is_open=False), Runs()
+    first.every(PERIOD_S, runs, name="slow")
+    first.every(HOUR_S, quick_runs, name="idle")
+    first.queue("mails").put("")
+    first.queue("mails").consume(runs)
+    runs.wait_for(2)
+    for _ in range(2):  # as by the two exit hooks
+        list(handles.finish_runs(first._renewer, 0))
+    runs.gate.set()
+    (warning,) = (one for one in caplog.records if "unfinished" in one.message)
+    assert warning.levelname == "WARNING"
+    assert "names=['slow', 'mails']" in warning.message
+
+
+def test_a_failed_coroutine_of_the_threaded_client_frees_its_variables(
+    first: Client, caplog: pytest.LogCaptureFixture, request: pytest.FixtureRequest
+) -> None:
+    async def work(_: object) -> None:
+        variables.add(variable := threading.Event())
+        raise ValueError(variable.is_set())
+
+    variables: weakref.WeakSet[threading.Event] = weakref.WeakSet()
+    caplog.set_level("CRITICAL", "metastore.jobs")  # a captured record would keep the stack
+    request.addfinalizer(gc.enable)
+    gc.disable()
+    queue = first.queue("q", max_attempts=1)
+    queue.put("")
+    with queue.consume(work):
+        eventually("the message has failed", lambda: list(queue.dead_letters()))
+    eventually("the variable is freed", lambda: not variables)
 
 
 def test_a_logging_filter_that_raises_stops_no_job(

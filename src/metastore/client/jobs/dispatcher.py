@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
 from typing import TypeVar
+from weakref import WeakSet
 
 from metastore.client.arguments import to_seconds, to_ttl
 from metastore.client.callbacks import noop
@@ -120,6 +121,7 @@ class Dispatcher(ABC):
         self._backoff_s = BACKOFF_S_MIN
         self._calls: dict[Call, float] = {}  # call -> when to warn that it is still running
         self._timed_out: list[Call] = []  # past their time limit, but perhaps still running
+        self._left: WeakSet[Call] = WeakSet()  # still running at the end of a shutdown
 
     @abstractmethod
     async def dispatch(self) -> None:
@@ -167,6 +169,13 @@ class Dispatcher(ABC):
             call.abandon()
         return bool(calls)
 
+    def leave_calls(self) -> bool:
+        """Returns whether a shutdown leaves running calls that no earlier shutdown has left."""
+        calls = [call for call in list(self._calls) if call.has_begun and not call.is_done]
+        is_new = not all(call in self._left for call in calls)
+        self._left.update(calls)
+        return is_new
+
     def rewind(self) -> None:
         """Lets a dispatcher that has ended be started again. For tests of applications."""
         self.is_stopped, self._runner, self._is_woken = False, None, False
@@ -178,6 +187,11 @@ class Dispatcher(ABC):
     @property
     def has_ended(self) -> bool:
         return self not in _DISPATCHERS or self.process_id != os.getpid()
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it has been started in this process, and has not been stopped."""
+        return self._runner is not None and not (self.is_stopped or self.has_ended)
 
     def has_store_of(self, other: "Dispatcher | Backend") -> bool:
         return not {*self.renewer.driver.endpoints}.isdisjoint(other.renewer.driver.endpoints)

@@ -88,7 +88,10 @@ def _run_in_thread(
                         loop.call_soon_threadsafe(_start_task, call, rest, on_task_end)
                         return  # the task ends the call
                     if (failure := _run_in_new_loop(rest)) is not None:
-                        raise failure
+                        try:
+                            raise failure
+                        finally:
+                            del failure  # its traceback has this frame, which would be a cycle
     except BaseException as error:
         call.end(error)
     else:

@@ -4,7 +4,7 @@ Each way of ending sets `stop` for the running calls, and then waits:
 
     `stop()`            `_stop`       until the dispatcher has ended, or the caller's timeout
     the end of `with`   `finish`      up to FINISH_S for the runs, which continue afterwards
-    `close()`, exit     `_shut_down`  the same, and then up to UNWIND_S for the runs that it cancels
+    `close()`, exit     `shut_down`   the same, and then up to UNWIND_S for the runs that it cancels
 
 These generators yield the seconds to sleep, so that threads and coroutines can share them.
 """
@@ -153,10 +153,10 @@ def must_close_later(renewer: LeaseRenewer) -> bool:
 def finish_runs(renewer: LeaseRenewer, timeout_s: float | None) -> Iterator[float]:
     """Stops the jobs and consumers of a client. Yields the seconds that the caller must sleep,
     until their runs have ended. The client stays open meanwhile, because the functions use it."""
-    return _shut_down([one for one in dispatchers() if one.renewer is renewer], timeout_s)
+    return shut_down([one for one in dispatchers() if one.renewer is renewer], timeout_s)
 
 
-def _shut_down(stopped: list[Dispatcher], timeout_s: float | None) -> Iterator[float]:
+def shut_down(stopped: list[Dispatcher], timeout_s: float | None) -> Iterator[float]:
     """Cancels the runs that are in a wait at the limit, so that they hand their work back while the
     client is open, and lose no attempt. Any other run keeps what it holds. A cancelled coroutine
     would release its locks, although a thread that it has started may still be working."""
@@ -170,8 +170,11 @@ def _shut_down(stopped: list[Dispatcher], timeout_s: float | None) -> Iterator[f
             if has_cancelled or not dispatcher.is_calling:
                 ending.add(dispatcher)
         if not any(dispatcher.is_busy for dispatcher in ending):
-            return
+            break
         yield POLL_INTERVAL_S
+    if names := [one.name for one in stopped if one.leave_calls()]:
+        text = "leaving runs unfinished at shutdown: names=%r; call `check` regularly in long runs"
+        LOG.warning(text, names)
 
 
 def finish(stopped: Iterable[Dispatcher], timeout_s: float | None) -> Iterator[float]:
@@ -202,7 +205,7 @@ def finish(stopped: Iterable[Dispatcher], timeout_s: float | None) -> Iterator[f
 @atexit.register  # runs before the lease renewer's exit hook, which was registered earlier
 def _finish_at_exit() -> None:
     with suppress(KeyboardInterrupt):  # Ctrl-C ends the wait without printing a traceback
-        for pause_s in _shut_down(dispatchers(), None):
+        for pause_s in shut_down(dispatchers(), None):
             time.sleep(pause_s)
 
 
