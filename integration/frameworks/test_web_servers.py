@@ -255,6 +255,30 @@ def test_a_development_server_runs_the_job_in_its_child_with_the_edited_code(
     assert "Traceback" not in shop.output()
 
 
+LEADER = """
+def feed(leadership):
+    while not leadership.lost.wait(0.05):
+        store.put("feeder", str(os.getpid()))
+
+store.lead_in_background("feed", feed, ttl_s=600)
+"""
+
+
+@pytest.mark.parametrize(
+    ("server", "ending"),
+    [("-m flask --app shop run --debug --port 0", ""), ("shop.py", "app.run(port=0, debug=True)")],
+    ids=["flask run", "app.run"],
+)
+def test_the_reloader_of_a_development_server_leaves_the_leadership_to_its_child(
+    shop: Shop, server: str, ending: str
+) -> None:
+    shop.write("flask")
+    shop.append("shop.py", LEADER + ending)
+    (child,) = shop.wait_for_workers(1, {shop.start(server)})
+    eventually("the child leads", lambda: shop.store.get_text("feeder") == str(child), WAIT_S)
+    assert "Traceback" not in shop.output()
+
+
 def edit_and_check(shop: Shop, source: Path, gone: set[int]) -> None:
     (edited := shop.root / "edited").write_text(source.read_text().replace("reports", "counts"))
     edited.replace(source)

@@ -17,6 +17,7 @@ import threading
 from metastore.base import redirection
 from metastore.client.jobs import frameworks
 from metastore.client.jobs.dispatcher import LOG, Dispatcher, dispatchers
+from metastore.client.recipes.leader import LEADERS, Leader
 
 UNSTARTED_S = 60.0  # warn if no process has started the deferred jobs after this long
 SKIPPED_WARNING = (
@@ -122,6 +123,13 @@ def start_or_defer(dispatcher: Dispatcher) -> None:
         dispatcher.start()
 
 
+def start_leader(leader: Leader) -> None:
+    """Starts a background leader, except in a reloader, which would keep running the old code."""
+    if not frameworks.is_reloader():
+        frameworks.call_before_reloading(_stop_without_waiting)
+        leader._start()
+
+
 def declare_again(dispatcher: Dispatcher) -> None:
     """Starts a job that was skipped during an import, if a task now declares it explicitly."""
     if dispatcher in _skipped:
@@ -138,3 +146,5 @@ def _warn_once(text: str, dispatcher: Dispatcher) -> None:
 def _stop_without_waiting() -> None:
     for one in dispatchers():
         one.stop()
+    for leader in list(LEADERS):
+        leader._campaign.stop()
