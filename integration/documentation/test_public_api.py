@@ -4,6 +4,7 @@ import asyncio
 import inspect
 import json
 import os
+import pydoc
 import re
 import subprocess
 import sys
@@ -144,6 +145,18 @@ def test_every_public_class_and_method_has_a_docstring() -> None:
             if not name.startswith("_") and not inspect.getdoc(member):
                 missing.append(f"{thing.__name__}.{name}")
     assert missing == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "names"),
+    [
+        (metastore.ConsumedMessage, "id value attempts postponements failures fencing_token stop"),
+        (metastore.Tick, "time attempt fencing_token stop"),
+    ],
+)
+def test_help_lists_the_attributes_of_the_argument_of_a_run(kind: type, names: str) -> None:
+    text = pydoc.render_doc(kind)
+    assert [name for name in names.split() if f"`{name}`" not in text] == []
 
 
 def test_no_public_class_has_the_default_repr() -> None:

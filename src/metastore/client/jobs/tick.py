@@ -46,6 +46,9 @@ class BaseTick(Generic[Stop]):
 class Tick(BaseTick[Signal]):
     """The argument passed to the function of an `every` or `once` job.
 
+    Its attributes are `time`, `attempt` (1 for the first attempt), `fencing_token` and the event
+    `stop`.
+
     A coroutine function receives an `aio.Tick` instead, whose `stop.wait` must be awaited.
     """
 

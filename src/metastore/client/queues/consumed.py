@@ -52,6 +52,9 @@ class BaseConsumedMessage(HasValue, Generic[Stop]):
 class ConsumedMessage(BaseConsumedMessage[Signal]):
     """The argument passed to a consumer's function.
 
+    Its attributes are `id`, `value`, `attempts` (1 for the first attempt), `postponements`,
+    `failures`, `fencing_token` and the event `stop`.
+
     A coroutine function receives an `aio.ConsumedMessage` instead, whose `stop.wait` must be
     awaited.
     """
