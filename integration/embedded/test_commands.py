@@ -19,6 +19,7 @@ from integration.support.opened_folders import (
     nodes_below,
     other_release,
 )
+from metastore.cli.folder import folder_hint
 from metastore.cli.main import cli
 from metastore.testing.waiting import eventually
 
@@ -111,6 +112,43 @@ def test_a_backup_is_restored_into_another_folder(programs: Programs) -> None:
         assert max(numbers) < 2**53 < int(first_id)
         assert message.id == first_id == str(int(first_id))
     assert queue.cancel(second_id)
+
+
+@pytest.mark.parametrize("step", ["check_backup", "install_state"])
+def test_a_failed_restore_removes_only_a_folder_that_it_has_created(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    def fail(*_: object) -> None:
+        raise OSError("no space left")
+
+    programs.open()
+    assert programs.command("backup", "file").returncode == 0
+    monkeypatch.setattr(f"metastore.offline.restore.{step}", fail)
+    monkeypatch.chdir(programs.root)
+    os.mkdir("existing", 0o700)
+    for target in ("--dir copy restore", "--dir existing restore", "restore --data-dir node"):
+        failed = CliRunner().invoke(cli, [*target.split(), "file", "--node-id", "1"])
+        assert "nothing was restored" in failed.stderr
+    assert sorted(os.listdir()) == ["data", "existing", "file"]
+    assert os.listdir("existing") == []
+
+
+@pytest.mark.parametrize(
+    ("names", "hint"),
+    [
+        (["store"], "for the store in the folder store, run `metastore --dir store …`"),
+        (["store", "old"], "the folders old, store, run `metastore --dir FOLDER …`"),
+    ],
+)
+def test_a_command_without_a_node_names_all_folders_in_the_current_directory(
+    programs: Programs, monkeypatch: pytest.MonkeyPatch, names: list[str], hint: str
+) -> None:
+    for name in names:
+        programs.open(name)
+    monkeypatch.chdir(programs.root)
+    with cli.make_context("metastore", ["status"]) as context:
+        context.invoke(cli.callback, **context.params)
+        assert hint in folder_hint(context)
 
 
 @pytest.mark.smoke

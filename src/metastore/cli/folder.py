@@ -39,7 +39,7 @@ def refuse_folder(ctx: click.Context, path: Path) -> None:
 def folder_hint(ctx: click.Context) -> str:
     """Returns a hint to append to the error of a command that found no node, or "".
 
-    Without --dir, the hint points to a `metastore.open` folder in the current directory. With
+    Without --dir, the hint names the `metastore.open` folders in the current directory. With
     --dir, it says that the folder's node is stopped, or why it is failing.
     """
     options = global_options(ctx)
@@ -51,12 +51,15 @@ def folder_hint(ctx: click.Context) -> str:
     if options.reached is not None and (failure := options.reached.failure()):
         return f"; {failure}"
     is_named = options.endpoints or options.cluster or options.folder or os.getenv(URL_VARIABLE)
+    found: list[str] = []
     with suppress(OSError):
-        for path in () if is_named else (Path(), *sorted(Path().iterdir())):
-            if os.path.exists(path / files.LAST_START):
-                command = f"metastore --dir {shlex.quote(str(path))} …"
-                return f"; for the store in the folder {path}, run `{command}`"
-    return ""
+        paths = () if is_named else (Path(), *sorted(Path().iterdir()))
+        found = [str(path) for path in paths if os.path.exists(path / files.LAST_START)]
+    if len(found) == 1:
+        command = f"metastore --dir {shlex.quote(found[0])} …"
+        return f"; for the store in the folder {found[0]}, run `{command}`"
+    text = f"; for a store in one of the folders {', '.join(found)}, run `metastore --dir FOLDER …`"
+    return text if found else ""
 
 
 def last_start(folder: Path) -> files.LastStart:

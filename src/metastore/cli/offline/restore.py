@@ -1,7 +1,8 @@
 """`metastore restore` creates a member of a new cluster from a backup."""
 
+import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -157,7 +158,10 @@ def restore(
     if flags["wal_dir"]:
         warn("--wal-dir has no effect, because the log is in --data-dir")
     shown_backup, folder = str(file.absolute()), global_options(ctx).folder
-    with _as_owner(folder, member.data_dir, file) as paths:
+    with (
+        _removed_after_failure(member.data_dir, folder),
+        _as_owner(folder, member.data_dir, file) as paths,
+    ):
         try:
             with progress_bar() as show:
                 result = restore_backup(
@@ -188,6 +192,19 @@ def restore(
         warn(f"{count} keys refer to leases that are not in {file}; they are kept without a lease")
     if result.largest_bytes > target.request_bytes_max:
         warn(_too_large_line(result.largest_bytes, target))
+
+
+@contextmanager
+def _removed_after_failure(*directories: Path | None) -> Iterator[None]:
+    """Removes the empty directories that a failed block has created, which look like new stores."""
+    new = [one for one in directories if one is not None and not os.path.lexists(one)]
+    try:
+        yield
+    except BaseException:
+        for directory in new:
+            with suppress(OSError):
+                directory.rmdir()
+        raise
 
 
 @contextmanager
