@@ -15,7 +15,7 @@ from integration.support.opened_folders import Programs
 from metastore.testing.waiting import eventually
 
 PAGE = (ROOT / "docs/python/integrations/django-tasks.md").read_text("utf-8")
-SETTINGS, _, IN_WSGI, _ = re.findall(r"```python\n(.*?)```", PAGE, re.S)
+SETTINGS, _, IN_WSGI, IN_ASGI, _ = re.findall(r"```python\n(.*?)```", PAGE, re.S)
 OTHER_DATABASE = 'DATABASES["other"] = DATABASES["default"] | {"NAME": "other.sqlite3"}\n'
 WAIT_S = 60
 
@@ -259,6 +259,7 @@ class Project:
         added = {
             "settings": SETTINGS + OTHER_DATABASE,
             "wsgi": IN_WSGI,
+            "asgi": IN_ASGI,
             "tasks": TASKS,
             "tests": TESTS,
         }
@@ -359,6 +360,168 @@ def test_tasks_wait_at_the_ceiling_and_finish_above_the_quota(project: Project) 
     project._options["env"]["METASTORE_QUOTA_BYTES"] = "100000"  # type: ignore[index]
     (project.root / "full.py").write_text(FULL_STORE)
     project.shell("import full")
+
+
+JOB_IN_ASGI = """
+import metastore, pathlib, time
+
+store = metastore.open("~/shop-store")
+
+@store.every(0.05, ttl_s=600)
+def report(tick):
+    pathlib.Path("reporting").touch()
+    tick.stop.wait()
+    time.sleep(0.1)
+    store.put("report", "finished")
+"""
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_a_task_and_a_job_finish_after_sigterm_under_uvicorn(
+    project: Project, programs: Programs, workers: int
+) -> None:
+    source = project.root / "shop/asgi.py"
+    code = source.read_text().replace("(application)", "(application, close=[store])")
+    source.write_text(JOB_IN_ASGI + code)
+    options = f"--port 0 --workers {workers} --timeout-worker-healthcheck {WAIT_S}"
+    server = project.start(f"-m uvicorn shop.asgi:application {options}")
+    result_id = project.shell("print(wait_for.enqueue('end').id)").split()[0]
+    store = programs.open("shop-store")
+    project.started_by(1)
+    eventually("the job runs", (project.root / "reporting").exists, WAIT_S)
+    server.terminate()
+    eventually("the job finishes while the task runs", lambda: store.get("report"), WAIT_S)
+    eventually("the consumers stop", lambda: not store.activity().queues[0].consumers, WAIT_S)
+    (project.root / "end").touch()
+    server.wait(WAIT_S)
+    output = project.shell(f"print(wait_for.get_result({result_id!r}).return_value)")
+    assert output.split()[0] == "1"
+    assert store.queue("tasks/default/default").count() == 0
+    assert store.job("report").info().state == "stopped"
+
+
+LIFESPAN_TESTS = """
+import asyncio, contextlib, os, pathlib
+from unittest import mock
+from django.core.exceptions import ImproperlyConfigured
+from django.test import SimpleTestCase
+import metastore
+from metastore.client.jobs import handles
+from metastore.integrations.django.asgi import WithWorkers
+from metastore.testing import Clock
+from metastore.testing.waiting import eventually
+from shop.asgi import application
+from shop.tasks import add, book, wait_for
+
+store, ticks = metastore.open("data"), []
+store.every(60, lambda: ticks.append(1), name="tick")
+
+async def until(condition):
+    await asyncio.to_thread(eventually, "the condition holds", condition, 60)
+
+@contextlib.asynccontextmanager
+async def lifespan(application):
+    events, replies = asyncio.Queue(), asyncio.Queue()
+    task = asyncio.create_task(application({"type": "lifespan"}, events.get, replies.put))
+    async with asyncio.timeout(60):
+        events.put_nowait({"type": "lifespan.startup"})
+        assert await replies.get() == {"type": "lifespan.startup.complete"}
+        yield
+        events.put_nowait({"type": "lifespan.shutdown"})
+        assert await replies.get() == {"type": "lifespan.shutdown.complete"}
+        await task
+        assert replies.empty()
+
+async def ignore(*_):
+    pass
+
+async def handle_only_startup(scope, receive, send):
+    await send({"type": (await receive())["type"] + ".complete"})
+
+class LifespanTests(SimpleTestCase):
+    async def test_each_lifespan_runs_tasks_and_closes_no_client(self):
+        own, shared = metastore.Client(), add.get_backend()._store.client
+        for _ in range(2):
+            async with lifespan(application):
+                result = await add.aenqueue(1, second=2)
+                await until(lambda: result.refresh() or result.is_finished)
+            await until(lambda: not any(queue.consumers for queue in own.activity().queues))
+        assert not (own.is_closed or shared.is_closed)
+
+    async def test_tasks_run_without_a_lifespan_and_a_startup_adds_no_consumer(self):
+        wrapped = WithWorkers(ignore, concurrency=1)
+        result, consumers = await add.aenqueue(1, second=2), wrapped._consumers
+        await until(lambda: result.refresh() or result.is_finished)
+        async with lifespan(wrapped):
+            assert wrapped._consumers == consumers and consumers[0].concurrency == 1
+
+    async def test_the_loop_runs_during_the_wait_and_the_inner_shutdown_follows_it(self):
+        async def inner(scope, receive, send):
+            for _ in range(2):
+                event = await receive()
+                seen.append((event["type"], own.queue("tasks/default/default").count()))
+                await send({"type": event["type"] + ".complete"})
+
+        async def end_task():
+            await until(lambda: wrapped._consumers[0].is_stopped)
+            os.mkdir("go")
+
+        seen, own = [], metastore.Client()
+        wrapped = WithWorkers(inner, close=[own])
+        async with asyncio.TaskGroup() as tasks, lifespan(wrapped):
+            await wait_for.aenqueue("go")
+            await until(pathlib.Path("started-1").exists)
+            tasks.create_task(end_task())
+        assert seen == [("lifespan.startup", 0), ("lifespan.shutdown", 0)]
+        assert own.is_closed
+
+    async def test_a_task_that_still_waits_at_the_limit_loses_no_attempt(self):
+        own = metastore.Client()
+        with mock.patch.multiple(handles, FINISH_S=0, UNWIND_S=60), own.lock("ledger"):
+            async with lifespan(WithWorkers(handle_only_startup)):
+                await book.aenqueue()
+                await until(lambda: len(own.range("_locks/", prefix=True)) == 2)
+        assert [one.attempts for one in own.queue("tasks/default/default").messages("ready")] == [0]
+
+    async def test_a_failed_startup_and_all_other_traffic_pass_through(self):
+        async def refuse(scope, receive, send):
+            await receive()
+            await send(failed)
+
+        async def crash(scope, receive, send):
+            raise KeyError(await receive())
+
+        failed = {"type": "lifespan.startup.failed", "message": "no database"}
+        receive, send = mock.AsyncMock(return_value={"type": "lifespan.startup"}), mock.AsyncMock()
+        await WithWorkers(refuse, None)({"type": "lifespan"}, receive, send)
+        with self.assertRaises(KeyError):
+            await WithWorkers(crash, None)({"type": "lifespan"}, receive, send)
+        send.assert_awaited_once_with(failed)
+        for kind in ("http", "websocket"):
+            await WithWorkers(inner := mock.AsyncMock(), None)({"type": kind}, receive, send)
+            inner.assert_awaited_once_with({"type": kind}, receive, send)
+
+    def test_the_jobs_of_a_module_survive_a_lifespan_in_a_test(self):
+        async def serve():
+            async with lifespan(WithWorkers(ignore, None, close=[store])):
+                pass
+
+        asyncio.run(serve())
+        with Clock() as clock:
+            clock.advance(60)
+        assert ticks
+
+    def test_options_that_would_have_no_effect_are_refused(self):
+        for wrong in store, [store.namespace("shop/")], [metastore.aio.open("data")]:
+            self.assertRaises(ImproperlyConfigured, WithWorkers, ignore, close=wrong)
+        self.assertRaises(ImproperlyConfigured, WithWorkers, ignore, None, concurrency=2)
+        self.assertRaises(TypeError, WithWorkers, ignore, concurency=2)
+"""
+
+
+def test_the_lifespan_of_the_asgi_wrapper_starts_and_stops_the_tasks(project: Project) -> None:
+    (project.root / "lifespan_tests.py").write_text(LIFESPAN_TESTS)
+    assert "Ran 7 tests" in project.run("manage.py", "test", "lifespan_tests")
 
 
 @pytest.mark.long

@@ -1,6 +1,7 @@
 """Django support: the app for INSTALLED_APPS. testing/django.py has the test runner.
 
 tasks       a backend for `django.tasks`
+asgi        runs the tasks in an ASGI server, and stops them at its shutdown
 management  the command `run_tasks`
 """
 
