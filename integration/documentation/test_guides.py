@@ -4,6 +4,7 @@ import fnmatch
 import os
 import re
 import shlex
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -14,7 +15,7 @@ import pytest
 
 from integration import ROOT
 from integration.support.node_processes import NodeProcesses
-from integration.support.opened_folders import Programs
+from integration.support.opened_folders import Programs, next_line
 from integration.support.shared_cluster import SharedCluster
 from metastore.testing.waiting import eventually
 
@@ -128,29 +129,41 @@ def test_the_examples_of_rate_limits_run_without_an_error(programs: Programs) ->
     assert "fetching" in output
 
 
-SEND_MAIL = """
-import asyncio
-
-async def send_mail(message):
-    print("sending")
-    await message.stop.wait()
-    await asyncio.sleep(0.1)
-"""
+def test_the_first_example_of_queues_prints_its_message(programs: Programs) -> None:
+    _, code = next(blocks("queues.md", "python"))
+    assert programs.start(code).communicate(timeout=60)[0] == "sending a mail to ann\n"
 
 
-@pytest.mark.parametrize("client", ["metastore.open", "metastore.aio.open"])
-def test_the_handlers_for_sigterm_let_a_running_call_finish(
-    programs: Programs, capfd: pytest.CaptureFixture[str], client: str
+@pytest.mark.parametrize(
+    ("client", "work"),
+    [
+        ("metastore.open", "{0}.stop.wait(); threading.Event().wait(0.1)"),
+        ("metastore.aio.open", "await {0}.stop.wait(); await asyncio.sleep(0.1)"),
+    ],
+    ids=["threads", "asyncio"],
+)
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=["SIGTERM", "SIGINT"])
+def test_a_signal_lets_the_message_and_the_tick_of_a_worker_finish(
+    programs: Programs, capfd: pytest.CaptureFixture[str], client: str, work: str, number: int
 ) -> None:
-    (code,) = (text for _, text in blocks("forks-and-signals.md", "python") if client in text)
-    mails = programs.open().queue("mails")
-    mails.put("")
-    process = programs.start(SEND_MAIL + code)
-    assert process.stdout is not None
-    assert process.stdout.readline() == "sending\n"
-    process.terminate()
-    assert (process.wait(60), mails.count()) == (0, 0)
-    assert "Traceback" not in capfd.readouterr().err
+    page = (GUIDE / "workers.md").read_text("utf-8")
+    workers = re.findall(r'```python title="worker.py"\n(.*?)```', page, re.DOTALL)
+    (code,) = (text for text in workers if client in text)
+    for argument in ("message", "tick"):  # both functions work until after the signal
+        code = re.sub(rf"print\(.*{argument}\..*", rf"\g<0>; {work.format(argument)}", code)
+    (send,) = re.findall(r"python -c '(.*)'", page)
+    store, process = programs.open(), programs.start(code)
+    assert programs.start(send).wait(60) == 0
+    eventually("the job is declared", store.job("send_report").info, 60)
+    store.job("send_report").run_now()
+    report, mail = sorted(next_line(process) for _ in range(2))
+    assert (report.split()[0], mail) == ("reporting", "sending hello in attempt 1")
+
+    process.send_signal(number)
+    assert process.wait(60) == (0 if number == signal.SIGTERM else -signal.SIGINT)
+    assert store.queue("mails").count() == 0
+    assert [run.outcome for run in store.job("send_report").info().runs] == ["ok"]
+    assert number == signal.SIGINT or "Traceback" not in capfd.readouterr().err
 
 
 CHAT_USERS = """

@@ -98,7 +98,7 @@ def test_the_recipe_sends_an_item_again_only_when_its_message_is_gone(programs: 
 
     store = programs.open()
     queue = store.queue("parcels", retry_delay_s=900)
-    (recipe,) = (text for _, text in blocks("queues.md", "python") if "put_unless_queued" in text)
+    ((_, recipe),) = blocks("reference/edge-cases.md", "python")
     names: dict[str, Any] = {"store": store}
     exec(recipe, names)
 
