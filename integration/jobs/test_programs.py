@@ -175,6 +175,19 @@ def hang():
     assert (process.returncode, errors.count("waiting up to")) == (0, 1), errors
 
 
+LATE_EXIT_HOOK = """
+import atexit, sys
+atexit.register(lambda: print(lease.revoke(), file=sys.stderr))  # runs after the client's own hook
+
+from metastore import Client
+lease = Client(timeout_s=30).lease(600)
+"""
+
+
+def test_an_exit_hook_can_revoke_a_lease_that_the_client_has_revoked(start: Start) -> None:
+    assert start("", "-c", LATE_EXIT_HOOK).communicate(timeout=WAIT_S)[1] == "None\n"
+
+
 def test_a_signal_handler_can_stop_a_job_while_the_client_waits(start: Start) -> None:
     program = start("""
 import signal

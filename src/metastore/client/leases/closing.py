@@ -36,9 +36,10 @@ def close_lease(lease: LeaseState, is_in_use: IsInUse) -> list[Operation]:
         return []
     leased_keys = list(lease.leased_keys)
     unused = [leased for leased in leased_keys if not (leased.is_held and is_in_use(leased))]
+    lease.is_left_to_expire = len(unused) < len(leased_keys)
     lease.lose(CLOSED)
     lease.protection.end()
-    if lease.is_renewed and len(unused) == len(leased_keys):
+    if lease.is_renewed and not lease.is_left_to_expire:
         return [*lease.release_ops, ops.lease_revoke(lease.id)]
     return [
         *lease.release_ops,

@@ -16,7 +16,7 @@ from typing import Generic, TypeVar
 
 from metastore.client import ops
 from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost, Unavailable
-from metastore.client.leases.lease_state import CLOSED, LeasedKey, LeaseState, Validity
+from metastore.client.leases.lease_state import LeasedKey, LeaseState, Validity
 from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult, raise_if_refused
@@ -79,7 +79,7 @@ class KeyOwner(ProcessBound):
         repeats it."""
         leased.release_op = release_op
         try:
-            if leased.lease.lost_reason == CLOSED:  # the key must expire, as its work may continue
+            if leased.lease.is_left_to_expire:
                 self._renewer.check_open()
             (result,) = await self._backend.perform([release_op], timeout_s)
             raise_if_refused(result)
