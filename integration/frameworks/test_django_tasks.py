@@ -501,15 +501,19 @@ class LifespanTests(SimpleTestCase):
             await WithWorkers(inner := mock.AsyncMock(), None)({"type": kind}, receive, send)
             inner.assert_awaited_once_with({"type": kind}, receive, send)
 
-    def test_the_jobs_of_a_module_survive_a_lifespan_in_a_test(self):
+    def test_the_jobs_and_consumers_of_a_module_survive_a_lifespan_in_a_test(self):
         async def serve():
-            async with lifespan(WithWorkers(ignore, None, close=[store])):
+            async with lifespan(WithWorkers(application, None, close=[store])):
                 pass
 
+        with Clock():
+            asyncio.run(serve())
         asyncio.run(serve())
+        result = add.enqueue(1, second=2)
         with Clock() as clock:
             clock.advance(60)
-        assert ticks
+        result.refresh()
+        assert ticks and result.is_finished
 
     def test_options_that_would_have_no_effect_are_refused(self):
         for wrong in store, [store.namespace("shop/")], [metastore.aio.open("data")]:

@@ -102,8 +102,10 @@ class WithWorkers:
         from metastore.integrations.django.tasks import start_workers
 
         for one in self._consumers:
-            one.stop()  # it may still be waiting for `start_jobs` or for a test's Clock
-        self._consumers = [one._dispatcher for one in start_workers(self._backend, **self._options)]
+            one.stop()  # it may still be waiting for `start_jobs`
+        new = [one._dispatcher for one in start_workers(self._backend, **self._options)]
+        # The test kit holds the consumers of an import back, and keeps them for each test's Clock.
+        self._consumers = [one for one in new if one.is_running or not redirection.active]
 
     async def _stop(self) -> None:
         """Also stops the clients' jobs, but leaves the clients open for the remaining tasks."""
