@@ -261,6 +261,8 @@ def feed(leadership):
         store.put("feeder", str(os.getpid()))
 
 store.lead_in_background("feed", feed, ttl_s=600)
+with store.watch("feeder", start_revision=1) as watch:
+    watch.get()  # an import can wait for the leader's work
 """
 
 
@@ -277,6 +279,18 @@ def test_the_reloader_of_a_development_server_leaves_the_leadership_to_its_child
     (child,) = shop.wait_for_workers(1, {shop.start(server)})
     eventually("the child leads", lambda: shop.store.get_text("feeder") == str(child), WAIT_S)
     assert "Traceback" not in shop.output()
+
+
+def test_a_background_leader_in_the_reloader_of_runserver_causes_a_warning(shop: Shop) -> None:
+    shop.write("django")
+    leader = """
+        from shop.tickets import store
+        store.lead_in_background("feed", lambda leadership: leadership.lost.wait())
+    """
+    shop.append("shop/apps.py", IN_READY + leader)
+    shop.append("shop/settings.py", 'INSTALLED_APPS += ["shop"]')
+    shop.start(RUNSERVER)
+    assert shop.output().count("will keep running the old code") == 1
 
 
 def edit_and_check(shop: Shop, source: Path, gone: set[int]) -> None:

@@ -123,11 +123,12 @@ def start_or_defer(dispatcher: Dispatcher) -> None:
         dispatcher.start()
 
 
-def start_leader(leader: Leader) -> None:
-    """Starts a background leader, except in a reloader, which would keep running the old code."""
-    if not frameworks.is_reloader():
-        frameworks.call_before_reloading(_stop_without_waiting)
-        leader._start()
+def keep_out_of_reloader(leader: Leader) -> None:
+    """Stops a background leader only after the import, because the import may wait for its work."""
+    frameworks.call_before_reloading(_stop_without_waiting)
+    if frameworks.is_django_reloader():  # it has no such hook
+        text = "reloader will keep running the old code of a leader: name=%r; start it in wsgi.py"
+        LOG.warning(text, leader._campaign._name)
 
 
 def declare_again(dispatcher: Dispatcher) -> None:
