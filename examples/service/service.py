@@ -42,7 +42,8 @@ class Service:
         LOG.info("%s has planned task %d", self.name, number)
 
     def do_a_task(self) -> None:
-        task = self.store.queue("tasks").take(timeout_s=0.5)
+        # A task goes to the longest wait. With a timeout below the interval, one process gets all.
+        task = self.store.queue("tasks").take(timeout_s=2 * self.interval_s)
         if task is not None:
             with task:  # if this process fails, another one does the task
                 LOG.info("%s does %s", self.name, task.text)
