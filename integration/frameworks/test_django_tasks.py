@@ -525,7 +525,7 @@ class LifespanTests(SimpleTestCase):
 
 def test_the_lifespan_of_the_asgi_wrapper_starts_and_stops_the_tasks(project: Project) -> None:
     (project.root / "lifespan_tests.py").write_text(LIFESPAN_TESTS)
-    assert "Ran 7 tests" in project.run("manage.py", "test", "lifespan_tests")
+    assert "Ran 7 tests" in project.run("manage.py", "test", "--failfast", "lifespan_tests")
 
 
 @pytest.mark.long
