@@ -482,7 +482,8 @@ def test_ctrl_c_ends_the_wait_for_a_job_at_the_exit(programs: Programs) -> None:
     """)
     assert "for runs to finish" in next_line(program)
     program.send_signal(signal.SIGINT)
-    assert program.communicate(timeout=20) == ("", None)
+    (line,) = program.communicate(timeout=20)[0].splitlines()  # no traceback
+    assert line.startswith("leaving runs unfinished at shutdown: names=['endless']")
 
 
 def test_a_client_that_is_closed_during_a_restart_starts_no_further_node(
