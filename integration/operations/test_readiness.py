@@ -66,8 +66,8 @@ def test_a_node_that_the_leader_does_not_hear_is_not_ready(tmp_path: Path) -> No
             for link in from_node_3.values():
                 link.heal()
             assert received.next("READY", START_S_MAX) == "1"
-            reported = ready(cluster, 3)
-            assert reported.returncode == 0, reported.stderr
+            # The status can be FRESH_S old, and the command can start faster than that.
+            eventually("the command agrees", lambda: ready(cluster, 3).returncode == 0)
         finally:
             cluster.end()
 
