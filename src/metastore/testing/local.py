@@ -357,7 +357,7 @@ class LocalCluster(Nodes):
         """
         node_ids = node_ids or tuple(self.running)
         self.signal(signal.SIGTERM, *node_ids)
-        self.signal(signal.SIGCONT, *node_ids)
+        self._signal_if_running(signal.SIGCONT, node_ids)
         codes = {node_id: self.wait_until_gone(node_id) for node_id in node_ids}
         failed = [node_id for node_id, code in codes.items() if code]
         if failed:
@@ -441,7 +441,7 @@ class LocalCluster(Nodes):
         with Client(self.endpoints, secret_file=self.secret_file) as client:
             client.admin.member_remove(node_id)
         if node_id in self.running:
-            self.resume(node_id)
+            self._signal_if_running(signal.SIGCONT, [node_id])
             self.wait_until_gone(node_id)
         self._drop(node_id)
 

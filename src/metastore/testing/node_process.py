@@ -66,10 +66,9 @@ class NodeProcess:
             return False
 
     def signal(self, number: int) -> None:
-        """Sends a signal. Raises RuntimeError if the process does not run."""
-        if self._child is None or self._child.poll() is not None:
-            raise RuntimeError("the node is not running")
-        self._child.send_signal(number)
+        """Sends a signal. Does nothing if the process has exited, which it can do at any time."""
+        if self._child is not None:
+            self._child.send_signal(number)
 
     def wait(self, timeout_s: float) -> int:
         """Waits for the process to exit, kills its remaining children, and returns its exit code.

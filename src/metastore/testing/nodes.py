@@ -321,7 +321,10 @@ class Nodes:
 
     def resume(self, *node_ids: int) -> None:
         """Sends SIGCONT to the given nodes, or to all running nodes if none are given."""
-        self.signal(signal.SIGCONT, *(node_ids or self.running))
+        if node_ids:
+            self.signal(signal.SIGCONT, *node_ids)
+        else:
+            self._signal_if_running(signal.SIGCONT, self.node_ids)
 
     def signal(self, number: int, *node_ids: int) -> None:
         """Sends a signal to the given nodes.
@@ -333,6 +336,10 @@ class Nodes:
         for node_id in node_ids:
             if not self._processes[node_id].is_running:
                 raise RuntimeError(f"node {node_id} is not running: it {self._end_of(node_id)}")
+        self._signal_if_running(number, node_ids)
+
+    def _signal_if_running(self, number: int, node_ids: Sequence[int]) -> None:
+        """Sends a signal to nodes that may be about to exit."""
         for node_id in node_ids:
             self._processes[node_id].signal(number)
 
@@ -354,8 +361,7 @@ class Nodes:
             return
         self._is_closed = True
         self.close_clients()
-        for node_id in self.running:
-            self._processes[node_id].signal(signal.SIGKILL)
+        self._signal_if_running(signal.SIGKILL, self.node_ids)
         for node_id in self.node_ids:
             self._drop(node_id)
         if self._wiring is not None:

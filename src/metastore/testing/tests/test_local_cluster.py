@@ -92,6 +92,18 @@ def test_a_paused_node_can_be_stopped_and_exits_without_an_error(cluster: LocalC
 
 
 @pytest.mark.extended
+def test_a_node_may_exit_before_stop_has_sent_its_second_signal() -> None:
+    class SlowCaller(LocalCluster):
+        def signal(self, number: int, *node_ids: int) -> None:
+            super().signal(number, *node_ids)
+            eventually("the node has exited", lambda: not self.running)
+
+    with SlowCaller(1) as cluster:
+        cluster.stop()
+        assert cluster.wait_until_gone(1) == 0
+
+
+@pytest.mark.extended
 @pytest.mark.parametrize("end", [LocalCluster.stop, LocalCluster.kill])
 def test_pause_stop_and_kill_default_to_all_running_nodes(
     cluster: LocalCluster, end: Callable[[LocalCluster], None]
