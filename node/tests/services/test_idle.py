@@ -57,6 +57,15 @@ def test_a_node_keeps_its_recent_past_and_no_more(
     assert len(time_series["situations"]) < 5
 
 
+def test_the_recent_past_shows_that_a_frozen_node_did_not_lead(bench: Bench) -> None:
+    bench.environment.now_s += 33
+    bench.loop.turn()
+    idle(bench, 5)
+    *_, frozen, thawed = bench.node.status_board.answer("time_series")["situations"]
+    assert (frozen.leader_id, thawed.leader_id) == (0, 1)
+    assert thawed.uptime_s - frozen.uptime_s == pytest.approx(33, abs=2)
+
+
 def test_an_idle_sole_node_has_few_turns_and_loses_no_tick(bench: Bench) -> None:
     bench.send(WatchRequest(3, b"k", b"", 0, 0, 100))
     ticks = bench.node.ticks.count

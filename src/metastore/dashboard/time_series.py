@@ -42,6 +42,7 @@ class _Period:
     condition: Condition
     begin_age_s: float
     end_age_s: float | None = None  # None while the condition holds
+    is_end_known: bool = True  # False if only the records of a silence end at `end_age_s`
 
     def resumes_at(self, age_s: float) -> bool:
         """Returns whether the period continues if its condition holds again at this age."""
@@ -70,6 +71,7 @@ def join(replies: Mapping[int, Reply], now_s: float) -> dict[str, Any]:
         "periods": [
             period.condition._asdict()
             | {"begin_age_s": period.begin_age_s, "end_age_s": period.end_age_s}
+            | {"is_end_known": period.is_end_known}
             for period in _periods(replies)
             if (period.end_age_s or 0) < SPAN_S
         ],
@@ -117,9 +119,12 @@ def _periods(replies: Mapping[int, Reply]) -> list[_Period]:
     holding: set[Condition] = set()
     for age_s, node_id, state in _changes(replies):
         states[node_id] = state
-        before, holding = holding, set(_conditions(states, holding))
+        current = _without_former_leaders(states)
+        before, holding = holding, set(_conditions(current, holding))
         for condition in before - holding:
             latest[condition].end_age_s = age_s
+            if condition.kind == "silent":
+                latest[condition].is_end_known = _shows_return(current, int(condition.subject))
         for condition in sorted(holding - before):
             period = latest.get(condition)
             if period and period.resumes_at(age_s):
@@ -130,10 +135,33 @@ def _periods(replies: Mapping[int, Reply]) -> list[_Period]:
     return periods
 
 
+def _without_former_leaders(states: Mapping[int, ClusterState]) -> dict[int, ClusterState]:
+    """Returns the states, in which no node follows a leader that says itself that it does not lead.
+    A follower notices that late, and a frozen one not at all."""
+
+    def corrected(state: ClusterState) -> ClusterState:
+        is_former = states.get(state.leader_id, state).leader_id != state.leader_id
+        return state._replace(leader_id=0) if is_former else state
+
+    return {node_id: corrected(state) for node_id, state in states.items()}
+
+
+def _newest(states: Mapping[int, ClusterState]) -> ClusterState:
+    """Returns the state that knows most about the leader, which can be that there is none."""
+    return max(states.values(), key=lambda one: (one.term, one.leader_id))
+
+
+def _shows_return(states: Mapping[int, ClusterState], node_id: int) -> bool:
+    """Returns whether the states would show it if this node were still silent. Followers do not
+    watch each other, so that needs the record of the leader or of the node itself."""
+    leader_id = _newest(states).leader_id
+    return leader_id in (node_id, *states) or node_id in _trusted_views(states, leader_id)
+
+
 def _conditions(states: Mapping[int, ClusterState], before: set[Condition]) -> Iterator[Condition]:
     """Yields the conditions that hold, given each node's latest state and the conditions that held
     before."""
-    newest = max(states.values(), key=lambda one: (one.term, one.leader_id))
+    newest = _newest(states)
     leader_id = newest.leader_id
     views = _trusted_views(states, leader_id)
     is_conclusive = leader_id in views or _blocks_a_quorum(set(views), set(newest.voters))
@@ -148,8 +176,8 @@ def _conditions(states: Mapping[int, ClusterState], before: set[Condition]) -> I
             yield Condition("stalled")
         for view in views.values():
             yield from (Condition("silent", str(node_id)) for node_id in view.silent)
-    else:
-        # The records of a minority do not prove that a silent node is back.
+    elif not leader_id:
+        # The records of a minority without a leader do not prove that a silent node is back.
         yield from (condition for condition in before if condition.kind == "silent")
     for view in views.values():
         yield from (Condition("alarm", Alarm(alarm).name) for alarm in view.alarms)

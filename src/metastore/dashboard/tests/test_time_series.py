@@ -60,6 +60,27 @@ def test_a_silence_does_not_end_when_the_last_node_loses_its_majority() -> None:
     ]
 
 
+def test_frozen_followers_do_not_hide_that_their_leader_has_stepped_down() -> None:
+    leader = node(100, (100, 1, 1, []), (50, 1, 0, [2, 3]), (17, 2, 1, []))
+    frozen = node(100, (100, 1, 1, []), (17.5, 1, 0, []), (16, 2, 1, []))
+    assert [one for one in periods(leader, frozen, frozen) if one[0] != "silent"] == [
+        ("leader", "1", 100, 50),
+        ("leaderless", "", 50, 17),
+        ("leader", "1", 17, None),
+    ]
+
+
+def test_a_silence_lasts_no_longer_than_the_records_that_show_it() -> None:
+    """The nodes 2 and 3 have restarted, and node 1 watches no other node while it follows."""
+    survivor = node(300, (300, 1, 1, []), (250, 1, 1, [2]), (202, 2, 3, []), (20, 3, 1, []))
+    replies = {1: survivor, 2: node(19, (19, 3, 1, [])), 3: node(10, (10, 3, 1, []))}
+    (silence,) = (one for one in join(replies, 0)["periods"] if one["kind"] == "silent")
+    assert (silence["end_age_s"], silence["is_end_known"]) == (202, False)
+    replies[2] = node(203, (203, 2, 3, []))
+    (silence,) = (one for one in join(replies, 0)["periods"] if one["kind"] == "silent")
+    assert (silence["end_age_s"], silence["is_end_known"]) == (203, True)
+
+
 def test_writes_are_stalled_if_the_leader_reports_it_and_not_only_a_follower() -> None:
     leader, follower = node(100, (100, 1, 1, [])), node(100, (100, 1, 1, []))
     follower["situations"].append((10, 1, 1, [], [], True, VOTERS))
