@@ -23,6 +23,7 @@ from integration.support.tenants import add_token, url_of
 from metastore.activity.jobs import Record
 from metastore.activity.queues import queue_prefix
 from metastore.client import ops
+from metastore.client.activity.reading import RequestReader
 from metastore.dashboard import activity, contents
 from metastore.etcd.calls import Caller
 from metastore.etcd.node_client import NodeClient
@@ -234,7 +235,8 @@ def test_a_slow_search_for_namespaces_is_kept_for_a_minute_and_only_for_its_user
 
             async def finds(token: str) -> bool:
                 calls = contents.UserCalls(node_client, Caller(token))
-                return b"new/a/" in (await searches.find(calls, b"new/")).prefixes
+                found = await searches.find(calls, RequestReader(calls), b"new/")
+                return b"new/a/" in found.prefixes
 
             assert not await finds("ann")
             client.put("new/a/_jobs/every/job", "")

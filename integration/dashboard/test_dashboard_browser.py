@@ -3,22 +3,22 @@
 import os
 import re
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from integration.etcd.etcd_starts import post
-from integration.support.browser import CHROMIUM, running_browser
+from integration.support.browser import CHROMIUM, WAIT_MS, Open
 from integration.support.hung_locks import hang_lock
-from integration.support.tenants import add_token, url_of
+from integration.support.tenants import add_token, new_keys, url_of
+from metastore.activity.jobs import Record
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
 api = pytest.importorskip("playwright.sync_api")
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="there is no Chromium")
 
-WAIT_MS = 45_000
 api.expect.set_options(timeout=WAIT_MS)
 SCRIPT = "<img src=x onerror='document.title=\"broken\"'><script>document.title='broken'</script>"
 # The page gets the same event as in a browser whose user selects another tab.
@@ -28,8 +28,6 @@ HIDE = """isHidden => {
 }"""
 PROCESS = rf":{os.getpid()}"
 
-Open = Callable[..., "api.Page"]
-
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
@@ -37,43 +35,6 @@ def cluster() -> Iterator[LocalCluster]:
     settings = {"sync": "never", "cluster_name": "shop", "election_timeout_ms": 1500}
     with LocalCluster(3, etcd=True, settings=settings | {"heartbeat_ms": 200}) as three:
         yield three
-
-
-@pytest.fixture(scope="module")
-def one_node() -> Iterator[LocalCluster]:
-    with LocalCluster(1, etcd=True, settings={"sync": "never"}) as one:
-        yield one
-
-
-@pytest.fixture(scope="module")
-def context() -> Iterator["api.BrowserContext"]:
-    """All pages share it, because a new one is expensive and the page stores nothing."""
-    with running_browser() as running:
-        shared = running.new_context()
-        shared.new_page()  # keeps the window open between the tests
-        yield shared
-
-
-@pytest.fixture
-def open_page(context: "api.BrowserContext") -> Iterator[Open]:
-    """Returns a function that opens the dashboard of a gateway. The test fails if the page throws
-    an exception or violates its own security policy."""
-    errors: list[str] = []
-
-    def open_(url: str, view: str = "", width: int = 1280) -> "api.Page":
-        page = context.new_page()
-        page.set_viewport_size({"width": width, "height": 800})
-        page.set_default_timeout(WAIT_MS)
-        page.on("pageerror", lambda error: errors.append(str(error)))
-        page.on("console", lambda message: errors.append(message.text))
-        page.goto(f"{url}/dashboard/#/{view}")
-        return page
-
-    yield open_
-    for page in context.pages[1:]:
-        page.close()
-    # The browser itself reports requests that were refused or found no server.
-    assert [error for error in errors if not error.startswith("Failed to load resource")] == []
 
 
 def headline(page: "api.Page", text: str) -> None:
@@ -103,6 +64,13 @@ def test_the_page_names_the_new_leader_although_the_node_that_served_it_was_kill
     later.locator("#size_bytes .plot").hover()
     api.expect(later.locator("#size_bytes figcaption")).to_contain_text("size at ")
     api.expect(later.locator("#spans [aria-current]")).to_have_text("5 min")
+    second = cluster.leader()
+    (third,) = set(cluster.others(old)) - {second}
+    later.get_by_role("button", name=f"Make leader: Node {third}").click()
+    later.get_by_role("button", name="Transfer leadership").click()
+    api.expect(later.locator("#outcome")).to_contain_text(f"leadership to node {third}")
+    api.expect(later.locator("#detail")).to_have_text(f"Node {third} is the leader.")
+    headline(later, f"^Node {old} is not responding. Writes continue.$")
     cluster.start(old)
     headline(page, "^All 3 nodes are up.")
 
@@ -263,12 +231,14 @@ def test_an_edit_replaces_only_the_value_that_the_user_has_seen(
         assert (client.get("edit/a").text, client.get("edit/a").lease) == ("mine", lease)
 
         press("Delete")
-        client.put("edit/a", b"a\r\n")
+        client.put("edit/a", b"a\r")
         press("Delete the key")
         api.expect(page.locator("#confirm-error")).to_contain_text("was not deleted")
+        api.expect(page.get_by_role("button", name="Delete the key")).to_be_disabled()
         press("Cancel")
         api.expect(value).to_have_text("a")
         press("Edit")  # a textarea would drop the \r
+        api.expect(page.locator(".editor")).to_contain_text("mixed or CR line endings")
         page.get_by_label("hexadecimal").fill("62 0d0a")
         press("Save")
         api.expect(value).to_have_text("b")
@@ -279,10 +249,11 @@ def test_an_edit_replaces_only_the_value_that_the_user_has_seen(
         page.get_by_label("Value").fill("new")
         press("Save")
         api.expect(alert).to_contain_text("already exists")
-        page.get_by_label("Key", exact=True).fill("edit/\\xff")
+        page.get_by_label("Key", exact=True).fill("edit/\\xFF")
         press("Save")
         api.expect(value).to_have_text("new")
         assert client.get(b"edit/\xff").text == "new"
+        api.expect(page.locator("#outcome")).to_have_text("Saved the key edit/\\xff.")
         press("Delete")
         press("Delete the key")
         api.expect(page.locator("#key")).to_contain_text("was deleted")
@@ -497,7 +468,10 @@ def test_a_queue_is_paused_and_its_messages_are_found_retried_and_cancelled(
         api.expect(page.locator("tr.details")).to_contain_text("done, cancelled or unknown")
         press("Delayed", "link")
         press("Retry all now")
+        press("Retry the messages")
+        api.expect(page.locator("#outcome")).to_contain_text("Made 23 messages")
         api.expect(page.locator(".message .text")).to_have_text(["scheduled"])
+        assert page.get_by_role("button", name="Retry all now").count() == 0
         press("Resume")
         hooks.take(WAIT_MS / 1000).done()
         assert hooks.purge() == 24
@@ -532,6 +506,18 @@ def test_a_hidden_page_sends_no_requests(cluster: LocalCluster, open_page: Open)
         page.evaluate(HIDE, False)
 
 
+def sign_in(page: "api.Page", user: str, password: str) -> None:
+    page.get_by_label("User").fill(user)
+    page.get_by_label("Password or token").fill(password)
+    page.get_by_role("button", name="Sign in").click()
+
+
+def refusal(page: "api.Page", user: str, password: str) -> str:
+    sign_in(page, user, password)
+    api.expect(page.locator("#login-error")).not_to_be_empty()
+    return page.locator("#login-error").inner_text()
+
+
 def test_with_users_the_page_shows_nothing_before_the_login_and_alarms_after_it(
     open_page: Open,
 ) -> None:
@@ -544,6 +530,7 @@ def test_with_users_the_page_shows_nothing_before_the_login_and_alarms_after_it(
         page = open_page(url)
         headline(page, "^Sign in to see the cluster.$")
         assert page.locator("#nodes tr").count() == 0
+        assert "token is wrong" in refusal(page, "", "secret")
         page.get_by_label("User").fill("root")
         page.get_by_label("Password").fill("wrong")
         page.get_by_role("button", name="Sign in").click()
@@ -570,8 +557,14 @@ def test_with_a_secret_the_page_has_the_permissions_of_a_token(open_page: Open) 
         cluster.client().put("b/key", "hidden")
         page = open_page(cluster.etcd_endpoints[0])
         headline(page, "^Sign in to see the cluster.$")
-        page.get_by_label("Password or token").fill(token)
-        page.get_by_role("button", name="Sign in").click()
+        for _ in range(3):
+            page.keyboard.press("Escape")
+        assert "Enter a token" in refusal(page, "", "")
+        assert "not a complete token" in refusal(page, "", token[:40])
+        assert "no passwords" in refusal(page, "ann", "guess")
+        assert "secret does not work" in refusal(page, "", cluster.secret_file.read_text().strip())
+        assert "wrong or was revoked" in refusal(page, "", url_of(cluster, new_keys()))
+        sign_in(page, "", token)
         headline(page, "^The only node is up. Node 1 is the leader.$")
         page.get_by_role("link", name="Keys").click()
         api.expect(page.locator("#list")).to_contain_text("permission to read")
@@ -579,9 +572,65 @@ def test_with_a_secret_the_page_has_the_permissions_of_a_token(open_page: Open) 
         page.locator("#rows a").click()
         api.expect(page.locator("#key pre")).to_have_text("value")
         assert page.get_by_role("button", name="Edit").count() == 0
+        api.expect(page.locator("#create")).to_be_hidden()
         cluster.client().admin.token_revoke("ann")
         headline(page, "^Sign in to see the cluster.$")
         api.expect(page.locator("#key pre")).to_be_hidden()
+
+
+def test_a_token_sees_the_jobs_or_the_queue_that_it_may_read(open_page: Open) -> None:
+    with LocalCluster(1, etcd=True, secret=True, settings={"sync": "never"}) as cluster:
+        admin = cluster.client()
+        admin.put("_jobs/every/report", Record(writer=1, schedule="x").encode())
+        for queue in (admin.queue("mails"), admin.queue("texts"), admin.namespace("a/").queue("b")):
+            queue.put("message")
+        for user, prefix, problems, names in (
+            ("web", "_jobs/", "1 job needs attention", ["report"]),
+            ("mailer", "_queues/mails/", "", ["mails"]),
+            ("shop", "a/", "", ["a/b"]),
+            ("other", "config/", "", []),
+        ):
+            page = open_page(cluster.etcd_endpoints[0], "jobs")
+            sign_in(page, "", url_of(cluster, add_token(admin, user, write=prefix)))
+            api.expect(page.locator("#jobs .detail")).to_contain_text("only what you have permiss")
+            api.expect(page.locator("#jobs a.name")).to_have_text(names)
+            api.expect(page.locator("#problems")).to_have_text(problems)
+            assert page.get_by_role("button", name="Pause").count() == len(names)
+        api.expect(page.locator("#jobs .headline")).to_have_text("No jobs or queues were found.")
+        page.get_by_label("Namespace").fill("a/")
+        api.expect(page.locator("#jobs .denial")).to_contain_text("in the namespace a/")
+        page.get_by_role("link", name="Keys").click()
+        page.get_by_role("link", name="config/").click()
+        api.expect(page.get_by_role("link", name="New key")).to_be_visible()
+
+
+def test_the_badge_counts_all_namespaces_whatever_the_filter(
+    one_node: LocalCluster, open_page: Open
+) -> None:
+    with one_node.client() as client:
+        client.put("lost/_jobs/every/report", Record(writer=1, schedule="x").encode())
+        page = open_page(one_node.etcd_endpoints[0], "jobs?prefix=empty/")
+        api.expect(page.locator("#jobs .detail")).to_contain_text("only the namespace empty/")
+        api.expect(page.locator("#problems")).to_contain_text("1 job")
+        page.get_by_role("link", name="Cluster", exact=True).click()
+        page.locator("#problems").click()
+        api.expect(page.locator("#jobs-findings")).to_contain_text("lost/report")
+        client.delete("lost/", prefix=True)
+
+
+def test_the_events_show_how_long_frozen_followers_have_blocked_writes(
+    cluster: LocalCluster, open_page: Open
+) -> None:
+    leader = cluster.leader()
+    page = open_page(cluster.etcd_endpoints[leader - 1])
+    cluster.pause(*cluster.others(leader))
+    try:
+        cluster.wait_for("an outage", lambda: cluster.status(leader)["leaderless_s"] >= 4)
+    finally:
+        cluster.resume(*cluster.others(leader))
+    outage = re.compile(r"The cluster had no leader for ([4-9]\.\d|\d\d).s")
+    api.expect(page.locator("#events li").filter(has_text=outage).first).to_be_visible()
+    headline(page, "^All 3 nodes are up.")
 
 
 def test_an_open_page_adopts_a_new_secret_in_its_address(

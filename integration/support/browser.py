@@ -2,13 +2,16 @@
 
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
 NAMES = ("chromium", "chromium-browser", "google-chrome")
 NO_GPU = ("--disable-gpu", "--disable-software-rasterizer")  # an emulated one is slow
 CHROMIUM = next(filter(None, map(shutil.which, NAMES)), None)
+WAIT_MS = 45_000
+
+Open = Callable[..., Any]  # the fixture `open_page`, which returns a Page of Playwright
 
 
 @contextmanager

@@ -16,13 +16,16 @@ from metastore.activity.job_listing import FOLDER_OF, JobInfo, with_recent_runs
 from metastore.activity.messages import AttemptInfo
 from metastore.activity.names import encode_name
 from metastore.activity.queue_listing import QueueInfo, prefix_of_queue, with_messages
-from metastore.activity.search import Namespaces
+from metastore.activity.reader import Reader
+from metastore.activity.search import Namespaces, find_namespaces
 from metastore.activity.survey import survey
 from metastore.base import clock
 from metastore.client.activity.locks import LockListing
 from metastore.client.activity.queue_lookup import Cursor, QueueLookup
-from metastore.client.activity.reading import RequestReader, readable_namespaces
-from metastore.dashboard.contents import UserCalls, to_base64
+from metastore.client.activity.reading import RequestReader
+from metastore.dashboard.contents import UserCalls, range_of, to_base64
+from metastore.dashboard.permitted import PermittedReader
+from metastore.transport.protocol.auth_ops import Need
 from metastore.transport.protocol.operations import prefix_end
 
 ROWS_MAX = 50  # maximum number of rows in a top-level list
@@ -47,14 +50,14 @@ class NamespaceSearches:
         # Each value is a search result and its expiry time.
         self._found: dict[tuple[str, str, bytes], tuple[Namespaces, float]] = {}
 
-    async def find(self, calls: UserCalls, prefix: bytes) -> Namespaces:
+    async def find(self, calls: UserCalls, reader: Reader, prefix: bytes) -> Namespaces:
         began = clock.now()
         self._found = {key: one for key, one in self._found.items() if one[1] > began}
         # The result depends on the permissions, so users do not share it.
         key = calls.caller.token, calls.caller.certificate_name, prefix
         if key in self._found:
             return self._found[key][0]
-        namespaces = await readable_namespaces(RequestReader(calls), prefix)
+        namespaces = await find_namespaces(reader, prefix)
         kept_s = min(SEARCH_KEPT_S_MAX, SEARCH_KEPT_FACTOR * (clock.now() - began))
         if len(self._found) < SEARCHES_KEPT_MAX:
             self._found[key] = namespaces, clock.now() + kept_s
@@ -65,9 +68,14 @@ async def read_jobs(
     calls: UserCalls, searches: NamespaceSearches, prefix: bytes, page: int, opened: bytes
 ) -> dict[str, Any]:
     """Returns the findings of a namespace, and one page of its jobs and queues. The row whose `key`
-    is `opened` is on every page, and also has its failures."""
-    reader = RequestReader(calls)
-    activity = await survey(reader, await searches.find(calls, prefix), datetime.now(UTC))
+    is `opened` is on every page, and also has its failures. Whatever the user may not read is left
+    out, and `is_restricted` says so."""
+    reader: Reader = RequestReader(calls)
+    readable = await calls.permitted_parts(Need.READ, prefix)
+    is_restricted = readable != [range_of(prefix)]
+    if is_restricted and readable:  # if nothing is readable, the node refuses the first read
+        reader = PermittedReader(reader, readable)
+    activity = await survey(reader, await searches.find(calls, reader, prefix), datetime.now(UTC))
     # A row does not move when its state changes, because a click would then hit another job.
     ordered = sorted(activity.jobs, key=lambda job: job.kind == "once")
     jobs = await with_recent_runs(reader, _page_of(ordered, page, opened), has_failures=False)
@@ -84,7 +92,7 @@ async def read_jobs(
     rules: dict[bytes, list[str]] = {}
     for key, finding in found:
         rules.setdefault(key, []).append(finding.rule)
-    may_write_all = await calls.may_write(prefix or b"\0", prefix_end(prefix) if prefix else b"\0")
+    may_write_all = await calls.may_write(*range_of(prefix))
 
     async def row_of(info: JobInfo | QueueInfo) -> dict[str, Any]:
         key = _key_of(info)
@@ -111,6 +119,7 @@ async def read_jobs(
             "rows": [_to_json(one) | {"key": _to_json(key)} for key, one in found[:ROWS_MAX]],
         },
         "omissions": activity.omissions,
+        "is_restricted": is_restricted,
     }
 
 

@@ -20,6 +20,7 @@ from metastore.client.results import (
     decode_only,
     decode_result,
 )
+from metastore.dashboard.permitted import KeyRange, parts_within
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import ResultTooLarge
 from metastore.etcd.node_client import NodeClient
@@ -49,7 +50,6 @@ FOLDER_BYTES_MAX = 1 << 20  # a listing stops reading once its keys add up to th
 # The number of keys to read at the start of a listing and after each subfolder. It is small because
 # the next keys often share a subfolder, which yields only one row.
 FIRST_READ_KEYS = 4
-_NO_END = b"\0"
 
 
 class UserCalls:
@@ -105,35 +105,56 @@ class UserCalls:
         return decode_only(await self.perform([ops.range(key, range_end, **options)]), RangeResult)
 
     async def may_write(self, key: bytes, range_end: bytes = b"") -> bool:
+        return await self._may(Need.WRITE, key, range_end)
+
+    async def permitted_parts(self, need: Need, prefix: bytes) -> list[KeyRange]:
+        """Returns the ranges with this prefix that the user may read, or write."""
+        whole = range_of(prefix)
+        if await self._may(need, *whole):
+            return [whole]
+        return parts_within(whole, await self._grants(need))
+
+    async def readable_prefixes(self) -> list[bytes]:
+        grants = await self._grants(Need.READ)
+        return sorted({key for key, end in grants if end == prefix_end(key)})
+
+    async def _may(self, need: Need, key: bytes, range_end: bytes) -> bool:
         try:
-            await self._execute(PermissionCheck(Need.WRITE, key, range_end))
+            await self._execute(PermissionCheck(need, key, range_end))
         except ApiError as error:
             if error.code != Status.PERMISSION_DENIED:
                 raise
             return False
         return True
 
-    async def readable_prefixes(self) -> list[bytes]:
-        """Returns the prefixes that the roles of the user may read, if the user has a name."""
-        prefixes = set()
+    async def _grants(self, need: Need) -> list[KeyRange]:
+        """Returns the ranges that the roles of the user permit, if the user has a name. A single
+        key is left out, because it is only a fragment of a job or a queue."""
+        other = Permission.WRITE if need == Need.READ else Permission.READ
+        grants: list[KeyRange] = []
         if (access := self._node_client.access) is not None:
             with suppress(ApiError):
                 user = (await access.identity_of(self.caller, self._level)).user
                 for role in (await self._execute(UserGet(user))).names:
-                    for right, key, end in (await self._execute(RoleGet(role))).grants:
-                        if right != Permission.WRITE and end == prefix_end(key):
-                            prefixes.add(key)
-        return sorted(prefixes)
+                    found = (await self._execute(RoleGet(role))).grants
+                    grants += (
+                        KeyRange(k, end) for right, k, end in found if end and right != other
+                    )
+        return grants
 
     async def _execute(self, operation: Returning[Success]) -> Success:
         return await self._node_client.execute(self.caller, operation, level=self._level)
+
+
+def range_of(prefix: bytes) -> KeyRange:
+    return KeyRange(prefix or b"\0", prefix_end(prefix))
 
 
 async def read_folder(reads: UserCalls, prefix: bytes, start: bytes) -> dict[str, Any]:
     """Returns the keys and the subfolders with a prefix, from the key `start` on. A subfolder ends
     with the first slash after the prefix. Its keys are counted, but not read. `next` is the start
     of the next page, or None."""
-    first, end = prefix or b"\0", prefix_end(prefix) if prefix else _NO_END
+    first, end = range_of(prefix)
     count = (await reads.range(first, end, count_only=True)).count
     rows: list[KeyValue | bytes] = []
     position: bytes | None = max(first, start)
@@ -155,6 +176,7 @@ async def read_folder(reads: UserCalls, prefix: bytes, start: bytes) -> dict[str
         "count": count,
         "rows": await _rows(reads, rows),
         "next": position and to_base64(position),
+        "may_create": bool(await reads.permitted_parts(Need.WRITE, prefix)),
     }
 
 

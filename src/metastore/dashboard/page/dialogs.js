@@ -1,40 +1,59 @@
 // The dialogs: the login, and the confirmation of a change.
 
+import { hold, holdActions } from "./clicks.js";
 import { $, setText } from "./dom.js";
 import { reasonOf } from "./gateway.js";
+import { clearOutcome, reportChange } from "./outcome.js";
 
-/** Shows a dialog until `perform` has succeeded, or the user has closed the dialog. */
-function ask(name, perform) {
-  setText($(`${name}-error`), "");
+/** Shows a dialog until `perform` has succeeded. If `isOptional`, the user can also close it, but
+ * not while `perform` runs, because that would look as if it had been cancelled. */
+function ask(name, perform, { isOptional }) {
+  const [dialog, yes] = [$(name), $(`${name}-yes`)];
+  let state;
+  const enter = (next, error = "") => {
+    state = next; // "asking", "pending", "refused" if another attempt would fail too, or "done"
+    for (const button of dialog.querySelectorAll("button")) button.disabled = state === "pending";
+    yes.disabled = state !== "asking";
+    setText($(`${name}-error`), error);
+  };
+  const mayClose = () => state === "done" || (isOptional && state !== "pending");
+  dialog.oncancel = (event) => mayClose() || event.preventDefault();
+  // A browser lets the second Escape close a dialog, whatever the page says.
+  dialog.onclose = () => dialog.open || (mayClose() ? holdActions() : dialog.showModal());
   $(`${name}-form`).onsubmit = async (event) => {
     event.preventDefault();
-    $(`${name}-yes`).disabled = true;
+    enter("pending");
     try {
       await perform();
-      $(name).close();
+      enter("done");
+      dialog.close();
     } catch (error) {
-      setText($(`${name}-error`), reasonOf(error));
+      enter(isOptional && error.isFinal ? "refused" : "asking", reasonOf(error));
+      dialog.querySelector("[type=password], button").focus();
     }
-    $(`${name}-yes`).disabled = false;
   };
-  $(name).showModal();
+  enter("asking");
+  dialog.showModal();
 }
 
+/** Asks before a change. `perform()` makes it, and returns a sentence that says what has changed. */
 export function confirmed({ title, text, action, perform }) {
   setText($("confirm-title"), title);
   setText($("confirm-text"), text);
   setText($("confirm-yes"), action);
-  ask("confirm", perform);
+  clearOutcome();
+  hold($("confirm-yes"));
+  ask("confirm", async () => reportChange(await perform()), { isOptional: true });
 }
 
 /** `signIn(user, password)` throws an error if they are wrong. */
 export function askUser(signIn) {
-  ask("login", async () => {
+  const perform = () => {
     const password = $("password").value;
     $("password").value = "";
-    await signIn($("user").value, password);
-  });
+    return signIn($("user").value, password);
+  };
+  ask("login", perform, { isOptional: false });
 }
 
 $("confirm-no").addEventListener("click", () => $("confirm").close());
-$("login").addEventListener("cancel", (event) => event.preventDefault());

@@ -28,25 +28,67 @@ export function setText(element, text) {
 }
 
 /** Makes the children of `parent` equal to `children`, and keeps the nodes that exist. So the focus,
- * the selected text and open details survive. The children must have no event handlers. */
+ * the selected text and open details survive. The children must have no event handlers.
+ *
+ * An element with `data-key` always shows the same thing, wherever it moves among its siblings.
+ * Details with `data-lasting` stay for as long as they are unfolded, and are then `data-gone`. */
 export function update(parent, ...children) {
+  const heirs = heirsOfFocus(parent);
   patch(parent, filled(document.createDocumentFragment(), {}, children));
+  if (document.activeElement === document.body)
+    heirs.find((element) => element.isConnected)?.focus({ preventScroll: true });
 }
 
+/** Returns the focused element, and then the rows that get the focus if it goes. The button of
+ * another row never gets it, because a repeated Enter would press that button. */
+function heirsOfFocus(parent) {
+  const focused = document.activeElement;
+  if (!parent.contains(focused)) return [];
+  const near = [];
+  for (let one = focused; one; one = one.parentElement)
+    near.push(one, one.nextElementSibling, one.previousElementSibling);
+  return [focused, ...near.filter((one) => one?.matches("[tabindex='-1']"))];
+}
+
+// The user and clicks.js own these attributes.
+const STATES = ["open", "aria-disabled", "aria-busy"];
+const keyOf = (node) => node.dataset?.key;
+const isLasting = (node) => node.open && node.hasAttribute("data-lasting");
+
 function patch(parent, wanted) {
-  const nodes = [...wanted.childNodes];
-  while (parent.childNodes.length > nodes.length) parent.lastChild.remove();
-  nodes.forEach((node, at) => {
-    const old = parent.childNodes[at];
-    if (!old) return parent.append(node);
-    if (old.nodeName !== node.nodeName) return old.replaceWith(node);
-    if (old.nodeType === Node.TEXT_NODE) return setText(old, node.data);
-    for (const name of old.getAttributeNames())
-      if (name !== "open" && !node.hasAttribute(name)) old.removeAttribute(name);
-    for (const { name, value } of node.attributes)
-      if (old.getAttribute(name) !== value) old.setAttribute(name, value);
-    patch(old, node);
+  const olds = [...parent.childNodes];
+  const keyed = new Map(olds.filter(keyOf).map((old) => [keyOf(old), old]));
+  const unkeyed = olds.filter((old) => !keyOf(old)).values();
+  const pairs = Array.from(wanted.childNodes, (node) => {
+    const old = keyOf(node) ? keyed.get(keyOf(node)) : unkeyed.next().value;
+    keyed.delete(keyOf(node));
+    return { node, old: old?.nodeName === node.nodeName ? old : null };
   });
+  const kept = new Set(pairs.map(({ old }) => old));
+  for (const old of olds.filter((one) => !kept.has(one))) {
+    if (isLasting(old)) old.setAttribute("data-gone", "");
+    else old.remove();
+  }
+  let next = parent.firstChild;
+  for (const { node, old } of pairs) {
+    if (old) patchNode(old, node);
+    // What arrives later is folded, so that it does not displace what the user is reading.
+    else if (olds.length && isLasting(node)) node.open = false;
+    while (old && next && !kept.has(next)) next = next.nextSibling;
+    if (old && old === next) next = next.nextSibling;
+    else parent.insertBefore(old ?? node, next);
+  }
+}
+
+function patchNode(old, node) {
+  if (old.nodeType === Node.TEXT_NODE) return setText(old, node.data);
+  for (const name of new Set([...old.getAttributeNames(), ...node.getAttributeNames()])) {
+    const value = node.getAttribute(name);
+    if (STATES.includes(name) || old.getAttribute(name) === value) continue;
+    if (value === null) old.removeAttribute(name);
+    else old.setAttribute(name, value);
+  }
+  patch(old, node);
 }
 
 /** Returns a text on one line. If it is too long, its middle is left out, because long keys often
@@ -57,6 +99,10 @@ export function oneLine(text) {
   const parts = [letters.slice(0, 200), end].map((part) => el("span", {}, part.join("")));
   return el("span", { class: "one-line", title: text.slice(0, 1000) }, parts);
 }
+
+/** Returns a text whose commands, which are between backticks, are shown as code. */
+export const withCode = (text) =>
+  text.split("`").map((part, index) => (index % 2 ? el("code", {}, part) : part));
 
 /** Returns the items of a <dl>, given an object of names and values. */
 export const facts = (values) =>

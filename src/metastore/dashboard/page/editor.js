@@ -1,19 +1,12 @@
 // Changes a key, but only if it still has the revision that the user has seen.
 
+import { hold } from "./clicks.js";
 import { el, setText } from "./dom.js";
-import {
-  fromBase64,
-  fromHexOrNull,
-  indentedJsonOrNull,
-  keyBase64,
-  number,
-  textOrNull,
-  toBase64,
-  toBytes,
-  toHex,
-} from "./format.js";
+import { fromBase64, indentedJsonOrNull, keyBase64, keyText, number, toBase64 } from "./format.js";
 import { reasonOf } from "./gateway.js";
+import { clearOutcome, reportChange } from "./outcome.js";
 import { valueOf } from "./value.js";
+import { ValueInput } from "./value_input.js";
 
 /** Writes `bytes`, or deletes the key if they are null. `seen` is the item that the user has seen,
  * or undefined if the key must not exist. Returns {isDone, present}: if the key has changed, nothing
@@ -30,40 +23,38 @@ export class Editor {
   #seen; // the stored item that the next save expects to replace
   #warned = null; // invalid JSON that the user was warned about; saving it again succeeds
   #end;
-  #isHex;
   #wasJson;
   #key;
-  #value = el("textarea", { rows: 9, spellcheck: "false", autocapitalize: "off" });
+  #value;
   #error = el("p", { class: "error", role: "alert" });
   #present = el("div");
   #save = el("button", { class: "main" }, "Save");
+  #cancel;
 
   /** Without `item`, the editor creates a key, whose name begins with `key`. `end` gets the key
    * that was saved, or nothing. */
   constructor(gateways, { key, item }, end) {
     [this.#gateways, this.#seen, this.#end] = [gateways, item, end];
-    const bytes = fromBase64(item?.value);
-    const text = textOrNull(bytes);
-    this.#isHex = text === null || text.includes("\r"); // a textarea normalizes line endings
-    this.#wasJson = !this.#isHex && indentedJsonOrNull(text) !== null;
-    this.#value.value = this.#isHex ? toHex(bytes) : text;
+    this.#value = new ValueInput(fromBase64(item?.value));
+    this.#wasJson = indentedJsonOrNull(this.#value.text) !== null;
     this.#key = el("input", { required: true, spellcheck: "false", autocapitalize: "off" });
     this.#key.value = key;
     this.#key.addEventListener("input", () => this.#forgetConflict());
     const plain = (text, onclick) =>
       el("button", { type: "button", class: "plain", onclick }, text);
+    this.#cancel = plain("Cancel", () => end());
     this.element = el(
       "form",
       { class: "editor", onsubmit: (event) => this.#submit(event) },
       !item && el("label", {}, "Key", this.#key),
-      el("label", {}, this.#isHex ? "Value, as hexadecimal bytes" : "Value", this.#value),
+      this.#value.elements,
       this.#error,
       this.#present,
       el(
         "div",
         { class: "buttons" },
         this.#save,
-        plain("Cancel", () => end()),
+        this.#cancel,
         this.#wasJson && plain("Format JSON", () => this.#format()),
       ),
     );
@@ -74,34 +65,42 @@ export class Editor {
   }
 
   #format() {
-    const json = indentedJsonOrNull(this.#value.value);
+    const json = indentedJsonOrNull(this.#value.text);
     setText(this.#error, json === null ? "The value is not valid JSON." : "");
-    this.#value.value = json ?? this.#value.value;
+    this.#value.text = json ?? this.#value.text;
   }
 
   async #submit(event) {
     event.preventDefault();
-    const text = this.#value.value;
-    const bytes = this.#isHex ? fromHexOrNull(text) : toBytes(text);
+    const { text, bytes } = this.#value;
     if (bytes === null)
       return setText(this.#error, "Enter two hex digits per byte, such as 0a ff.");
     if (this.#wasJson && indentedJsonOrNull(text) === null && this.#warned !== text) {
       this.#warned = text;
+      hold(this.#save);
       return setText(
         this.#error,
         "The value is no longer valid JSON. Save again to store it anyway.",
       );
     }
-    this.#save.disabled = this.#key.disabled = true;
+    clearOutcome();
+    this.#setPending(true);
     try {
-      const key = this.#key.value;
+      const key = keyText(keyBase64(this.#key.value)); // as the lists spell it
       const { isDone, present } = await change(this.#gateways, key, this.#seen, bytes);
-      if (isDone) this.#end(key);
-      else this.#showConflict(present);
+      if (isDone) {
+        reportChange(`Saved the key ${key}.`);
+        return this.#end(key);
+      }
+      this.#showConflict(present);
     } catch (error) {
       setText(this.#error, reasonOf(error));
     }
-    this.#save.disabled = this.#key.disabled = false;
+    this.#setPending(false);
+  }
+
+  #setPending(isPending) {
+    for (const control of [this.#save, this.#cancel, this.#key]) control.disabled = isPending;
   }
 
   /** A new key with another name must not exist either. */
@@ -116,6 +115,7 @@ export class Editor {
   #showConflict(present) {
     const fate = this.#seen ? `was ${present ? "changed" : "deleted"} in the meantime` : "already exists";
     this.#seen = present;
+    hold(this.#save);
     setText(this.#error, `Nothing was saved, because the key ${fate}.`);
     setText(this.#save, present ? "Replace this value" : "Create the key again");
     const title = present && `Current value, at revision ${number(present.mod_revision)}`;

@@ -71,8 +71,9 @@ export function textOrNull(bytes) {
 
 const hex = (byte) => byte.toString(16).padStart(2, "0");
 const escaped = (bytes) => Array.from(bytes, (byte) => `\\x${hex(byte)}`).join("");
-// Invisible characters could make one key look like another. A backslash could begin an escape.
-const UNCLEAR = /[\p{C}\p{Zl}\p{Zp}]|\\(?=x[0-9a-f]{2})/gu;
+// Invisible characters could make one key look like another, and so could a space at either end of
+// a key or a folder. A backslash could begin an escape.
+const UNCLEAR = /(?! )[\p{C}\p{Z}]|(?<=^|\/) | (?=$|\/)|\\(?=x[0-9a-fA-F]{2})/gu;
 
 /** Returns a key as text, given its base64. Other bytes than printable text become escapes such as
  * \xff. */
@@ -80,13 +81,13 @@ export function keyText(base64) {
   const bytes = fromBase64(base64);
   const text = textOrNull(bytes);
   if (text !== null) return text.replace(UNCLEAR, (letter) => escaped(toBytes(letter)));
-  const isPlain = (byte) => byte > 31 && byte < 127 && byte !== 92;
+  const isPlain = (byte) => byte > 32 && byte < 127 && byte !== 92;
   return Array.from(bytes, (b) => (isPlain(b) ? String.fromCharCode(b) : escaped([b]))).join("");
 }
 
 /** The inverse of `keyText`. */
 export function keyBase64(text) {
-  const parts = text.split(/\\x([0-9a-f]{2})/);
+  const parts = text.split(/\\x([0-9a-fA-F]{2})/);
   return toBase64(parts.flatMap((part, at) => (at % 2 ? parseInt(part, 16) : [...toBytes(part)])));
 }
 

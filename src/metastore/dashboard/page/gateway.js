@@ -7,11 +7,15 @@ const REPLY_MS = 20_000; // read timeout; listing a large store's activity takes
 const WRITE_MS = 15_000;
 const UNKNOWN = "the cluster did not respond, so the change may or may not have been made";
 const UNAVAILABLE = 503; // the HTTP status if the gateway cannot reach its node
+const INVALID_ARGUMENT = 3;
+const NOT_FOUND = 5;
 const PERMISSION_DENIED = 7;
 const OUT_OF_RANGE = 11;
 const UNAUTHENTICATED = 16;
 const NO_REPLY = 14; // gRPC's UNAVAILABLE
 const NO_USER = "etcdserver: user name is empty";
+const NO_PASSWORDS = "etcdserver: authentication is not enabled";
+const TOKEN_ADVICE = 'enter the whole URL that "metastore token create NAME" printed';
 
 /** A gateway has refused a request. `code` is the gRPC status code. */
 export class Refused extends Error {
@@ -26,6 +30,11 @@ export class Refused extends Error {
 
   get isDenied() {
     return this.code === PERMISSION_DENIED;
+  }
+
+  /** The same request would be refused again. */
+  get isFinal() {
+    return this.isDenied || this.code === NOT_FOUND;
   }
 
   /** The revision has been compacted, or does not exist yet. */
@@ -62,9 +71,14 @@ export class Gateways {
       if (!this.#urls.some((known) => isSame(known, url))) this.#urls.push(url);
   }
 
+  /** Throws an error that says what is wrong with the user, the password or the token. */
   async signIn(name, password) {
-    const { token } = await this.ask("/v3/auth/authenticate", { name, password });
-    this.#token = token;
+    if (!name && !password) throw new Error("enter a token, or a user and a password");
+    try {
+      this.#token = (await this.ask("/v3/auth/authenticate", { name, password })).token;
+    } catch (error) {
+      throw new Error(loginProblemOf(error, name));
+    }
   }
 
   /** Sends a request only once, because it may have been applied although its reply was lost. */
@@ -106,6 +120,18 @@ export class Gateways {
     const options = { method: "POST", headers, body: JSON.stringify(body), signal };
     return fetch(url + path, { ...options, cache: "no-store", credentials: "same-origin" });
   }
+}
+
+/** The gateway answers in etcd's words, which know nothing of tokens. It tries whatever does not
+ * have the form of a token as a password. */
+function loginProblemOf({ code, message }, name) {
+  if (message === NO_PASSWORDS) {
+    const problem = name ? "this cluster has no passwords" : "this is not a complete token";
+    return `${problem}; ${TOKEN_ADVICE}. The cluster's secret does not work here`;
+  }
+  if (code === INVALID_ARGUMENT && !name)
+    return `this token is wrong or was revoked; ${TOKEN_ADVICE}. A password also needs its user`;
+  return message;
 }
 
 function isSame(one, other) {

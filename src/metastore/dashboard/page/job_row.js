@@ -35,7 +35,7 @@ export function jobRow(job, { title, href, isOpen }) {
     job.last_run ? resultOf(job.last_run, href) : none(),
     el("div", { class: "buttons" }, buttons),
   ];
-  return { cells, details: isOpen && detailsOf(job) };
+  return { key: job.key, cells, details: isOpen && detailsOf(job) };
 }
 
 function stateOf(job) {
@@ -103,13 +103,17 @@ function detailsOf(job) {
     Runs: `${number(job.runs_count)}, of which ${number(job.failures_count)} failed`,
     "Standby processes": lines(job.waiters, (one) => line(oneLine(processOf(one)))),
   };
-  const failed = (run, at) => {
-    const where = `run ${number(run.number)}, ${age(run.started)} ago on ${processOf(run)}`;
-    return failure(run.error, where, run.traceback, at === 0);
-  };
+  const failed = (run, at) =>
+    failure({
+      key: `${run.number} ${run.attempt}`,
+      title: run.error,
+      facts: [`run ${number(run.number)}`, `, ${age(run.started)} ago`, ` on ${processOf(run)}`],
+      traceback: run.traceback,
+      isOpen: at === 0,
+    });
   const { rows } = job.failures;
   return [
     el("dl", { class: "facts" }, facts(values)),
-    rows.length > 0 && [el("h3", {}, "Recent failures"), rows.map(failed)],
+    rows.length > 0 && [el("h3", {}, "Recent failures"), el("div", {}, rows.map(failed))],
   ];
 }

@@ -1,70 +1,88 @@
 // The view "Jobs & queues": the findings, the jobs and the queues, and the actions on them.
 // The page does not judge them. The findings are those of `metastore jobs` and `metastore queues`.
 
-import { confirmed } from "./dialogs.js";
-import { $, el, setText, update } from "./dom.js";
+import { act } from "./actions.js";
+import { $, el, update, withCode } from "./dom.js";
 import { counted, keyBase64, keyText, list, sentence } from "./format.js";
-import { reasonOf } from "./gateway.js";
 import { JOB_HEADINGS, jobRow } from "./job_row.js";
-import { denial } from "./keys.js";
 import { NO_SELECTION, readSelected } from "./messages.js";
 import { Poll } from "./poll.js";
 import { QUEUE_HEADINGS, queueRow } from "./queue_row.js";
 import { addressOf, followInput, route } from "./route.js";
 import { lines, linkTo, section } from "./rows.js";
 
-const HIDDEN_INTERVAL_MS = 10_000; // poll slowly while this view is hidden, to update its badge
+const BADGE_INTERVAL_MS = 10_000;
 
 const isShown = () => route().view === "jobs";
 
 export class Jobs {
   #gateways;
   #poll;
+  // The badge counts all namespaces, so it has its own poll unless the view shows all of them.
+  #badgePoll;
+  #isBadgePolled = false;
   #parameters = { prefix: "" }; // the parameters of the view when it was last shown
-  #isStarted = false;
   #isRevealed = true; // whether the opened row was scrolled into view
 
   /** `onProblems(text)` gets a summary of the findings, or "" if there are none. */
-  constructor(gateways, session, onProblems) {
+  constructor(gateways, onProblems) {
     this.#gateways = gateways;
+    this.#badgePoll = new Poll({
+      element: $("problems"),
+      read: () => this.#read({ prefix: "" }),
+      show: (reply) => onProblems(problemsOf(reply)),
+      refused: () => onProblems(""),
+      intervalMsMin: () => BADGE_INTERVAL_MS,
+    });
     this.#poll = new Poll({
       element: $("jobs-lists"),
       notice: $("jobs-notice"),
       read: () => this.#read(this.#parameters),
       show: (reply) => {
         update($("jobs-lists"), viewOf(reply, this.#parameters));
-        onProblems(problemsOf(reply));
-        if (!this.#isRevealed)
-          $("jobs").querySelector(".opened")?.scrollIntoView({ block: "nearest" });
-        this.#isRevealed = true;
+        if (!this.#isBadgePolled) onProblems(problemsOf(reply));
+        queueMicrotask(() => this.#reveal()); // later, because an update keeps the rows in place
       },
       refused: (error) => {
-        update($("jobs-lists"), error.isDenied && denial("jobs", session.prefixes));
-        onProblems("");
+        update($("jobs-lists"), error.isDenied && denialOf(this.#parameters));
+        if (!this.#isBadgePolled) onProblems("");
       },
-      intervalMsMin: () => (isShown() ? 0 : HIDDEN_INTERVAL_MS),
-      onMark: (isStale) => $("problems").classList.toggle("stale", isStale),
+      onMark: (isStale) => this.#isBadgePolled || $("problems").classList.toggle("stale", isStale),
     });
     followInput($("namespace"), "jobs");
-    $("jobs-lists").addEventListener("click", (event) => this.#onClick(event));
+    $("jobs-lists").addEventListener("click", ({ target }) => {
+      if (target.dataset.request) act(gateways, target, () => this.#refresh());
+    });
     $("jobs-lists").addEventListener("submit", (event) => this.#onFind(event));
   }
 
-  /** Unlike the other views, this one also runs while it is not shown. */
+  /** Unlike the other views, this one is also started while it is not shown, for its badge. */
   start() {
-    if (isShown()) {
-      this.#isRevealed = route().open === this.#parameters.open;
-      this.#parameters = route();
-      if (document.activeElement !== $("namespace")) $("namespace").value = route().prefix;
-    }
-    setText($("jobs-error"), "");
-    if (isShown() || !this.#isStarted) this.#poll.start();
-    this.#isStarted = true;
+    const needsBadgePoll = !isShown() || route().prefix !== "";
+    if (!needsBadgePoll) this.#badgePoll.stop();
+    else if (!this.#isBadgePolled) this.#badgePoll.start();
+    this.#isBadgePolled = needsBadgePoll;
+    if (!isShown()) return this.#poll.stop();
+    this.#isRevealed = route().open === this.#parameters.open;
+    this.#parameters = route();
+    if (document.activeElement !== $("namespace")) $("namespace").value = route().prefix;
+    this.#poll.start();
   }
 
   stop() {
-    this.#isStarted = false;
+    this.#isBadgePolled = false;
+    this.#badgePoll.stop();
     this.#poll.stop();
+  }
+
+  #refresh() {
+    this.stop();
+    this.start();
+  }
+
+  #reveal() {
+    if (!this.#isRevealed) $("jobs").querySelector(".opened")?.scrollIntoView({ block: "nearest" });
+    this.#isRevealed = true;
   }
 
   async #read(parameters) {
@@ -81,47 +99,13 @@ export class Jobs {
     const message = event.target.elements.message.value.trim();
     location.assign(addressOf({ ...this.#parameters, message }));
   }
-
-  async #onClick({ target }) {
-    if (!target.dataset.request) return;
-    const request = JSON.parse(target.dataset.request);
-    const perform = async () => {
-      await this.#gateways.write(`/dashboard/api/${request.kind ? "job" : "queue"}`, request);
-      this.start();
-    };
-    const question = questionOf(request);
-    if (question) return confirmed({ ...question, perform });
-    target.disabled = true;
-    await perform().catch((error) => setText($("jobs-error"), reasonOf(error)));
-    target.disabled = false;
-  }
 }
 
-/** Returns the confirmation for an action that loses something, or undefined. */
-function questionOf({ action, namespace, name, kind, id }) {
-  const shown = keyText(namespace) + keyText(name);
-  const again = kind === "once" ? " The job will run again when an application calls it." : "";
-  return {
-    remove: {
-      title: `Remove the job ${shown}?`,
-      text: `This deletes its record and its recent runs.${again}`,
-      action: "Remove the job",
-    },
-    cancel: {
-      title: `Delete the message ${id} of ${shown}?`,
-      text: "This permanently deletes the message, so that it is never delivered again.",
-      action: "Delete the message",
-    },
-    discard: {
-      title: id
-        ? `Discard the message ${id} of ${shown}?`
-        : `Discard all dead letters of ${shown}?`,
-      text: id
-        ? "This permanently deletes the message."
-        : "This permanently deletes them, including any that are not shown here.",
-      action: id ? "Discard the message" : "Discard the messages",
-    },
-  }[action];
+function denialOf({ prefix }) {
+  const where = prefix && ` in the namespace ${prefix}`;
+  const all = el("a", { href: addressOf({ view: "jobs" }) }, "Show all that you can read");
+  const text = `You do not have permission to read jobs or queues${where}.`;
+  return el("div", { class: "denial" }, text, prefix !== "" && all);
 }
 
 /** Returns "2 jobs and 1 queue", given the name of a count. */
@@ -161,11 +145,11 @@ function viewOf(reply, parameters) {
   const pageLink = (text, to) =>
     el("a", { class: "plain", href: at({ page: to, open: "" }) }, text);
   return [
-    storyOf(reply),
+    storyOf(reply, parameters),
     el(
       "p",
       { class: "notice" },
-      omissions.map((text) => [sentence(text), " "]),
+      omissions.map((text) => [withCode(sentence(text)), " "]),
     ),
     el("div", { id: "jobs-findings" }, findings.count > 0 && lines(findings, finding)),
     section("Jobs", jobs, JOB_HEADINGS, rowsBy(jobRow)),
@@ -179,14 +163,20 @@ function viewOf(reply, parameters) {
   ];
 }
 
-function storyOf(reply) {
+function storyOf(reply, { prefix }) {
   const [problems, all] = [problemsOf(reply), subjects(reply, "count")];
-  const headline =
-    problems || (all ? `No problems in ${all}` : "There are no jobs or queues");
+  const isComplete = !reply.is_restricted && !reply.omissions.length;
+  const nothing = isComplete ? "There are no jobs or queues" : "No jobs or queues were found";
+  const headline = problems || (all ? `No problems in ${all}` : nothing);
   const tone = problems ? "warn" : all && !reply.omissions.length ? "good" : "";
-  const detail = all
-    ? ""
-    : "They appear when an application calls every(), once() or consume(), or adds a message.";
+  const remarks = [
+    prefix && `This view shows only the namespace ${prefix}.`,
+    reply.is_restricted && "You see only what you have permission to read.",
+    !all &&
+      isComplete &&
+      "Jobs and queues appear when an application calls every(), once() or consume(), or adds a message.",
+  ];
+  const detail = remarks.filter(Boolean).join(" ");
   return el(
     "div",
     { class: `story ${tone}`, role: "status" },

@@ -1,15 +1,15 @@
 // One key: its value, its earlier versions, and the buttons that change it.
 
 import { confirmed } from "./dialogs.js";
-import { $, el, facts, setText } from "./dom.js";
+import { $, el, facts } from "./dom.js";
 import { Editor, change } from "./editor.js";
 import { fromBase64, keyBase64, number, size } from "./format.js";
 import { reasonOf } from "./gateway.js";
 import { Poll } from "./poll.js";
 import { addressOf, addressOfKey, folderOf, route } from "./route.js";
 import { valueOf } from "./value.js";
+import { Versions } from "./versions.js";
 
-const VERSIONS = 10; // the number of a key's versions loaded at a time
 const TITLE_LETTERS_MAX = 80;
 
 const quiet = (text) => el("p", { class: "quiet" }, text);
@@ -21,6 +21,7 @@ export class KeyDetails {
   #poll;
   #key = null;
   #shown = null; // the revision and the permission that are shown
+  #frame = null; // the parts that stay while the value of the key changes
   #editors = new Map(); // key -> editor, so that a draft survives a visit to another view
 
   /** `refresh()` is called after a change. */
@@ -60,7 +61,8 @@ export class KeyDetails {
   }
 
   #replace(...children) {
-    $("key").replaceChildren(...children.filter(Boolean));
+    this.#frame = null;
+    $("key").replaceChildren(...children);
   }
 
   #create(prefix) {
@@ -106,14 +108,25 @@ export class KeyDetails {
       Size: size(bytes.length),
       ...(item.lease && { Lease: el("a", { href: leases }, item.lease) }),
     };
-    const edit = button("Edit", () => this.#edit(item));
-    const remove = button("Delete", () => this.#delete(key, item));
-    this.#replace(
-      el("header", {}, titleOf(key), may_write && el("div", { class: "buttons" }, edit, remove)),
-      valueOf(bytes),
-      el("dl", { class: "facts" }, facts(values)),
-      item.version > 1 && this.#versionsBefore(key, item),
-    );
+    const identity = `${item.create_revision} ${may_write}`;
+    if (this.#frame?.identity !== identity) this.#showFrame(key, identity, may_write);
+    const { value, list, versions } = this.#frame;
+    this.#frame.item = item;
+    const shownValue = valueOf(bytes);
+    value.replaceWith(shownValue);
+    this.#frame.value = shownValue;
+    list.replaceChildren(...facts(values));
+    versions.show(item);
+  }
+
+  #showFrame(key, identity, mayWrite) {
+    const edit = button("Edit", () => this.#edit(this.#frame.item));
+    const remove = button("Delete", () => this.#delete(key, this.#frame.item));
+    const buttons = mayWrite && el("div", { class: "buttons" }, edit, remove);
+    const [value, list] = [el("div"), el("dl", { class: "facts" })];
+    const versions = new Versions((revision) => this.#read(key, revision));
+    this.#replace(el("header", {}, titleOf(key), buttons), value, list, versions.element);
+    this.#frame = { identity, value, list, versions };
   }
 
   #delete(key, item) {
@@ -124,32 +137,11 @@ export class KeyDetails {
       perform: async () => {
         const { isDone } = await change(this.#gateways, key, item, null);
         this.#refresh();
-        if (!isDone) throw new Error("the key was changed in the meantime, and was not deleted");
+        if (isDone) return `Deleted the key ${key}.`;
+        const error = new Error("the key was changed in the meantime, and was not deleted");
+        throw Object.assign(error, { isFinal: true });
       },
     });
-  }
-
-  /** Returns a button that shows the earlier versions, the newest first. */
-  #versionsBefore(key, newest) {
-    const list = el("ol", { class: "versions" });
-    const end = el("p", { class: "quiet", role: "status" });
-    let item = newest;
-    const more = button("Show earlier versions", async () => {
-      more.disabled = true;
-      try {
-        for (let left = VERSIONS; left > 0 && item.version > 1; left--) {
-          ({ item } = await this.#read(key, String(BigInt(item.mod_revision) - 1n)));
-          const title = `Version ${number(item.version)}, revision ${number(item.mod_revision)}`;
-          list.append(el("li", {}, el("h3", {}, title), valueOf(fromBase64(item.value))));
-        }
-        more.hidden = item.version === 1;
-      } catch (error) {
-        more.hidden = error.isOutOfRange === true;
-        setText(end, more.hidden ? "Older versions are no longer stored." : reasonOf(error));
-      }
-      more.disabled = false;
-    });
-    return el("section", { class: "earlier", "aria-label": "Earlier versions" }, list, end, more);
   }
 }
 

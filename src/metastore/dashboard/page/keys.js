@@ -38,7 +38,10 @@ export class Keys {
         return gateways.ask("/dashboard/api/folder", body);
       },
       show: (reply) => this.#show(reply),
-      refused: (error) => this.#clear(error.isDenied && denial("keys", session.prefixes)),
+      refused: (error) => {
+        this.#clear(error.isDenied && denial("keys", session.prefixes));
+        $("create").hidden = true;
+      },
     });
     followInput($("prefix"), "keys");
     $("rows").addEventListener("keydown", moveFocus);
@@ -72,6 +75,7 @@ export class Keys {
 
   #show(reply) {
     this.#reply = reply;
+    $("create").hidden = !reply.may_create;
     const { prefix, start, key: selected } = route();
     const skipped = folderOf(prefix).split("/").length - 1;
     const row = ({ key: base64, count, mod_revision, lease }) => {
@@ -85,7 +89,7 @@ export class Keys {
         oneLine(key.split("/").slice(skipped).join("/") || key),
         el("small", {}, isFolder ? counted(count, "key") : fact),
       );
-      return el("li", {}, link);
+      return el("li", { "data-key": href }, link);
     };
     update($("rows"), reply.rows.map(row));
     setText($("found"), counted(reply.count, "key"));

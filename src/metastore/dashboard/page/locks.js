@@ -59,7 +59,7 @@ function lockRow({ namespace, name, kind, prefix, holders, waiters }) {
   };
   const folder = addressOf({ view: "keys", prefix: keyText(prefix) });
   const title = [linkTo(folder, text), Object.hasOwn(kinds, kind) && note(kinds[kind])];
-  return { cells: [title, lines(holders, participant), lines(waiters, participant)] };
+  return { key: prefix, cells: [title, lines(holders, participant), lines(waiters, participant)] };
 }
 
 function leaseRow(lease) {
@@ -72,5 +72,5 @@ function leaseRow(lease) {
     lease.host === null ? none() : line(who(lease)),
     lines(lease.keys, (key) => line(keyLink(keyText(key)))),
   ];
-  return { cells };
+  return { key: lease.lease, cells };
 }

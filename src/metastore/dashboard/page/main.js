@@ -4,10 +4,11 @@
 // route, gateway, poll      the addresses of the views, requests, and their repetition
 // model, story              who leads and who is missing; the verdict and the findings in words
 // picture, nodes, time_series        the other parts of the view "Cluster"
-// keys, key_details, value, editor   the view "Keys"
-// jobs, job_row, queue_row, messages the view "Jobs & queues"
+// keys, key_details, versions, value, editor, value_input   the view "Keys"
+// jobs, job_row, queue_row, messages, actions               the view "Jobs & queues"
 // locks, rows               the view "Locks", and the tables of both views
-// dialogs, dom, format      dialogs, elements, numbers and bytes
+// clicks, dialogs, outcome  which clicks count, the question before a change, the report after it
+// dom, format               elements, numbers and bytes
 
 import { askUser, confirmed } from "./dialogs.js";
 import { $, setText } from "./dom.js";
@@ -18,6 +19,7 @@ import { Keys } from "./keys.js";
 import { Locks } from "./locks.js";
 import { modelOf } from "./model.js";
 import { Nodes, showFacts } from "./nodes.js";
+import { clearOutcome } from "./outcome.js";
 import { Picture } from "./picture.js";
 import { Poll } from "./poll.js";
 import { addressOf, route, secret } from "./route.js";
@@ -58,7 +60,7 @@ const views = {
     intervalMs: () => SERIES_MS,
   }),
   keys: new Keys(gateways, session),
-  jobs: new Jobs(gateways, session, showProblems),
+  jobs: new Jobs(gateways, showProblems),
   locks: new Locks(gateways, session),
 };
 
@@ -73,7 +75,7 @@ function showOverview(overview) {
     named?.cluster_name ??
     (clusterName || overview.folder || `Cluster ${overview.cluster_id.slice(0, 8)}`);
   $("cluster").classList.toggle("single", model.isSingle);
-  const story = describe(overview.health, model, series.lostLeader(model));
+  const story = describe(overview.health, model, series.formerLeader(model));
   showStory(story);
   showVerdict(story);
   showFindings(overview.findings, model);
@@ -112,8 +114,10 @@ function confirmTransfer(node) {
     title: `Make ${within(node.name)} the leader?`,
     text: "Writes pause briefly while the current leader hands over. No data is lost.",
     action: "Transfer leadership",
-    perform: () =>
-      gateways.ask("/dashboard/api/transfer", { node_id: node.id }, { timeoutMs: TRANSFER_MS }),
+    perform: async () => {
+      await gateways.ask("/dashboard/api/transfer", { node_id: node.id }, { timeoutMs: TRANSFER_MS });
+      return `Transferred the leadership to ${within(node.name)}.`;
+    },
   });
 }
 
@@ -133,6 +137,7 @@ Poll.onSignedOut = () => {
   if ($("login").open) return;
   session.isSignedOut = true;
   showProblems("");
+  clearOutcome();
   showView();
   showVerdict({ tone: "", verdict: "Signed out", headline: "Sign in to see the cluster." });
   askUser(async (user, password) => {

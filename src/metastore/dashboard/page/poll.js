@@ -1,5 +1,6 @@
 // Repeats a request while its view is visible, and dims the view when its data are not current.
 
+import { steadily } from "./clicks.js";
 import { setText } from "./dom.js";
 import { time } from "./format.js";
 import { Refused, reasonOf } from "./gateway.js";
@@ -29,7 +30,8 @@ export class Poll {
   /** Asks at once, and then regularly. */
   start() {
     this.stop();
-    if (this.#shownAt && Date.now() - this.#shownAt > LATE_MS) this.#mark(true, "");
+    if (this.#shownAt && Date.now() - this.#shownAt > LATE_MS)
+      steadily(() => this.#mark(true, ""));
     this.#ask(this.#run);
   }
 
@@ -39,9 +41,10 @@ export class Poll {
   }
 
   async #ask(run) {
-    const { read, show, intervalMs, intervalMsMin } = this.#options;
+    const { read, intervalMs, intervalMsMin } = this.#options;
     const began = Date.now();
-    const late = setTimeout(() => this.#dim("The cluster is responding slowly."), LATE_MS);
+    const dim = () => this.#dim("The cluster is responding slowly.");
+    const late = setTimeout(steadily, LATE_MS, dim);
     this.#timers = [late];
     const { reply, error } = await read().then(
       (reply) => ({ reply }),
@@ -54,11 +57,14 @@ export class Poll {
     const leastMs = Math.max(2000, intervalMsMin?.() ?? 0);
     const restMs = Math.min(INTERVAL_MS_MAX, Math.max(leastMs, INTERVAL_FACTOR * tookMs));
     this.#timers = [setTimeout(() => this.#ask(run), intervalMs?.(reply) ?? restMs)];
-    if (error) return this.#fail(error);
+    steadily(() => (error ? this.#fail(error) : this.#show(reply)));
+  }
+
+  #show(reply) {
     this.#shownAt = Date.now();
     const isOld = reply.is_current === false;
     this.#mark(isOld, isOld ? "There is no leader, so this data may be outdated." : "");
-    show(reply);
+    this.#options.show(reply);
   }
 
   #fail(error) {

@@ -46,5 +46,5 @@ export function queueRow(queue, { title, href, isOpen, selection }) {
     dead ? el("a", { class: "count bad", href }, number(dead)) : count(0),
     el("div", { class: "buttons" }, buttons),
   ];
-  return { cells, details: isOpen && messagesOf(queue, selection) };
+  return { key: queue.key, cells, details: isOpen && messagesOf(queue, selection) };
 }

@@ -5,7 +5,10 @@ import { duration, number } from "./format.js";
 
 const LINES_OPEN = 3; // lines shown of a list in a table cell; the rest are collapsed
 
-/** Returns a titled table. `rowOf(row)` returns {cells}, and for an opened row also `details`.
+/** Returns the attributes of a part of a list, which can get the focus when a button has gone. */
+export const part = (key) => ({ "data-key": key, tabindex: -1 });
+
+/** Returns a titled table. `rowOf(row)` returns {key, cells}, and for an opened row also `details`.
  * With `isCollapsed`, the table appears only when the user selects the title. */
 export function section(title, { count, rows }, headings, rowOf, { isCollapsed = false } = {}) {
   const cell = (content, at) =>
@@ -14,10 +17,10 @@ export function section(title, { count, rows }, headings, rowOf, { isCollapsed =
       : el("th", { role: "rowheader" }, content);
   const heading = (text) =>
     el("th", { role: "columnheader", "aria-label": text || "Actions" }, text);
-  const group = ({ cells, details }) =>
+  const group = ({ key, cells, details }) =>
     el(
       "tbody",
-      { class: Boolean(details) && "opened" },
+      { ...part(key), class: Boolean(details) && "opened" },
       el("tr", { role: "row" }, cells.map(cell)),
       details && el("tr", { class: "details" }, el("td", { colspan: cells.length }, details)),
     );
@@ -27,7 +30,7 @@ export function section(title, { count, rows }, headings, rowOf, { isCollapsed =
   const table = rows.length > 0 && el("table", { role: "table" }, head, rows.map(rowOf).map(group));
   return el(
     "section",
-    { id: `list-of-${title.toLowerCase()}`, "aria-label": title },
+    { ...part(title), id: `list-of-${title.toLowerCase()}`, "aria-label": title },
     isCollapsed && table ? el("details", {}, el("summary", {}, caption), table) : [caption, table],
   );
 }
@@ -51,17 +54,25 @@ export function lines({ count, rows }, lineOf) {
   return [all.slice(0, LINES_OPEN), el("details", {}, summary, all.slice(LINES_OPEN), rest)];
 }
 
-/** Returns a button for an action on a job or a queue. jobs.js handles the click. */
+/** Returns a button for an action on a job or a queue. actions.js performs it. */
 export function actionButton(text, action, { namespace, name, kind, may_write }, id) {
   const request = JSON.stringify({ action, namespace, name, kind, id });
-  return may_write && el("button", { class: "plain", "data-request": request }, text);
+  const key = action === "resume" ? "pause" : action; // one button, which keeps the focus
+  return (
+    may_write && el("button", { class: "plain", "data-key": key, "data-request": request }, text)
+  );
 }
 
-/** Returns a failure. Its traceback, if it has one, is folded unless `isOpen` is true. */
-export function failure(title, facts, traceback, isOpen) {
-  const summary = [el("span", { class: "bad" }, title), " ", note(facts)];
+/** Returns a failed run or attempt. Its traceback, if it has one, is folded unless `isOpen` is
+ * true, and stays while it is unfolded. `facts` are its label, its age and its process. */
+export function failure({ key, title, facts: [label, when, where], traceback, isOpen }) {
+  const about = note([label, el("span", { class: "age" }, when), where]);
+  const summary = [el("span", { class: "bad" }, title), " ", about];
   if (!traceback) return el("p", { class: "failure" }, summary);
-  const block = el("pre", { tabindex: 0 }, traceback);
-  if (isOpen) return el("div", { class: "failure" }, el("p", {}, summary), block);
-  return el("details", { class: "failure" }, el("summary", {}, summary), block);
+  return el(
+    "details",
+    { class: "failure", "data-key": `failure ${key}`, "data-lasting": true, open: isOpen },
+    el("summary", {}, summary),
+    el("pre", { tabindex: 0 }, traceback),
+  );
 }

@@ -1,6 +1,6 @@
 // Puts the verdict and the findings of the cluster into words. The page does not judge the health.
 
-import { $, el, setText, update } from "./dom.js";
+import { $, el, setText, update, withCode } from "./dom.js";
 import { list, sentence } from "./format.js";
 
 const TONES = { healthy: "good", degraded: "warn", unavailable: "bad" };
@@ -16,7 +16,7 @@ function names(nodes) {
 export const within = (name) => name.replace(/^Node /, "node ");
 
 /** Returns {tone, verdict, headline, detail}. `health` is the verdict of the overview, and
- * `formerId` is a missing node that has led, or null. */
+ * `formerId` is the node that led before the present leader, or null. */
 export function describe(health, model, formerId) {
   const tone = TONES[health];
   const nodes = model.nodes.filter((node) => !node.isAwaited);
@@ -73,7 +73,3 @@ export function showFindings(findings, model) {
     );
   update($("findings"), findings.map(item));
 }
-
-/** Commands are between backticks. */
-const withCode = (text) =>
-  text.split("`").map((part, index) => (index % 2 ? el("code", {}, part) : part));

@@ -44,11 +44,10 @@ export class TimeSeries {
     addEventListener("resize", () => this.draw());
   }
 
-  /** The id of the missing node that has led most recently, or null. */
-  lostLeader({ nodes }) {
-    const isLost = ({ kind, subject }) =>
-      kind === "leader" && nodes.some((node) => node.id === subject && node.isMissing);
-    return this.#reply?.periods.findLast(isLost)?.subject ?? null;
+  /** The id of the node that led directly before the present leader, or null. */
+  formerLeader({ leader }) {
+    const isFormer = ({ kind, subject }) => kind === "leader" && subject !== leader;
+    return this.#reply?.periods.findLast(isFormer)?.subject ?? null;
   }
 
   show(reply, model) {
@@ -202,20 +201,22 @@ function niceTop(value, base = 1000) {
 /** Returns [age in seconds, sentence, tone] for each change, the newest first. */
 function eventsOf({ periods, uptimes_s, known_s }, { nameOf, isSingle }) {
   const started = ([id, s]) => [s, `${isSingle ? "The store" : nameOf(id)} started.`];
+  const outage = isSingle ? "The store did not run" : "The cluster had no leader";
   const events = Object.entries(uptimes_s).map(started);
-  let leader = null;
-  for (const { kind, subject, term, begin_age_s: begin, end_age_s: end } of periods) {
+  let [leader, leaderTerm] = [null, 0];
+  for (const period of periods) {
+    const { kind, subject, term, begin_age_s: begin, end_age_s: end } = period;
     const [name, lastedS] = [nameOf(subject), begin - end];
     const lasted = brief(lastedS);
     if (kind === "leader") {
       const from = leader && leader !== subject ? within(nameOf(leader)) : null;
       const text = from ? `took over from ${from}` : "became the leader";
-      if (!isSingle) events.push([begin, `${name} ${text} in term ${term}.`]);
-      leader = subject;
+      if (!isSingle && term !== leaderTerm) events.push([begin, `${name} ${text} in term ${term}.`]);
+      [leader, leaderTerm] = [subject, term];
     } else if (kind === "leaderless") {
       if (end === null) events.push([begin, "The cluster has no leader.", "bad"]);
       else if (leader && lastedS >= BRIEF_S)
-        events.push([begin, `The cluster had no leader for ${lasted}.`, "warn"]);
+        events.push([begin, `${outage} for ${lasted}.`, "warn"]);
     } else if (kind === "alone") {
       const doubt = "Too few nodes have records from then to tell whether writes succeeded.";
       if (end === null) events.push([begin, `${name} lost the leader. ${doubt}`, "bad"]);
@@ -226,7 +227,10 @@ function eventsOf({ periods, uptimes_s, known_s }, { nameOf, isSingle }) {
       if (end !== null) events.push([end, `Writes resumed after at least ${lasted}.`]);
     } else if (kind === "silent") {
       events.push([begin, `${name} stopped responding to the other nodes.`, "warn"]);
-      if (end !== null) events.push([end, `${name} responded again after ${lasted}.`]);
+      const text = period.is_end_known
+        ? `${name} responded again after ${lasted}.`
+        : `${name} had not responded for ${lasted}. No remaining record shows for how much longer.`;
+      if (end !== null) events.push([end, text]);
     } else {
       events.push([begin, `The alarm ${subject} was raised. Writes are refused.`, "bad"]);
       if (end !== null) events.push([end, `The alarm ${subject} was cleared after ${lasted}.`]);

@@ -5,6 +5,27 @@ import { hexDump, indentedJsonOrNull, size, textOrNull } from "./format.js";
 
 const SHOWN_MAX = 65_536; // characters or bytes shown at first; the rest is shown on request
 const WIDE_PIXELS = 600; // the width needed for a hex dump with 16 bytes per line
+const MARKS_MAX = 2000; // at each end of a text; many more would make the page slow
+// Spaces at the start of a text or the end of a line, its last line break, and invisible characters
+const INVISIBLE = /^[ \t]+|(?<![ \t])[ \t]+(?=[\r\n]|$)|\n$|(?![ \t\n])[\p{Cc}\p{Cf}\p{Z}]/gu;
+const MARKS = { " ": "·", "\t": "\\t", "\r": "\\r", "\n": "\\n" };
+
+const markOf = (letter) =>
+  MARKS[letter] ?? `U+${letter.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}`;
+
+/** Returns a text with marks for what could not be seen. CSS draws them, so they are not copied. */
+export function marked(text) {
+  const found = [...text.matchAll(INVISIBLE)];
+  found.splice(MARKS_MAX, Math.max(0, found.length - 2 * MARKS_MAX));
+  const parts = [];
+  let end = 0;
+  for (const { 0: letters, index } of found) {
+    const mark = el("span", { "data-mark": Array.from(letters, markOf).join("") });
+    parts.push(text.slice(end, index), mark);
+    end = index;
+  }
+  return [...parts, text.slice(end)];
+}
 
 export function valueOf(bytes) {
   if (!bytes.length) return el("p", { class: "quiet" }, "The value is empty.");
@@ -15,7 +36,8 @@ export function valueOf(bytes) {
   let [isRaw, limit] = [false, SHOWN_MAX];
   const draw = () => {
     const whole = (!isRaw && json) || text;
-    setText(block, whole?.slice(0, limit) ?? hexDump(bytes.subarray(0, limit), width));
+    if (whole === null) setText(block, hexDump(bytes.subarray(0, limit), width));
+    else block.replaceChildren(...marked(whole.slice(0, limit)));
     setText(form, isRaw ? "Show formatted" : "Show as stored");
     rest.hidden = (whole ?? bytes).length <= limit;
   };
