@@ -100,7 +100,6 @@ def test_apscheduler_does_not_repeat_a_single_run_without_an_id(
         try:
             return await asyncio.to_thread(runs.get, timeout=WAIT_S)
         finally:
-            scheduler.get_jobs()  # APScheduler must remove a finished job before its shutdown
             scheduler.shutdown()
             await asyncio.sleep(0)  # the asyncio scheduler shuts down in a callback
 

@@ -1,6 +1,6 @@
 """Integrations with other libraries and frameworks.
 
-apscheduler        a job store whose jobs run in only one of many processes
+apscheduler/       a job store whose jobs run in only one of many processes
 celery/            a broker, a result backend, and a scheduler for `celery beat` on every machine
 celery_plugin      registers the scheme metastore:// with Celery, also for the command `celery`
 last_runs          the part that both schedulers share: the election, and the times of the last runs

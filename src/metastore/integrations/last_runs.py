@@ -1,4 +1,4 @@
-"""The last run times of a scheduler's jobs, which only the scheduler's leader can change.
+"""The last run times of a scheduler's jobs, and the election of its leader.
 
 A scheduler records each run before starting it, so a former leader cannot start a run and a new
 leader does not repeat one. All times are stored in one key, so runs that are due together cost one
@@ -17,6 +17,8 @@ from metastore.client.comparisons import create_revision
 from metastore.client.errors import OutcomeUnknown, Unavailable
 from metastore.client.log import LOG
 from metastore.client.recipes.leader import RETRY_S, Leader, Leadership
+from metastore.client.results import KeyValue
+from metastore.transport.protocol.operations import Operation
 
 # Times of jobs that the leader does not have. Another version of the application may still have
 # them.
@@ -30,27 +32,15 @@ class LastRuns:
     def __init__(self, store: Client, key: str, leadership: Leadership) -> None:
         self._store, self._key, self._leadership = store, key, leadership
         self.lost = leadership.lost
-        found = store.get(key)
-        try:
-            stored = found.json(dict) if found else {}
-            self.times = {name: datetime.fromisoformat(text) for name, text in stored.items()}
-        except (TypeError, ValueError) as error:
-            raise ValueError(
-                f"the key {key!r} does not contain run times; check whether another application "
-                "or a later release has written it"
-            ) from error
-        self.inherited = set(self.times)  # names of the jobs whose runs an earlier leader recorded
+        self.times = read_times(store.get(key))
         self._checked_at = -math.inf
         self._logged_run: datetime | None = None
 
     def record(self, runs: Mapping[str, datetime], known: Collection[str]) -> None:
         """Stores the times of `runs`. `known` has the names of all jobs of this process. Waits for
         the cluster while this process leads, and raises LeaseLost afterwards."""
-        times = {**self.times, **runs}
-        unknown = times.keys() - known
-        for name in heapq.nsmallest(len(unknown) - UNKNOWN_MAX, unknown, key=times.__getitem__):
-            del times[name]
-        put = ops.put(self._key, json={name: time.isoformat() for name, time in times.items()})
+        times = without_oldest_unknown({**self.times, **runs}, known.__contains__)
+        put = put_times(self._key, times)
         leased = self._leadership._leased
         is_leader = (
             create_revision(self._store._namespace.relative_key(leased.key)) == leased.revision
@@ -60,7 +50,6 @@ class LastRuns:
                 self._leadership.check()
                 if self._store.txn(is_leader, [put]):
                     self.times = times
-                    self.inherited.intersection_update(times)
                     return
                 leased.lose()
             except (Unavailable, OutcomeUnknown):
@@ -91,7 +80,36 @@ class LastRuns:
         renewer.send_later(put)
 
 
-def lead(store: Client, name: str, work: Callable[[LastRuns], object], ttl_s: int) -> Leader:
+def read_times(found: KeyValue | None) -> dict[str, datetime]:
+    if found is None:
+        return {}
+    try:
+        return {name: datetime.fromisoformat(text) for name, text in found.json(dict).items()}
+    except (TypeError, ValueError) as error:
+        raise ValueError(
+            f"the key {found.key!r} does not contain run times; check whether another application "
+            "or a later release has written it"
+        ) from error
+
+
+def put_times(key: str, times: Mapping[str, datetime]) -> Operation:
+    return ops.put(key, json={name: time.isoformat() for name, time in times.items()})
+
+
+def without_oldest_unknown(
+    times: Mapping[str, datetime], is_known: Callable[[str], bool]
+) -> dict[str, datetime]:
+    """Keeps the times of the known jobs, and UNKNOWN_MAX of the others."""
+    kept = dict(times)
+    unknown = [name for name in times if not is_known(name)]
+    for name in heapq.nsmallest(len(unknown) - UNKNOWN_MAX, unknown, key=times.__getitem__):
+        del kept[name]
+    return kept
+
+
+def lead(
+    store: Client, name: str, work: Callable[[LastRuns], object], ttl_s: int, value: str = ""
+) -> Leader:
     """Calls `work` in a thread whenever this process is elected. `work` must run until `lost`."""
     prefix = name + "/"  # an f-string would insert the name of a `(str, Enum)` member
 
@@ -99,4 +117,6 @@ def lead(store: Client, name: str, work: Callable[[LastRuns], object], ttl_s: in
         work(LastRuns(store, prefix + LAST_RUNS, leadership))
 
     # The namespace keeps all keys of a scheduler below its name, so a token needs only one prefix.
-    return store.namespace(prefix).lead_in_background("leader", load_and_work, ttl_s=ttl_s)
+    return store.namespace(prefix).lead_in_background(
+        "leader", load_and_work, value=value, ttl_s=ttl_s
+    )

@@ -1,0 +1,245 @@
+"""Several APSchedulers share their jobs. Each has its own client, as a process would."""
+
+import queue
+import threading
+import time
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import pytest
+from apscheduler import events
+from apscheduler.schedulers.background import BackgroundScheduler
+
+from metastore import Client, LeaseLost, OutcomeUnknown
+from metastore.integrations.apscheduler import LeaderJobStore
+from metastore.integrations.apscheduler.assignment import Permit
+from metastore.integrations.apscheduler.history import History
+from metastore.integrations.apscheduler.job_store import HEAD_START
+from metastore.testing import LocalCluster
+from metastore.testing.waiting import eventually
+
+WAIT_S = 30
+OFTEN = {"trigger": "interval", "seconds": 0.05}
+ELECTION = "apscheduler/_elections/leader/"
+
+
+class Process:
+    def __init__(self, store: Client, *, paused: bool) -> None:
+        self.store, self.jobs = store, LeaderJobStore(store)
+        self.scheduler = BackgroundScheduler(
+            jobstores={"default": self.jobs}, job_defaults={"misfire_grace_time": None}
+        )
+        self.add_job = self.scheduler.add_job
+        self.ran: list[Any] = []
+        self.times: list[datetime] = []
+        self.scheduler.add_listener(self._note_time, events.EVENT_JOB_EXECUTED)
+        self.scheduler.start(paused=paused)
+
+    def _note_time(self, event: Any) -> None:
+        self.times.append(event.scheduled_run_time)
+
+    def note(self, what: object = None) -> None:
+        self.ran.append(what)
+
+    def wait_for_runs(self, count: int = 3) -> None:
+        wanted = len(self.ran) + count
+        eventually("the job runs here", lambda: len(self.ran) >= wanted)
+
+    def finish(self) -> None:
+        """Waits until all one-off jobs have run or were skipped."""
+        eventually("no job is left", lambda: not self.scheduler.get_jobs())
+        self.scheduler.shutdown()
+
+
+Start = Callable[..., Process]
+
+
+@pytest.fixture(scope="module")
+def running() -> Iterator[LocalCluster]:
+    with LocalCluster(1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def store(running: LocalCluster) -> Client:
+    running.reset()
+    return running.client()
+
+
+@pytest.fixture
+def start(running: LocalCluster, store: Client) -> Iterator[Start]:
+    """Starts processes, which join the election in that order."""
+    processes: list[Process] = []
+
+    def start_one(*, paused: bool = False) -> Process:
+        count = len(store.range(ELECTION, prefix=True)) + (not paused)
+        processes.append(Process(running.client(), paused=paused))
+        eventually("it has joined", lambda: len(store.range(ELECTION, prefix=True)) == count)
+        return processes[-1]
+
+    yield start_one
+    for process in processes:
+        if process.scheduler.running:
+            process.scheduler.shutdown()
+
+
+def test_a_paused_scheduler_does_not_lead(start: Start) -> None:
+    first, second = start(paused=True), start()
+    for process in (first, second):
+        process.add_job(process.note, id="job", **OFTEN)
+    second.wait_for_runs()
+    assert (first.jobs.is_leader, second.jobs.is_leader, first.ran) == (False, True, [])
+    first.scheduler.resume()
+    second.scheduler.pause()
+    assert not second.jobs.is_leader
+    first.wait_for_runs()
+    assert first.jobs.is_leader
+    assert max(second.times) < min(first.times)
+
+
+@pytest.mark.parametrize("drop", ["pause_job", "remove_job"])
+def test_a_job_runs_in_the_first_process_that_has_it(start: Start, drop: str) -> None:
+    leader, second, third = start(), start(), start()
+    second.add_job(second.note, id="job", **OFTEN)
+    second.wait_for_runs()
+    for process in (third, leader):
+        process.add_job(process.note, id="job", **OFTEN)
+    leader.wait_for_runs()
+    assert max(second.times) < min(leader.times)
+    getattr(leader.scheduler, drop)("job")
+    second.wait_for_runs()
+    assert third.ran == []
+    assert not set(second.times) & set(leader.times)
+
+
+@pytest.mark.parametrize("trigger", [OFTEN, {}], ids=["recurring", "one-off"])
+def test_a_job_moves_only_after_its_run_has_ended(start: Start, trigger: dict[str, Any]) -> None:
+    first, second, may_end = start(), start(), threading.Event()
+    first.add_job(lambda: (first.note(), may_end.wait(WAIT_S)), id="job", **trigger)
+    try:
+        eventually("the run has begun", lambda: first.ran)
+        second.add_job(lambda: second.note(may_end.is_set()), id="job", **trigger)
+        second.add_job(second.note, args=["other"], id="other", **OFTEN)
+        first.scheduler.pause()
+        eventually("the second leads", lambda: second.jobs.is_leader)
+        second.wait_for_runs(5)
+    finally:
+        may_end.set()
+    eventually("the job has moved", lambda: True in second.ran)
+    assert False not in second.ran
+
+
+def test_different_one_off_jobs_all_run_and_equal_ones_run_once(start: Start) -> None:
+    processes, due = [start(), start(), start()], datetime.now(UTC) + timedelta(seconds=0.3)
+    for number, process in enumerate(processes):
+        for argument in (number, "common", "common"):
+            process.add_job(process.note, "date", [argument], run_date=due)
+        process.add_job(process.note, "date", ["late"], run_date=due + timedelta(0, 0, number))
+        process.add_job(process.note, "date", ["id"], id="x", run_date=due + number * HEAD_START)
+        process.add_job(process.note, args=["bare"])
+    for process in processes:
+        eventually("no job is left", lambda process=process: not process.scheduler.get_jobs())
+    for process in processes:
+        process.finish()
+    ran = sorted(str(what) for process in processes for what in process.ran)
+    assert ran == ["0", "1", "2", *["bare"] * 3, "common", "id", *["late"] * 3]
+
+
+def test_objects_as_arguments_differ_within_a_process_but_not_between_processes(
+    start: Start, caplog: pytest.LogCaptureFixture
+) -> None:
+    first, second, due = start(), start(), datetime.now(UTC)
+    for _ in range(3):
+        first.add_job(first.note, "date", [object()], run_date=due)
+        eventually("it has run", lambda: not first.scheduler.get_jobs())
+    second.add_job(second.note, "date", [object()], run_date=due)
+    second.finish()
+    first.finish()
+    assert (len(first.ran), second.ran) == (3, [])
+    assert "give the job an id" in caplog.text
+
+
+def test_a_backlog_of_more_seconds_than_a_transaction_holds_runs_completely(start: Start) -> None:
+    process, now = start(paused=True), datetime.now(UTC)
+    for age in range(200):
+        process.add_job(process.note, "date", [age], run_date=now - timedelta(seconds=age))
+    process.scheduler.resume()
+    process.finish()
+    assert sorted(process.ran) == list(range(200))
+
+
+def test_nothing_is_repeated_beside_a_leader_that_does_not_list_its_jobs(
+    start: Start, store: Client
+) -> None:
+    """A leader of an earlier release has no registration, and stores only the names of jobs."""
+    leadership = store.namespace("apscheduler/").lead_in_background(
+        "leader", lambda one: one.lost.wait()
+    )
+    eventually("it leads", lambda: leadership.is_leader)
+    process, due = start(), datetime.now(UTC) - timedelta(seconds=5)
+    job = process.add_job(process.note, "date", ["repeated"], run_date=due)
+    process.add_job(process.note, args=["new"])
+    time.sleep(3 * HEAD_START.total_seconds())  # nothing shows that it has decided not to run
+    assert process.ran == []
+    store.put("apscheduler/#last-runs", json={f"{job.name} {job.trigger}": due.isoformat()})
+    leadership.stop()
+    process.finish()
+    assert process.ran == ["new"]
+
+
+def test_a_shutdown_during_the_write_loses_no_run(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    process, record = start(paused=True), History.record
+    stopping = threading.Thread(target=process.scheduler.shutdown)
+
+    def record_during_shutdown(*arguments: Any) -> bool:
+        stopping.start()
+        eventually("the shutdown has begun", lambda: not process.scheduler.running)
+        return record(*arguments)
+
+    monkeypatch.setattr(History, "record", record_during_shutdown)
+    for number in range(3):
+        process.add_job(process.note, "date", [number], run_date=datetime(2020, 1, 1, tzinfo=UTC))
+    process.scheduler.resume()
+    eventually("all have run", lambda: len(process.ran) == 3)
+    stopping.join(WAIT_S)
+
+
+def permit_in(store: Client) -> Permit:
+    lease = store.lease(60)
+    for key in ("leader", "candidate"):
+        store.put(key, key, lease=lease)
+    candidate, leader = store.range("candidate", "m")
+    return Permit(leader, candidate, frozenset(), frozenset())
+
+
+def record_run(history: History, permit: Permit) -> bool:
+    return history.record({"job": datetime.now(UTC)}, [], lambda _: True, permit, WAIT_S)
+
+
+@pytest.mark.parametrize("lost", ["leader", "candidate"])
+def test_a_run_is_recorded_only_with_a_current_history_and_permit(store: Client, lost: str) -> None:
+    permit, first, second = permit_in(store), History(store, []), History(store, [])
+    assert record_run(first, permit)
+    assert not record_run(second, permit)
+    store.delete(lost)
+    with pytest.raises(LeaseLost):
+        record_run(History(store, []), permit)
+
+
+def test_a_run_whose_reply_was_lost_counts_as_recorded(
+    store: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    permit, txn, replies = permit_in(store), Client.txn, queue.SimpleQueue[object]()
+
+    def lose_first_reply(*arguments: Any) -> object:
+        replies.put(reply := txn(*arguments))
+        if replies.qsize() == 1:
+            raise OutcomeUnknown("the reply was lost")
+        return reply
+
+    monkeypatch.setattr(Client, "txn", lose_first_reply)
+    assert record_run(History(store, []), permit)
+    assert replies.qsize() == 2

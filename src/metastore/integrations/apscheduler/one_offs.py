@@ -1,0 +1,86 @@
+"""Whether a one-off job repeats one that has run. Equal jobs run once.
+
+Jobs with the same ID are equal if they have the same time, or if one was waiting here while the
+other ran: processes that compute "in a minute" at their start get different times.
+
+Jobs without an ID are equal if they have the same fingerprint. It cannot cover the object of a
+method, a closure, or an argument that is not plain JSON. Between processes, these count as equal,
+because all may have added the same job at their start. Within a process, we can tell them apart.
+"""
+
+from datetime import UTC, datetime
+
+from apscheduler.job import Job
+
+from metastore.client.log import LOG
+from metastore.integrations.apscheduler.history import History
+from metastore.integrations.apscheduler.names import (
+    fingerprint_of,
+    has_id,
+    has_plain_arguments,
+    is_one_off,
+)
+
+REMEMBERED_MAX = 1000  # how many fingerprints of its own runs a process keeps
+
+# The functions that have run under one fingerprint, by their identity. The values keep the
+# identities from being reused.
+_Functions = dict[int, object]
+
+
+class OneOffs:
+    """What this process knows about its one-off jobs, beyond the stored history."""
+
+    def __init__(self) -> None:
+        self._planned: dict[str, tuple[datetime, datetime]] = {}  # by ID: for when, and since when
+        self._ran: dict[str, _Functions] = {}
+
+    def note(self, job: Job) -> None:
+        """Notes that a job was added or changed."""
+        if not (is_one_off(job) and has_id(job) and job.next_run_time):
+            self.forget(job.id)
+        elif job.id not in self._planned or self._planned[job.id][0] != job.next_run_time:
+            self._planned[job.id] = job.next_run_time, datetime.now(UTC)
+
+    def forget(self, job_id: str) -> None:
+        self._planned.pop(job_id, None)
+
+    def split(self, jobs: list[Job], history: History) -> tuple[list[Job], list[Job]]:
+        """Returns the jobs to run, and the jobs that repeat another."""
+        new: list[Job] = []
+        repeats: list[Job] = []
+        seen: set[tuple[str, int]] = set()
+        for job in jobs:
+            call = fingerprint_of(job), id(_callee_of(job))
+            is_twin = call in seen and has_plain_arguments(job)
+            (repeats if is_twin or self._has_run(job, history) else new).append(job)
+            seen.add(call)
+        return new, repeats
+
+    def note_runs(self, jobs: list[Job]) -> None:
+        for job in jobs:
+            callee = _callee_of(job)
+            self._ran.setdefault(fingerprint_of(job), {})[id(callee)] = callee
+        for fingerprint in list(self._ran)[:-REMEMBERED_MAX]:
+            del self._ran[fingerprint]
+
+    def _has_run(self, job: Job, history: History) -> bool:
+        if has_id(job):
+            since = min(self._planned[job.id])
+            return history.has_fingerprint(job) or history.has_name(job, since)
+        if (functions := self._ran.get(fingerprint_of(job))) is not None:
+            return has_plain_arguments(job) and id(_callee_of(job)) in functions
+        has_run = history.has_fingerprint(job) or history.has_name(job, job.next_run_time)
+        if has_run and not has_plain_arguments(job):
+            LOG.warning(
+                "job skipped, because another process ran its function for the same time and the "
+                "arguments cannot be compared; give the job an id: name=%r time=%s",
+                job.name,
+                job.next_run_time,
+            )
+        return has_run
+
+
+def _callee_of(job: Job) -> object:
+    """Each access creates a new bound method, so its object stands for it."""
+    return getattr(job.func, "__self__", job.func)
