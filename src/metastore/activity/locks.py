@@ -3,7 +3,8 @@
     <namespace>_locks/<name>/<participant>   one key for each holder or waiter (participants.py)
     _semaphores/, _elections/, _barriers/    the same layout, so each kind has its own names
     _rate_limits/waiters/                    the same layout, for the waiters of rate limits
-    _barriers/<name>/state                   whether the barrier is open
+    _barriers/<name>/state                   the revision up to which the parties have passed
+    _barriers/<name>/left                    changes when a party times out
     _elections/<name>/#failing, #clock       the problems of its leaders (reports.py)
 
 A lock or an election that is shared with etcd clients has no reserved prefix. Its keys are

@@ -1,21 +1,24 @@
-"""Barriers, which block clients until all of them have arrived.
+"""Barriers, which block clients until enough of them have arrived.
 
-Each client has a participant key in a queue (see lock_queue.py). The client that finds all
-participants sets `_barriers/<name>/state` to "open", and `reset` sets it to "closed". Because the
-two values alternate, any change to that key since a client arrived means that the barrier has been
-open for it, however late the client checks.
+Each caller has a participant key in a queue (see lock_queue.py), and passes once
+`_barriers/<name>/state` holds that key's revision or a later one. A caller that finds enough others
+waiting advances the state by whole groups of `parties`.
+
+A caller that times out writes `_barriers/<name>/left`, and reads the state in the same transaction.
+So it has either passed, or it keeps the others from counting it.
 """
 
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
+from typing import cast
 
 from metastore.activity.locks import PREFIX_OF_KIND
 from metastore.client import ops
 from metastore.client.admission import exempt
-from metastore.client.arguments import INT64_MAX, check_number, to_name, to_timeout, to_ttl
+from metastore.client.arguments import check_number, to_name, to_timeout, to_ttl
 from metastore.client.cancellation import check_wait
-from metastore.client.comparisons import mod_revision, value
+from metastore.client.comparisons import mod_revision
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import OperationalError
 from metastore.client.leases.lease_state import LeasedKey
@@ -24,9 +27,9 @@ from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.holder import Holder
 from metastore.client.recipes.lock_queue import QueueView
-from metastore.client.recipes.waiter import Participant, Waiter, naming_permission
+from metastore.client.recipes.waiter import LATE_ERRORS, Participant, Waiter
+from metastore.client.results import KeyValue, RangeResult
 
-OPEN, CLOSED = b"open", b"closed"
 RESERVED = PREFIX_OF_KIND["barrier"]
 
 
@@ -42,8 +45,8 @@ class _Party(Holder):
             self._backend, "barrier", RESERVED, name, ttl_s=ttl_s, holders_max=parties
         )
         self._state_key = self._participant.queue.prefix + b"state"
+        self._left_key = self._participant.queue.prefix + b"left"
         self._parties = parties
-        self.passed = 0  # the mod_revision of `_state_key` when this party passed; 0 until then
 
     async def wait(self, timeout_s: float | timedelta | None) -> bool:
         arrive = partial(self._arrive, self._backend.deadline(to_timeout(timeout_s)))
@@ -60,28 +63,60 @@ class _Party(Holder):
         waiter = Waiter(self._participant, leased)
         with waiter:
             view = await waiter.join(b"", deadline)
-            has_passed = await self._wait_until_open(waiter, view, deadline)
-            if not has_passed:
-                await waiter.leave()
+            has_passed = await self._wait_for_group(waiter, view, deadline)
+            has_passed = has_passed or await self._leave(waiter)
             check_wait()
         return has_passed
 
-    async def _wait_until_open(self, waiter: Waiter, view: QueueView, deadline: float) -> bool:
-        """The last party to join sees all others in its `view`, and opens the barrier."""
-        leased = waiter.leased
-        key = self._state_key
+    async def _wait_for_group(self, waiter: Waiter, view: QueueView, deadline: float) -> bool:
+        """The last party to join sees all others in its `view`, and lets them pass."""
+        keys = self._state_key, b""
         while True:
-            found = await self._backend.range(key, b"")
-            changed = found.items[0].mod_revision if found.items else 0
-            if changed > leased.revision or (changed and found.items[0].value == OPEN):
-                self.passed = changed
+            state = await self._backend.range(*keys)
+            if waiter.leased.revision <= _last_passed(state):
                 return True
-            # Older keys belong to parties that have passed, and have not left yet.
-            if sum(one.create_revision > changed for one in view.participants) >= self._parties:
-                opening = exempt(ops.put(key, OPEN))
-                await self._backend.txn(mod_revision(key) == changed, [opening])
-            elif not await waiter.watch((key, b""), found.revision, lambda _: True, deadline):
+            if self._whole_groups(view, state):
+                view = await self._participant.queue.read()  # the view of `join` can be partial
+                await self._let_pass(view, state)
+            elif not await waiter.watch(keys, state.revision, lambda _: True, deadline):
                 return False
+
+    def _whole_groups(self, view: QueueView, state: RangeResult) -> list[KeyValue]:
+        # Older keys belong to parties that have passed, and have not left yet.
+        last_passed = _last_passed(state)
+        waiting = [one for one in view.participants if one.create_revision > last_passed]
+        return waiting[: len(waiting) - len(waiting) % self._parties]
+
+    async def _let_pass(self, view: QueueView, state: RangeResult) -> None:
+        if passing := self._whole_groups(view, state):
+            is_current = [
+                mod_revision(self._state_key) <= state.revision,
+                mod_revision(self._left_key) <= view.revision,
+            ]
+            put = ops.put(self._state_key, str(passing[-1].create_revision))
+            await self._backend.txn(is_current, [exempt(put)])
+
+    async def _leave(self, waiter: Waiter) -> bool:
+        """Returns whether this party has passed at the last moment."""
+        leaving = [ops.delete(waiter.leased.key), exempt(ops.put(self._left_key, b""))]
+        try:
+            done = await self._backend.txn([], [*leaving, ops.get(self._state_key)])
+        except LATE_ERRORS:
+            waiter.give_up()
+            return False
+        has_passed = waiter.leased.revision <= _last_passed(cast(RangeResult, done.results[-1]))
+        waiter.leased.forget()
+        return has_passed
+
+
+def _last_passed(state: RangeResult) -> int:
+    """Returns the revision up to which the parties have passed."""
+    if not state.items:
+        return 0
+    # No party can have passed before it arrived. This also holds for a key that was loaded from
+    # another store, and for the "open" or "closed" of an earlier release.
+    value, written = state.items[0].value, state.items[0].mod_revision
+    return min(int(value), written) if value.isdigit() else written
 
 
 class BaseBarrier(ProcessBound):
@@ -96,64 +131,37 @@ class BaseBarrier(ProcessBound):
         self._name = to_name(name)
         self._parties = parties
         self._ttl_s = ttl_s
-        self._passed = 0
         self._description = f"{name!r} parties={parties}"
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._description}>"
 
     async def _wait(self, timeout_s: float | timedelta | None) -> bool:
-        if self._passed:
-            await self._reset()
-        party = _Party(self._client, self._name, self._parties, self._ttl_s)
-        has_passed = await party.wait(timeout_s)
-        if has_passed:
-            self._passed = max(self._passed, party.passed)
-        return has_passed
-
-    async def _reset(self) -> None:
-        backend = self._client._make_backend()
-        prefix = backend.namespace.whole_key(RESERVED + self._name + b"/")
-        key = prefix + b"state"
-        # An object that has passed must not close a later round.
-        revision_limit = self._passed + 1 if self._passed else INT64_MAX
-        is_passed = [value(key) == OPEN, mod_revision(key) < revision_limit]
-        with naming_permission("write", prefix):
-            await backend.txn(is_passed, [exempt(ops.put(key, CLOSED))])
+        return await _Party(self._client, self._name, self._parties, self._ttl_s).wait(timeout_s)
 
 
 class Barrier(BaseBarrier):
     """Blocks clients until `parties` of them have arrived.
 
     For example, five workers can each call `client.barrier("start", 5).wait()` to start together.
-    The barrier then stays open for latecomers until `reset` is called. For several rounds, each
-    worker keeps its Barrier object and calls `wait` again.
+    The barrier lets exactly that many pass and closes again, so the same name serves any number of
+    rounds.
     """
 
     def wait(self, timeout_s: float | timedelta | None = None) -> bool:
         """Waits until all parties have arrived.
 
-        If this object has already passed the barrier, it waits for the next round.
-
         Args:
             timeout_s: How many seconds to wait, or None to wait indefinitely.
 
         Returns:
-            False if the wait timed out. A client that times out at the last moment may still have
-            been counted by the others.
+            False if the wait timed out. The caller then no longer counts as a party, unless it
+            could not reach the cluster. The others keep waiting.
 
         Raises:
             LeaseLost: This client could not reach the cluster for too long.
         """
         return run(self._wait(timeout_s))
-
-    def reset(self) -> None:
-        """Closes an open barrier, so that it can be used again.
-
-        Clients that have already arrived still pass. If this object has passed the barrier, it
-        closes only the round that it passed.
-        """
-        run(self._reset())
 
 
 class AsyncBarrier(BaseBarrier):
@@ -165,10 +173,3 @@ class AsyncBarrier(BaseBarrier):
         See `metastore.Barrier.wait` for details.
         """
         return await self._wait(timeout_s)
-
-    async def reset(self) -> None:
-        """Closes an open barrier, so that it can be used again.
-
-        See `metastore.Barrier.reset` for details.
-        """
-        await self._reset()

@@ -117,7 +117,7 @@ class Total:
 
 def other_recipes(client: Client) -> object:
     barrier = client.barrier("b", 1)
-    found = [client.counter("a").add(2), barrier.wait(5), barrier.reset()]
+    found = [client.counter("a").add(2), barrier.wait(5), barrier.wait(5)]
     with client.state_machine("z", Total()) as total:
         found.append(total.apply(3))
     found += [client.once("d", lambda: None) for _ in range(2)]

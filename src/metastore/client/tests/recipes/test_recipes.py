@@ -10,6 +10,8 @@ import pytest
 import metastore
 from integration.simulator.simulated import SimulatedCluster
 from metastore import ClientMisused, InvalidRequest, LeaseLost, TimedOut, aio, ops
+from metastore.client.recipes.lock_queue import LockQueue, QueueView
+from metastore.client.recipes.waiter import Waiter
 from metastore.client.tests.failing_requests import fail_next
 
 TTL_S = 5
@@ -169,30 +171,66 @@ def test_a_replaced_worker_returns_only_when_its_name_is_free(
         worker.set_value("x")
 
 
-def test_a_party_passes_a_barrier_that_was_reset_before_it_could_look(
-    simulated: SimulatedCluster,
-) -> None:
-    others, state = simulated.client().pipeline(), "_barriers/start/state"
-    opened_and_reset = [ops.put(state, "open"), ops.put(state, "closed")]
-    simulated.at(1, lambda: others.batch(opened_and_reset) and None)
-    assert simulated.client().barrier("start", 2).wait(timeout_s=5)
+def arrive_at_barrier(client: metastore.Client, *leases: int) -> None:
+    for lease in leases:
+        put = ops.put(f"_barriers/start/{lease:x}", "", lease=lease)
+        client.batch([ops.lease_grant(600, lease), put])
 
 
-def test_a_barrier_stays_open_for_latecomers_but_not_for_a_second_round(
-    simulated: SimulatedCluster,
-) -> None:
+def test_a_barrier_opens_for_its_parties_and_closes_again(simulated: SimulatedCluster) -> None:
     client = simulated.client()
-    client.batch([ops.lease_grant(600, 7), ops.put("_barriers/start/7", "", lease=7)])
+    arrive_at_barrier(client, 7)
     barrier = client.barrier("start", 2)
     assert barrier.wait(timeout_s=1)
-    assert client.barrier("start", 2).wait(timeout_s=1)
-    assert not barrier.wait(timeout_s=1), "a party of the first round must not count for the second"
-    client.batch([ops.lease_grant(600, 8), ops.put("_barriers/start/8", "", lease=8)])
-    assert client.barrier("start", 2).wait(timeout_s=1)
-    barrier.reset()  # of the first round
-    assert client.barrier("start", 2).wait(timeout_s=1)
-    client.barrier("start", 2).reset()
+    assert not client.barrier("start", 2).wait(timeout_s=1), "the next run must wait"
+    assert not barrier.wait(timeout_s=1), "neither a passed party nor a timeout counts"
+    arrive_at_barrier(client, 8)
+    assert barrier.wait(timeout_s=1)
+
+
+@pytest.mark.parametrize("waiting", [3, 4, 5, 39, 40, 41])
+def test_a_barrier_lets_only_whole_groups_pass(simulated: SimulatedCluster, waiting: int) -> None:
+    client = simulated.client()
+    arrive_at_barrier(client, *range(1, waiting + 1))
+    assert client.barrier("start", 3).wait(timeout_s=1) == (waiting % 3 == 2)
+
+
+@pytest.mark.parametrize("stored", ["open", "closed", "999999"])
+def test_a_barrier_with_a_foreign_state_is_closed(simulated: SimulatedCluster, stored: str) -> None:
+    client = simulated.client()
+    client.put("_barriers/start/state", stored)
     assert not client.barrier("start", 2).wait(timeout_s=1)
+    arrive_at_barrier(client, 7)
+    assert client.barrier("start", 2).wait(timeout_s=1)
+
+
+def test_a_party_that_times_out_during_the_count_is_not_counted(
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client, other, read = simulated.client(), simulated.client(), LockQueue.read
+    arrive_at_barrier(other, 7)
+
+    async def read_before_timeout(queue: LockQueue) -> QueueView:
+        view = await read(queue)
+        other.txn([], [ops.delete("_barriers/start/7"), ops.put("_barriers/start/left", "")])
+        return view
+
+    monkeypatch.setattr(LockQueue, "read", read_before_timeout)
+    assert not client.barrier("start", 2).wait(timeout_s=1)
+
+
+def test_a_party_that_was_counted_at_its_deadline_passes(
+    simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client, other = simulated.client(), simulated.client()
+
+    async def time_out_after_count(*_: object) -> bool:
+        monkeypatch.undo()
+        assert other.barrier("start", 2).wait(0)
+        return False
+
+    monkeypatch.setattr(Waiter, "watch", time_out_after_count)
+    assert client.barrier("start", 2).wait(timeout_s=1)
 
 
 def test_the_time_limit_of_lead_also_holds_without_a_cluster(simulated: SimulatedCluster) -> None:
