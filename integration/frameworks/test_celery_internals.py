@@ -1,5 +1,6 @@
 """A worker keeps its protections in a customized Celery, or logs which of them it lacks."""
 
+import celery
 import pytest
 
 from integration.frameworks.test_celery import ALONE, WAIT_S, application
@@ -34,6 +35,12 @@ def errors_at_start(programs: Programs, code: str, *options: str) -> list[str]:
 
 def test_the_installed_celery_has_the_private_names_that_we_use() -> None:
     assert list(internals._missing_protections(None)) == []
+
+
+def test_the_method_that_chords_need_is_checked(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr("celery.worker.request.Request._success_was_stored", raising=False)
+    missing = [name for name, _ in internals._missing_protections(None)]
+    assert missing == (["finishing chords"] if celery.VERSION >= (5, 7) else [])
 
 
 @pytest.mark.parametrize("pool", ["solo", pytest.param("gevent", marks=pytest.mark.long)])

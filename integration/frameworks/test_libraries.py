@@ -10,7 +10,8 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from datetime import UTC, datetime, timedelta
+from contextlib import closing
+from datetime import UTC, datetime, timedelta, timezone
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
@@ -215,6 +216,33 @@ def test_celery_beat_neither_repeats_nor_drops_a_task_at_a_hand_over(programs: P
     assert second.wait(WAIT_S) == 0
     assert wait_for_report(third)["daily"] == at_first["daily"]
     assert [one for one in sent() if one[0] != "tasks.report"] == [("hourly", first.pid)]
+
+
+def test_celery_beat_restores_a_last_run_in_the_zone_of_nowfun(programs: Programs) -> None:
+    from celery import Celery
+    from celery.schedules import crontab
+
+    from metastore.integrations.celery import LeaderScheduler
+
+    store, tokyo = programs.open(), timezone(timedelta(hours=9))
+    last, now = (datetime(2025, 3, 4, hour, 0, 1, tzinfo=tokyo) for hour in (9, 18))
+    store.put("_celery/beat/shop/#last-runs", json={"bill": last.isoformat()})
+    restored: queue.Queue[datetime] = queue.Queue()
+
+    class Scheduler(LeaderScheduler):
+        def open_store(self) -> Client:
+            return store
+
+        def populate_heap(self) -> None:
+            restored.put(self.schedule["bill"].last_run_at)
+            super().populate_heap()
+
+    app = Celery("shop", broker="memory://", set_as_current=False)
+    schedule = crontab(hour=9, minute=0, nowfun=lambda: now)
+    app.conf.beat_schedule = {"bill": {"task": "bill", "schedule": schedule}}
+    with closing(Scheduler(app)) as scheduler:
+        scheduler.tick()
+        assert restored.get(timeout=WAIT_S).isoformat() == last.isoformat()
 
 
 def test_celery_beat_reports_a_last_run_in_the_future(

@@ -73,8 +73,8 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]
         self._runs = runs
         for name, entry in self.schedule.items():
             if name in runs.times:
-                # Convert to the app's time zone, because a crontab compares the local hour.
-                entry.last_run_at = runs.times[name].astimezone(self.app.timezone)
+                # A crontab compares the local hour, in the zone of the app or of its `nowfun`.
+                entry.last_run_at = runs.times[name].astimezone(entry.default_now().tzinfo)
         # The wait for the first run of a new entry must not begin again at each hand-over.
         runs.record({name: one.last_run_at for name, one in self.schedule.items()}, self.schedule)
         self.populate_heap()
