@@ -3,6 +3,7 @@
 import threading
 import time
 from itertools import pairwise
+from typing import Any
 
 from metastore import Client, JobInfo, Tick
 from metastore.activity.jobs import Record
@@ -29,6 +30,11 @@ class Runs:
         """Returns the tick of this run, counted from 1."""
         eventually(f"run {count} begins", lambda: len(self.ticks) >= count)
         return self.ticks[count - 1]
+
+
+def wait_for_stop(argument: Any) -> bool:
+    """Waits for `stop` without counting as a look at it, so that the run can still succeed."""
+    return threading.Event.wait(argument.stop, WAIT_S)
 
 
 def gaps_s(ticks: list[Tick]) -> list[float]:

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from integration.jobs.job_runs import WAIT_S
+from integration.jobs.job_runs import WAIT_S, wait_for_stop
 from metastore import (
     Client,
     ConsumedMessage,
@@ -200,7 +200,7 @@ def test_a_stopped_consumer_returns_its_messages_without_an_attempt(
 ) -> None:
     def work(message: ConsumedMessage) -> None:
         begun.append(message)
-        message.stop.wait(WAIT_S)
+        wait_for_stop(message)
         if message.text == "0":
             message.check()
 
@@ -257,7 +257,7 @@ def test_a_consumer_waits_through_an_outage_that_outlasts_its_lease() -> None:
         consumer = cluster.client(timeout_s=1).queue("q", ttl_s=3, retry_delay_s=0).consume(calls)
         calls.wait_for(1)
         cluster.kill(1)
-        assert calls.messages[0].stop.wait(WAIT_S)
+        assert wait_for_stop(calls.messages[0])
         calls.gate.set()
         cluster.start(1)
         eventually("both messages are done", lambda: not client.queue("q").count())
@@ -449,3 +449,25 @@ def test_failures_in_a_full_store_have_short_notes() -> None:
         queue.take().fail('"\\' * 500)
         (dead,) = client.range("_queues/mails/#dead/", prefix=True)
         assert len(dead.value) <= 340
+
+
+@pytest.mark.parametrize("is_coroutine", [False, True])
+def test_a_message_returns_if_its_function_returns_after_it_has_seen_stop(
+    first: Client, second: Client, is_coroutine: bool
+) -> None:
+    def work(message: ConsumedMessage) -> None:
+        begun.append(message)
+        message.stop.wait(WAIT_S)
+
+    async def work_in_loop(message: aio.ConsumedMessage) -> None:
+        begun.append(message)
+        while not message.stop.is_set():
+            await asyncio.sleep(0.01)
+
+    begun: list[object] = []
+    fill(first, 1)
+    first.queue("q").consume(work_in_loop if is_coroutine else work)
+    eventually("it runs", lambda: begun)
+    first.close()
+    with second.queue("q").take(WAIT_S) as message:
+        assert message.attempts == 1

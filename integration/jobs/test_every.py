@@ -23,6 +23,7 @@ from integration.jobs.job_runs import (
     revoke_leader,
     shift_clock,
     stored,
+    wait_for_stop,
     wait_for_waiters,
 )
 from integration.support.tenants import add_token, client_of
@@ -163,7 +164,7 @@ def test_a_run_ends_before_its_job_is_handed_over(
     wait_for_waiters(second)
     with ThreadPoolExecutor(1) as pool:
         ended = pool.submit(job.stop if ending == "stop" else first.close)
-        assert tick.stop.wait(WAIT_S)
+        assert wait_for_stop(tick)
         assert (job_of(second).state, ended.done(), others.ticks) == ("running", False, [])
         mine.gate.set()
     assert others.wait_for(1).time > tick.time
@@ -444,7 +445,7 @@ def test_asyncio_lets_a_run_finish_at_close_and_cancels_it_at_a_loss(
 ) -> None:
     async def work(tick: aio.Tick) -> None:
         ticks.put_nowait(tick)
-        await (asyncio.sleep(WAIT_S) if tick.attempt == 1 else tick.stop.wait(WAIT_S))
+        await (asyncio.sleep(WAIT_S) if tick.attempt == 1 else asyncio.Event.wait(tick.stop))
         await client.put("finished", str(tick.attempt))
 
     async def main() -> None:
@@ -467,7 +468,7 @@ def test_the_end_of_the_event_loop_stops_the_job_and_lets_a_plain_function_finis
 ) -> None:
     def work(tick: Tick) -> None:
         runs(tick)
-        assert tick.stop.wait(WAIT_S)
+        assert wait_for_stop(tick)
         assert job_of(second).state == "running"
 
     async def main() -> None:

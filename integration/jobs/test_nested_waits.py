@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from integration.jobs.job_runs import WAIT_S, job_of
+from integration.jobs.job_runs import WAIT_S, job_of, wait_for_stop
 from metastore import Client, ConsumedMessage, LeaseLost, Unavailable, ops
 from metastore.client import gate
 from metastore.client.jobs import dispatcher, handles
@@ -377,7 +377,7 @@ def test_a_coroutine_that_has_cancelled_itself_completes_its_message_during_a_st
         asyncio.current_task().cancel()  # type: ignore[union-attr]
         await ignore_cancellation(None)
         has_begun.set()
-        await message.stop.wait()
+        await asyncio.Event.wait(message.stop)  # does not count as a look at it
 
     async def main() -> None:
         async with node.aio_client(timeout_s=WAIT_S) as client:
@@ -496,7 +496,7 @@ def test_a_shutdown_waits_for_a_result_that_is_being_stored(
     monkeypatch.setattr(ClaimRequest, "settle", settle_late)
     first.queue("q").put("")
     messages: list[ConsumedMessage] = []
-    consumer = first.queue("q").consume(lambda one: (messages.append(one), one.stop.wait(WAIT_S)))
+    consumer = first.queue("q").consume(lambda one: (messages.append(one), wait_for_stop(one)))
     eventually("the call begins", lambda: messages)
     consumer.stop(timeout_s=0)
     eventually("the call ends", lambda: not consumer._dispatcher.is_calling)
@@ -516,7 +516,7 @@ def test_a_stopped_consumer_keeps_waiting_during_its_grace_period(
     wait_for_waiters()
     closing = threading.Thread(target=first.close, args=(WAIT_S,))
     closing.start()
-    assert waiting_calls()[0].stop.wait(WAIT_S)
+    assert wait_for_stop(waiting_calls()[0])
     held.release()
     closing.join()
     assert second.queue("q").count() == 0

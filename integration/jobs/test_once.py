@@ -5,7 +5,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from integration.jobs.job_runs import WAIT_S, Runs, job_of, revoke_leader, wait_for_waiters
+from integration.jobs.job_runs import (
+    WAIT_S,
+    Runs,
+    job_of,
+    revoke_leader,
+    wait_for_stop,
+    wait_for_waiters,
+)
 from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, RequestRefused, Tick, TimedOut, aio
 from metastore.testing import LocalCluster
@@ -55,7 +62,7 @@ def test_a_function_that_outlives_its_lease_is_not_repeated_without_need(
 ) -> None:
     def work(tick: Tick) -> None:
         revoke_leader(second)
-        assert tick.stop.wait(WAIT_S)
+        assert wait_for_stop(tick)
 
     assert first.once("migration", work, ttl_s=2)
     assert job_of(second).state == "done"
@@ -165,7 +172,7 @@ def test_a_success_is_stored_although_every_await_is_cancelled(
 
     def migrate(tick: Tick) -> None:
         runs(tick)
-        assert tick.stop.wait(WAIT_S)
+        assert wait_for_stop(tick)
 
     async def main() -> None:
         async with node.aio_client(timeout_s=WAIT_S) as client:

@@ -371,7 +371,7 @@ class Dispatcher(ABC):
 
     def _maybe_withdraw(self, call: Call, now: float) -> bool:
         """Withdraws a call that has not begun and no longer should. Returns whether it did."""
-        if call.stop.is_set() or call.leased.is_lost:
+        if call.is_stopped or call.leased.is_lost:
             return call.withdraw()
         age_s = now - call.started_at
         if age_s < self.ttl_s or not call.withdraw():

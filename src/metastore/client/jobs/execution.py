@@ -23,7 +23,7 @@ from typing import Any, Protocol, TypeAlias
 
 from metastore.client.callbacks import noop
 from metastore.client.cancellation import CALLING, RunState
-from metastore.client.jobs.calls import Call
+from metastore.client.jobs.calls import AsyncStop, Call
 from metastore.client.jobs.frameworks import run_contexts
 from metastore.client.jobs.threads import Threads
 from metastore.client.leases.background import AsyncSignal
@@ -130,12 +130,12 @@ async def _run_in_task(call: Call) -> BaseException | None:
 
 
 async def _await_function(call: Call) -> BaseException | None:
-    stop = AsyncSignal()
+    stop = AsyncStop(call)
     return await _supervise(call, stop, partial(_invoke, call, stop))
 
 
 async def _await_result(call: Call, result: Awaitable[object]) -> BaseException | None:
-    stop = AsyncSignal()
+    stop = AsyncStop(call)
     call.stop.make_awaitable_here(stop)
     return await _supervise(call, stop, lambda: result)
 

@@ -26,8 +26,8 @@ class BaseTick(Generic[Stop]):
         and, for `once`, also when a run fails."""
         self.stop = stop
         """An event that is set when the job is stopped, loses its lease or exceeds its
-        `time_limit_s`. `stop.wait(seconds)` returns whether it is set. To give up unfinished work,
-        call `check`. Do not just return, because that completes the tick or the `once` job."""
+        `time_limit_s`. `stop.wait(seconds)` returns whether it is set. A function that finds it set
+        and then returns has given up, as with `check`, so its run is repeated."""
 
     def check(self) -> None:
         """Raises an exception if the run should stop.

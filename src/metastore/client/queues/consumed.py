@@ -32,8 +32,8 @@ class BaseConsumedMessage(HasValue, Generic[Stop]):
         """A number greater than the token of every earlier attempt at this message."""
         self.stop = stop
         """An event that is set when the consumer is stopped, loses its lease or exceeds its
-        `time_limit_s`. `stop.wait(seconds)` returns whether it is set. To give up unfinished work,
-        call `check`. Do not just return, because that removes the message."""
+        `time_limit_s`. `stop.wait(seconds)` returns whether it is set. A function that finds it set
+        and then returns has given up, as with `check`, so the message returns to the queue."""
 
     def check(self) -> None:
         """Raises an exception if the work should stop.
