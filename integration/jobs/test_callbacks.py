@@ -351,7 +351,8 @@ def interruption(error: type[BaseException]) -> dict[str, Result]:
 SUCCESS = dict.fromkeys(JOBS, Result("ok")) | dict.fromkeys(LEADERS, Result())
 FAILURES = {raises: failure(OSError), awaits_a_cancelled_task: failure(asyncio.CancelledError)}
 ENDINGS_DURING_THE_STOP = {
-    returns: SUCCESS | {"lead": Result(raised=ClientClosed)},
+    # The queue allows one attempt, and the work may be done.
+    returns: interruption(LeaseLost) | {"consume": Result("failed", logged=[LeaseLost])},
     raises: failure(OSError),
     checks: interruption(LeaseLost),
     checks_in_a_task_group: interruption(ExceptionGroup),
@@ -401,7 +402,7 @@ def test_a_failure_is_raised_or_logged(
 
 @pytest.mark.parametrize("ending", ENDINGS_DURING_THE_STOP)
 @pytest.mark.parametrize("call", JOBS + LEADERS)
-def test_only_check_gives_up_the_work_during_a_stop(
+def test_a_function_that_has_seen_its_stop_does_not_succeed(
     application: Application, call: str, ending: Callback
 ) -> None:
     has_begun = threading.Event()

@@ -17,6 +17,7 @@ from metastore import (
     ConsumedMessage,
     DoNotRetry,
     InvalidRequest,
+    LeaseLost,
     RequestRefused,
     RetryAfter,
     TimedOut,
@@ -471,3 +472,38 @@ def test_a_message_returns_if_its_function_returns_after_it_has_seen_stop(
     first.close()
     with second.queue("q").take(WAIT_S) as message:
         assert message.attempts == 1
+
+
+def test_a_message_returns_if_its_function_swallows_the_exception_of_check(
+    first: Client, second: Client
+) -> None:
+    def work(message: ConsumedMessage) -> None:
+        begun.append(message)
+        wait_for_stop(message)
+        with pytest.raises(LeaseLost):
+            message.check()
+
+    begun: list[object] = []
+    fill(first, 1)
+    first.queue("q").consume(work)
+    eventually("it runs", lambda: begun)
+    first.close()
+    assert second.queue("q").count() == 1
+
+
+def test_a_function_can_set_stop_to_end_its_own_threads(first: Client) -> None:
+    fill(first, 1)
+    first.queue("q").consume(lambda message: (message.stop.set(), message.stop.is_set()))
+    eventually("the message is done", lambda: not first.queue("q").count())
+
+
+def test_a_message_with_one_attempt_is_not_repeated_after_an_early_return(
+    first: Client, second: Client
+) -> None:
+    begun: list[object] = []
+    fill(first, 1)
+    first.queue("q", max_attempts=1).consume(lambda one: (begun.append(one), one.stop.wait(WAIT_S)))
+    eventually("it runs", lambda: begun)
+    first.close()
+    assert second.queue("q").count() == 0
+    assert len(second.range("_queues/q/#dead/", prefix=True)) == 1
