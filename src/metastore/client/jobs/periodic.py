@@ -30,7 +30,10 @@ from metastore.client.jobs.tick import make_tick
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.recipes.backend import Backend, HasBackend, wall_ms
 
-ATTEMPTS_MAX = 3  # a run that keeps being interrupted fails after this many attempts
+ATTEMPTS_MIN = 3  # an interrupted tick gets this many attempts, even if the next one is due
+# It gets more until then, because a rolling deployment can stop each leader in turn. Only a leader
+# that outlives the delay makes an attempt, so the doubling keeps any deployment below this number.
+ATTEMPTS_MAX = 10
 REPEAT_DELAY_S = 1.0  # delay before the second attempt; doubles for each further attempt
 PAUSE_S_MAX = 10.0  # longest sleep before the system clock is checked again
 AHEAD_MS_LOGGED = 1000
@@ -64,7 +67,7 @@ class Scheduler(Dispatcher):
         self.key = self.namespace.whole_key(EVERY + self._short_name, "name")
         self.schedule = schedule
         self.settings = (schedule.text, at_most_once, self.time_limit_s, self.ttl_s, self.loop)
-        self._attempts_max = 1 if at_most_once else ATTEMPTS_MAX
+        self._at_most_once = at_most_once
         # Other functions with this job's name that a warning has already reported.
         self._other_origins: set[str] = set()
         self._logged_tick_ms = 0  # avoids repeating the clock warning for the same tick
@@ -202,7 +205,7 @@ class Scheduler(Dispatcher):
 
     def _repeat_at(self, run: Run) -> float:
         if self._repeat is None or not run.is_same(self._repeat[0]):
-            delay_s = REPEAT_DELAY_S * 2 ** min(run.attempt - 1, ATTEMPTS_MAX)
+            delay_s = REPEAT_DELAY_S * 2 ** (min(run.attempt, ATTEMPTS_MAX) - 1)
             self._repeat = (run, self.renewer.now() + delay_s)
         return self._repeat[1]
 
@@ -292,14 +295,22 @@ class Scheduler(Dispatcher):
             LOG.warning(text, self.name, leased.lost_reason or leased.lease.lost_reason)
         await self._store_end(leased, change, run)
 
+    def _attempts_max(self, run: Run) -> int:
+        if self._at_most_once:
+            return 1
+        if self._stored.record.next_tick_ms <= wall_ms(self.backend):
+            return max(ATTEMPTS_MIN, run.attempt)
+        return ATTEMPTS_MAX
+
     async def _store_interruption(self, leased: LeasedKey, run: Run) -> None:
         def change(record: Record) -> Record | None:
             return record.with_result(run) if run.is_same(record.current) else None
 
         # The result of an earlier attempt may have arrived meanwhile.
         is_settled = run.tick_ms == self._stored.record.settled_tick_ms
-        is_final = run.attempt >= self._attempts_max and not is_settled
-        text = f"attempt {run.attempt} of {self._attempts_max} was interrupted: {run.error}"
+        attempts_max = self._attempts_max(run)
+        is_final = run.attempt >= attempts_max and not is_settled
+        text = f"attempt {run.attempt} of {attempts_max} was interrupted: {run.error}"
         run = replace(run, outcome=FAILED if is_final else INTERRUPTED, error=text)
         if await self._store_end(leased, change, run):
             where = f"name={self.name!r} process={run.host}:{run.pid}"
