@@ -135,22 +135,24 @@ def test_the_first_example_of_queues_prints_its_message(programs: Programs) -> N
 
 
 @pytest.mark.parametrize(
-    ("client", "work"),
+    ("client", "step"),
     [
-        ("metastore.open", "{0}.stop.wait(); threading.Event().wait(0.1)"),
-        ("metastore.aio.open", "await {0}.stop.wait(); await asyncio.sleep(0.1)"),
+        ("metastore.open", "threading.Event().wait(0.01)"),
+        ("metastore.aio.open", "await asyncio.sleep(0.01)"),
     ],
     ids=["threads", "asyncio"],
 )
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=["SIGTERM", "SIGINT"])
 def test_a_signal_lets_the_message_and_the_tick_of_a_worker_finish(
-    programs: Programs, capfd: pytest.CaptureFixture[str], client: str, work: str, number: int
+    programs: Programs, capfd: pytest.CaptureFixture[str], client: str, step: str, number: int
 ) -> None:
     page = (GUIDE / "workers.md").read_text("utf-8")
     workers = re.findall(r'```python title="worker.py"\n(.*?)```', page, re.DOTALL)
     (code,) = (text for text in workers if client in text)
-    for argument in ("message", "tick"):  # both functions work until after the signal
-        code = re.sub(rf"print\(.*{argument}\..*", rf"\g<0>; {work.format(argument)}", code)
+    # Both functions work until after the signal. A look at `stop` would mean that they give up.
+    done = programs.root / "done"
+    work = f"while not os.path.exists({str(done)!r}): {step}"
+    code = "import os\n" + re.sub(r"print\(.*(message|tick)\..*", rf"\g<0>\n    {work}", code)
     (send,) = re.findall(r"python -c '(.*)'", page)
     store, process = programs.open(), programs.start(code)
     assert programs.start(send).wait(60) == 0
@@ -160,6 +162,9 @@ def test_a_signal_lets_the_message_and_the_tick_of_a_worker_finish(
     assert (report.split()[0], mail) == ("reporting", "sending hello in attempt 1")
 
     process.send_signal(number)
+    with pytest.raises(subprocess.TimeoutExpired):
+        process.wait(0.5)
+    done.touch()
     assert process.wait(60) == (0 if number == signal.SIGTERM else -signal.SIGINT)
     assert store.queue("mails").count() == 0
     assert [run.outcome for run in store.job("send_report").info().runs] == ["ok"]
