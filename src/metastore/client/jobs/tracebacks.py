@@ -1,9 +1,12 @@
 """Describes where an application's function is running, or where it has failed."""
 
+import gc
+import os
 import sys
 import threading
 import traceback
 from collections.abc import Iterator
+from contextlib import contextmanager
 from types import FrameType, TracebackType
 from typing import Any
 
@@ -11,6 +14,11 @@ REASON_CHARACTERS_MAX = 1000
 TRACEBACK_CHARACTERS_MAX = 4000
 # The modules that call the function. Their frames, and all frames outside them, are left out.
 _CALLERS = ("metastore.client.jobs.execution", "metastore.client.jobs.function")
+
+_PAUSING = threading.Lock()  # held while the garbage collector is paused, and during a fork
+os.register_at_fork(
+    before=_PAUSING.acquire, after_in_parent=_PAUSING.release, after_in_child=_PAUSING.release
+)
 
 
 class Location:
@@ -37,7 +45,9 @@ class Location:
     def stack(self) -> TracebackType | None:
         """Returns the function's current stack, as the traceback of an exception."""
         found = None
-        for frame in self._frames():
+        with _without_garbage_collection():
+            frames = self._frames()
+        for frame in frames:
             if _is_caller(frame):
                 break
             found = TracebackType(found, frame, frame.f_lasti, frame.f_lineno or 0)
@@ -50,6 +60,21 @@ class Location:
         innermost = getattr(self._greenlet, "gr_frame", None)
         innermost = innermost or sys._current_frames().get(self._thread_id)
         return [frame for frame, _ in traceback.walk_stack(innermost)] if innermost else []
+
+
+@contextmanager
+def _without_garbage_collection() -> Iterator[None]:
+    """Before Python 3.12, any allocation can run a finalizer, which can release the GIL. Another
+    thread can then end a frame that is being read, which freezes or crashes the process (CPython's
+    issue 106883)."""
+    with _PAUSING:
+        was_enabled = gc.isenabled()
+        gc.disable()
+        try:
+            yield
+        finally:
+            if was_enabled:
+                gc.enable()
 
 
 def reason_of(failure: BaseException | None) -> str:
