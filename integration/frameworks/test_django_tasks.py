@@ -406,7 +406,7 @@ from unittest import mock
 from django.core.exceptions import ImproperlyConfigured
 from django.test import SimpleTestCase
 import metastore
-from metastore.client.jobs import handles
+from metastore.client.runs import handles
 from metastore.integrations.django.asgi import WithWorkers
 from metastore.testing import Clock
 from metastore.testing.waiting import eventually

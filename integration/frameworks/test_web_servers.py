@@ -516,7 +516,7 @@ PERSISTENT_CONNECTION = """
 import django, metastore, queue, threading
 from django.conf import settings
 from django.db import connections
-from metastore.client.jobs import threads
+from metastore.client.runs import threads
 
 database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "db", "CONN_MAX_AGE": 600}
 settings.configure(DATABASES={"default": database})

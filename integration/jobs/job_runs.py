@@ -7,7 +7,7 @@ from typing import Any
 
 from metastore import Client, JobInfo, Tick
 from metastore.activity.jobs import Record
-from metastore.client.jobs.dispatcher import dispatchers
+from metastore.client.runs.dispatcher import dispatchers
 from metastore.testing.waiting import eventually
 
 WAIT_S = 30

@@ -22,8 +22,9 @@ from integration.jobs.job_runs import (
 )
 from metastore import Client, InvalidRequest, Tick, TimedOut, aio
 from metastore.activity.jobs import FAILURES_KEPT, RUNS_KEPT, Run
-from metastore.client.jobs import dispatcher, handles, periodic
-from metastore.client.jobs.calls import CALLING, Call
+from metastore.client.jobs import periodic
+from metastore.client.runs import dispatcher, handles
+from metastore.client.runs.calls import CALLING, Call
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -204,7 +205,7 @@ def test_the_history_keeps_the_last_runs_and_the_last_tracebacks(
     failures = history(first, "failures")
     assert [run.number for run in failures] == list(range(2, FAILURES_KEPT + 2))
     assert "raise ValueError" in failures[0].traceback
-    assert "client/jobs/" not in failures[0].traceback
+    assert "client/runs/" not in failures[0].traceback
     assert (stored(first).consecutive_failures, stored(first).failures_count) == (
         0,
         FAILURES_KEPT + 1,

@@ -26,10 +26,10 @@ from metastore import (
     ops,
 )
 from metastore.client.coroutine_runner import run
-from metastore.client.jobs.runner import RunnerBackend
 from metastore.client.queues import consumer as consumers
 from metastore.client.queues import poison
 from metastore.client.queues.advancing import advance_messages
+from metastore.client.runs.runner import RunnerBackend
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 from metastore.transport.protocol.operations import Claim

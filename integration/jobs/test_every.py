@@ -39,7 +39,7 @@ from metastore import (
     Tick,
     aio,
 )
-from metastore.client.jobs.runner import RunnerBackend
+from metastore.client.runs.runner import RunnerBackend
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 

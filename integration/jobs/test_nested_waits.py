@@ -15,9 +15,6 @@ import pytest
 from integration.jobs.job_runs import WAIT_S, job_of, wait_for_stop
 from metastore import Client, ConsumedMessage, LeaseLost, Unavailable, ops
 from metastore.client import gate
-from metastore.client.jobs import dispatcher, handles
-from metastore.client.jobs.calls import Call
-from metastore.client.jobs.dispatcher import dispatchers
 from metastore.client.leases import lease_task
 from metastore.client.leases.background import pause
 from metastore.client.leases.lease_state import LeaseState
@@ -25,6 +22,9 @@ from metastore.client.leases.sweep import list_keys
 from metastore.client.queues.claims import ClaimRequest
 from metastore.client.recipes.acquisition import Acquisition
 from metastore.client.recipes.waiter import Waiter
+from metastore.client.runs import dispatcher, handles
+from metastore.client.runs.calls import Call
+from metastore.client.runs.dispatcher import dispatchers
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 

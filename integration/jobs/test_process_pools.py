@@ -9,7 +9,7 @@ from textwrap import dedent, indent
 
 import pytest
 
-from metastore.client.jobs.servers import REIMPORTED_WARNING, SKIPPED_WARNING
+from metastore.client.runs.servers import REIMPORTED_WARNING, SKIPPED_WARNING
 from metastore.testing import LocalCluster
 
 SHOP = """
@@ -23,7 +23,7 @@ store.every(3600, report)
 store.queue("exports").consume(print)
 """
 TASKS = """
-from metastore.client.jobs.dispatcher import dispatchers
+from metastore.client.runs.dispatcher import dispatchers
 
 def started():
     return [one.name for one in dispatchers() if one._runner is not None]

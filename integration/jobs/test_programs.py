@@ -162,7 +162,7 @@ def test_a_program_waits_once_for_a_hung_run_and_ends(start: Start, program: str
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from metastore import aio
-from metastore.client.jobs import handles
+from metastore.client.runs import handles
 
 handles.FINISH_S, handles.QUIET_S, began = 0.2, 0, threading.Event()
 
@@ -313,7 +313,7 @@ def test_deferred_jobs_run_in_the_worker_that_starts_them(start: Start, tmp_path
 
 @pytest.mark.parametrize("limit_s", [0, 1000], ids=["after a while", "at the exit"])
 def test_a_job_that_no_process_starts_causes_one_warning(start: Start, limit_s: int) -> None:
-    code = f"from metastore.client.jobs import servers; servers.UNSTARTED_S = {limit_s}"
+    code = f"from metastore.client.runs import servers; servers.UNSTARTED_S = {limit_s}"
     master = start(code + FORKING_MASTER.format(in_worker="") + "sys.stdin.read()" * (not limit_s))
     assert "start_jobs() in each worker: names=['note']" in master.stderr.readline()
     assert master.communicate(timeout=WAIT_S)[1] == ""

@@ -21,7 +21,7 @@ import pytest
 
 from integration.jobs.job_runs import WAIT_S
 from metastore import Client, Queue, TimedOut
-from metastore.client.jobs import handles
+from metastore.client.runs import handles
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 

@@ -6,6 +6,7 @@
     jobs/               `every` and `once`: jobs that run in one process
     activity/           lists jobs, queues and locks, and acts on them
     queues/             queues of messages, and their consumers
+    runs/               calls the functions of jobs and consumers, and shuts a client down
     machines/           replicated state machines
     recipes/            locks, elections and more; leases/ renews their leases
     gate                keeps all but a few of a client's waiters out of the queue of a lock

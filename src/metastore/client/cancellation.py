@@ -1,6 +1,6 @@
 """Cancels a run that can no longer finish, so that the rest of its function does not run late.
 
-A coroutine is cancelled through its task (jobs/execution.py). A thread cannot be cancelled, so this
+A coroutine is cancelled through its task (runs/execution.py). A thread cannot be cancelled, so this
 module only ends its wait for a lock, a permit, a message or the like. The rules are:
 
 * Only a wait in progress ends, so cleanup code can begin a new one.

@@ -11,9 +11,9 @@ from typing import Any
 
 from metastore import Client, aio
 from metastore.client.connections.discovery import Discovery
-from metastore.client.jobs.dispatcher import Dispatcher, dispatchers
-from metastore.client.jobs.handles import finish
 from metastore.client.recipes.leader import LEADERS, Leader
+from metastore.client.runs.dispatcher import Dispatcher, dispatchers
+from metastore.client.runs.handles import finish
 from metastore.client.target import parse_endpoints
 from metastore.testing.local import LocalCluster
 from metastore.testing.waiting import eventually

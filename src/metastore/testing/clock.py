@@ -13,13 +13,13 @@ from typing import Self
 from metastore import Client, ClientMisused, InvalidRequest
 from metastore.base import clock, redirection
 from metastore.client.coroutine_runner import run
-from metastore.client.jobs.calls import Call
-from metastore.client.jobs.dispatcher import CALL_OBSERVERS, Dispatcher
-from metastore.client.jobs.execution import RUN_CONTEXTS
 from metastore.client.jobs.periodic import Scheduler
 from metastore.client.jobs.schedule import Schedule, to_datetime
 from metastore.client.queues.advancing import advance_messages, delayed_messages
 from metastore.client.queues.retries import Failure
+from metastore.client.runs.calls import Call
+from metastore.client.runs.dispatcher import CALL_OBSERVERS, Dispatcher
+from metastore.client.runs.execution import RUN_CONTEXTS
 from metastore.testing.redirection import Redirection
 
 # If one advance() call spans many scheduled times (ticks) of a job, the clock stops only at the

@@ -14,13 +14,8 @@ from msgspec.structs import replace
 from metastore.activity.jobs import FAILED, INTERRUPTED, OK, ONCE, Record, Run
 from metastore.client.arguments import to_name, to_timeout
 from metastore.client.errors import LeaseLost, MetastoreError, OutcomeUnknown, TimedOut, Unavailable
-from metastore.client.jobs.calls import Call
-from metastore.client.jobs.dispatcher import LOG, RETRY_S
-from metastore.client.jobs.execution import run_here, start_call
-from metastore.client.jobs.function import Function
 from metastore.client.jobs.record import Election, StoredRecord, result_of
 from metastore.client.jobs.schedule import to_datetime
-from metastore.client.jobs.threads import Threads
 from metastore.client.jobs.tick import make_tick
 from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.lease_state import LeasedKey
@@ -29,6 +24,11 @@ from metastore.client.recipes.backend import HasBackend, wall_ms
 from metastore.client.recipes.leader import start_task, wait_despite_cancellation
 from metastore.client.recipes.wait import Wait
 from metastore.client.recipes.waiter import REQUEST_S_MIN
+from metastore.client.runs.calls import Call
+from metastore.client.runs.dispatcher import LOG, RETRY_S
+from metastore.client.runs.execution import run_here, start_call
+from metastore.client.runs.function import Function
+from metastore.client.runs.threads import Threads
 
 T = TypeVar("T")
 

@@ -18,17 +18,17 @@ from msgspec.structs import replace
 from metastore.activity.jobs import AHEAD_MS_MAX, EVERY, FAILED, INTERRUPTED, OK, Record, Run
 from metastore.client.arguments import NOT_GIVEN, check_flag, to_name
 from metastore.client.errors import Compacted, InvalidRequest, LeaseLost
-from metastore.client.jobs.calls import Call
-from metastore.client.jobs.dispatcher import LOG, RETRY_S, Dispatcher
-from metastore.client.jobs.function import Function
-from metastore.client.jobs.handles import AsyncHandle, BaseHandle, Handle
 from metastore.client.jobs.record import Election, StoredRecord, result_of
-from metastore.client.jobs.runner import RunnerWatch
 from metastore.client.jobs.schedule import Schedule, to_datetime, to_schedule
-from metastore.client.jobs.servers import declare_again
 from metastore.client.jobs.tick import make_tick
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.recipes.backend import Backend, HasBackend, wall_ms
+from metastore.client.runs.calls import Call
+from metastore.client.runs.dispatcher import LOG, RETRY_S, Dispatcher
+from metastore.client.runs.function import Function
+from metastore.client.runs.handles import AsyncHandle, BaseHandle, Handle
+from metastore.client.runs.runner import RunnerWatch
+from metastore.client.runs.servers import declare_again
 
 ATTEMPTS_MIN = 3  # an interrupted tick gets this many attempts, even if the next one is due
 # It gets more until then, because a rolling deployment can stop each leader in turn. Only a leader

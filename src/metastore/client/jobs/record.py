@@ -31,8 +31,6 @@ from metastore.client.arguments import INT64_MAX, to_name
 from metastore.client.callbacks import noop
 from metastore.client.comparisons import mod_revision
 from metastore.client.errors import MetastoreError, RequestRefused
-from metastore.client.jobs.calls import Call
-from metastore.client.jobs.tracebacks import reason_of, traceback_of
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.recipes.backend import Backend, HasBackend, wall_ms
 from metastore.client.recipes.contender import Contender
@@ -40,6 +38,8 @@ from metastore.client.recipes.lock_queue import QueueView
 from metastore.client.recipes.wait import Wait
 from metastore.client.recipes.waiter import Waiter
 from metastore.client.results import RangeResult, TxnResult, decode_only
+from metastore.client.runs.calls import Call
+from metastore.client.runs.tracebacks import reason_of, traceback_of
 
 NO_RECORD = Record(writer=0)
 

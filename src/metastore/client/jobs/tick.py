@@ -4,8 +4,8 @@ from collections.abc import Awaitable, Callable
 from datetime import datetime
 from typing import Any, Generic, TypeAlias, TypeVar
 
-from metastore.client.jobs.calls import AwaitableSignal, Call
 from metastore.client.leases.background import Signal
+from metastore.client.runs.calls import AwaitableSignal, Call
 
 Stop = TypeVar("Stop")
 

@@ -4,9 +4,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Generic, TypeAlias, TypeVar
 
 from metastore.base.values import HasValue
-from metastore.client.jobs.calls import AwaitableSignal, Call
 from metastore.client.leases.background import Signal
 from metastore.client.queues.message import ClaimedMessage
+from metastore.client.runs.calls import AwaitableSignal, Call
 
 Stop = TypeVar("Stop")
 

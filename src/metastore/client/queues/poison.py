@@ -14,8 +14,8 @@ from collections.abc import Callable, Collection, Iterable
 from weakref import WeakSet
 
 from metastore.activity.queues import NO_RESULT, AttemptRecord
-from metastore.client.jobs.dispatcher import LOG
 from metastore.client.queues.message import ClaimedMessage, Settlement
+from metastore.client.runs.dispatcher import LOG
 from metastore.transport.protocol.operations import Ending
 
 # Most crashes are not caused by a message, so one interruption does not mark it as poison.

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 from metastore.client.arguments import to_delay_s, to_seconds
 from metastore.client.errors import reduce_error
 from metastore.client.exception_groups import leaves_of
-from metastore.client.jobs.tracebacks import reason_of, traceback_of
+from metastore.client.runs.tracebacks import reason_of, traceback_of
 
 # A year. A longer delay is probably a timestamp, and would hide the message for decades.
 RETRY_AFTER_S_MAX = 366 * 86400

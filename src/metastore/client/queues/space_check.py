@@ -12,9 +12,9 @@ from metastore.client import ops
 from metastore.client.admission import admitted_as
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import RequestRefused
-from metastore.client.jobs.dispatcher import LOG
 from metastore.client.queues.message import ClaimedMessage
 from metastore.client.queues.taking import Receiver
+from metastore.client.runs.dispatcher import LOG
 from metastore.transport.protocol.operations import Flag
 
 WARNING_INTERVAL_S = 30.0

@@ -1,7 +1,7 @@
 """The backend interface, through which the recipes reach the cluster and the clock.
 
 Recipes are coroutines that call a backend. The implementations are in client.py (threads),
-aio/client.py (asyncio), jobs/runner.py (jobs) and etcd/services/lock_backend.py (the gateway).
+aio/client.py (asyncio), runs/runner.py (jobs) and etcd/services/lock_backend.py (the gateway).
 """
 
 import math

@@ -15,8 +15,8 @@ from typing import Any
 from kombu import exceptions
 
 from metastore.client.errors import OperationalError
-from metastore.client.jobs.tracebacks import reason_of
 from metastore.client.queues.retries import MalformedMessage
+from metastore.client.runs.tracebacks import reason_of
 from metastore.integrations.celery import internals
 
 # Levels of nesting added to a message before checking that it can be pickled. The pool pickles it

@@ -11,8 +11,8 @@ from django.core.exceptions import ImproperlyConfigured
 
 from metastore.base import redirection
 from metastore.client.client import Client
-from metastore.client.jobs.dispatcher import Dispatcher, dispatchers
-from metastore.client.jobs.handles import shut_down
+from metastore.client.runs.dispatcher import Dispatcher, dispatchers
+from metastore.client.runs.handles import shut_down
 
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]

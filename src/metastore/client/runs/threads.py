@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import ClassVar
 
-from metastore.client.jobs.frameworks import run_contexts
+from metastore.client.runs.frameworks import run_contexts
 
 LINGER_S = 2.0  # an idle thread exits after this long without work
 

@@ -23,10 +23,10 @@ from typing import Any, Protocol
 from metastore.client.cancellation import CALLING, Cancellable, RunState
 from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost
 from metastore.client.exception_groups import consists_of
-from metastore.client.jobs.function import Function
-from metastore.client.jobs.tracebacks import Location
 from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.lease_state import LeasedKey, LeaseInDoubt, Validity
+from metastore.client.runs.function import Function
+from metastore.client.runs.tracebacks import Location
 
 _REACTIONS = (LeaseLost, ClientClosed, asyncio.CancelledError, KeyboardInterrupt)
 

@@ -166,6 +166,6 @@ def run_contexts(*, is_in_caller: bool = False) -> list[Any]:
     """Returns what the frameworks of this process need around each run."""
     if "django.db" not in sys.modules:
         return []
-    from metastore.client.jobs.django_connections import FreshConnections
+    from metastore.client.runs.django_connections import FreshConnections
 
     return [FreshConnections(is_in_caller=is_in_caller)]

@@ -12,12 +12,12 @@ from functools import partial
 from metastore.client.connections.request import PendingRequest, results_of
 from metastore.client.connections.watch_state import QueueWait, WatchState
 from metastore.client.errors import ClientClosed
-from metastore.client.jobs.threads import Threads
 from metastore.client.leases.background import Background, Work, pause
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.namespace import WHOLE_STORE, Namespace
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult
+from metastore.client.runs.threads import Threads
 from metastore.client.watch import Event, Feed, Watch, make_watch_state
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.operations import Operation

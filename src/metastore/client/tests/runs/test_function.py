@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from metastore import InvalidRequest
-from metastore.client.jobs.function import Function
+from metastore.client.runs.function import Function
 
 SOURCE = "def send_reports(): ..."
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from metastore.client.jobs.tracebacks import TRACEBACK_CHARACTERS_MAX, Location, traceback_of
+from metastore.client.runs.tracebacks import TRACEBACK_CHARACTERS_MAX, Location, traceback_of
 
 
 def function_in(module: str, name: str, then: Callable[[], object]) -> Callable[[], object]:

@@ -24,13 +24,13 @@ from typing import Generic, Self, TypeVar
 
 from metastore.base import clock
 from metastore.client.arguments import to_timeout
-from metastore.client.jobs.dispatcher import LOG, Dispatcher, dispatchers
-from metastore.client.jobs.servers import start_or_defer
-from metastore.client.jobs.threads import Threads
 from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.leader import start_task
+from metastore.client.runs.dispatcher import LOG, Dispatcher, dispatchers
+from metastore.client.runs.servers import start_or_defer
+from metastore.client.runs.threads import Threads
 
 # The time for a run to end when its client or its application ends. gunicorn and Kubernetes kill a
 # process after 30 s, and it has other things to do before.

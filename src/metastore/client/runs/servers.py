@@ -15,9 +15,9 @@ import os
 import threading
 
 from metastore.base import redirection
-from metastore.client.jobs import frameworks
-from metastore.client.jobs.dispatcher import LOG, Dispatcher, dispatchers
 from metastore.client.recipes.leader import LEADERS, Leader
+from metastore.client.runs import frameworks
+from metastore.client.runs.dispatcher import LOG, Dispatcher, dispatchers
 
 UNSTARTED_S = 60.0  # warn if no process has started the deferred jobs after this long
 SKIPPED_WARNING = (

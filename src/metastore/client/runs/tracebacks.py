@@ -13,7 +13,7 @@ from typing import Any
 REASON_CHARACTERS_MAX = 1000
 TRACEBACK_CHARACTERS_MAX = 4000
 # The modules that call the function. Their frames, and all frames outside them, are left out.
-_CALLERS = ("metastore.client.jobs.execution", "metastore.client.jobs.function")
+_CALLERS = ("metastore.client.runs.execution", "metastore.client.runs.function")
 
 _PAUSING = threading.Lock()  # held while the garbage collector is paused, and during a fork
 os.register_at_fork(

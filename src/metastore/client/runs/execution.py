@@ -23,12 +23,12 @@ from typing import Any, Protocol, TypeAlias
 
 from metastore.client.callbacks import noop
 from metastore.client.cancellation import CALLING, RunState
-from metastore.client.jobs.calls import AsyncStop, Call
-from metastore.client.jobs.frameworks import run_contexts
-from metastore.client.jobs.threads import Threads
 from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.lease_state import LeaseInDoubt
 from metastore.client.recipes.leader import start_task
+from metastore.client.runs.calls import AsyncStop, Call
+from metastore.client.runs.frameworks import run_contexts
+from metastore.client.runs.threads import Threads
 
 
 class RunContext(Protocol):

@@ -28,13 +28,13 @@ from metastore.client.errors import (
     TimedOut,
     Unavailable,
 )
-from metastore.client.jobs.calls import Call
-from metastore.client.jobs.execution import start_call
-from metastore.client.jobs.function import Function
-from metastore.client.jobs.runner import Runner, RunnerBackend
 from metastore.client.leases.background import pause
 from metastore.client.log import SafeLogger
 from metastore.client.recipes.backend import Backend, HasBackend
+from metastore.client.runs.calls import Call
+from metastore.client.runs.execution import start_call
+from metastore.client.runs.function import Function
+from metastore.client.runs.runner import Runner, RunnerBackend
 
 # This logger has no handler, so Python prints its warnings if the application has not set up
 # logging.

@@ -1,0 +1,12 @@
+"""Runs the application's functions for jobs and consumers, and ends them at a shutdown.
+
+calls       the state of one call of a function
+execution   runs a call in a thread or in an event loop; threads has the pool
+dispatcher  the base of `every` and `consume`: starts calls and limits their time
+runner      the one thread in which all dispatchers of a client run
+handles     starts and stops dispatchers, also at interpreter exit
+function    the name and the signature of a function
+tracebacks  the stack of a running function, and the texts of its failure
+servers     keeps jobs out of a server's master and a pool's workers: `defer_jobs` and `start_jobs`
+frameworks  detects such processes, reloaders and Django; django_connections serves the latter
+"""
