@@ -162,13 +162,18 @@ def test_a_background_leader_hands_over_after_its_work_has_returned(
 def test_close_leaves_the_work_that_does_not_stop_and_other_threads_alone(
     node: LocalCluster,
 ) -> None:
-    may_end = threading.Event()
+    has_begun, may_end = threading.Event(), threading.Event()
+
+    def work(_: object) -> None:
+        has_begun.set()
+        may_end.wait(LONG_S)
+
     with node.client() as other, ThreadPoolExecutor(2) as pool:
         client = node.client()
         lock = client.lock("lock", ttl_s=LONG_S)
         pool.submit(lock.acquire).result()
-        leading = pool.submit(client.lead, "cron", lambda _: may_end.wait(), ttl_s=LONG_S + 1)
-        eventually("it leads", lambda: client._renewer.stoppable)
+        leading = pool.submit(client.lead, "cron", work, ttl_s=LONG_S + 1)
+        assert has_begun.wait(LONG_S)
         client.close(timeout_s=0.1)
         found = held(other)
         may_end.set()

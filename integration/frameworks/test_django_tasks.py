@@ -406,7 +406,7 @@ from unittest import mock
 from django.core.exceptions import ImproperlyConfigured
 from django.test import SimpleTestCase
 import metastore
-from metastore.client.runs import handles
+from metastore.client.runs import shutdown
 from metastore.integrations.django.asgi import WithWorkers
 from metastore.testing import Clock
 from metastore.testing.waiting import eventually
@@ -477,7 +477,7 @@ class LifespanTests(SimpleTestCase):
 
     async def test_a_task_that_still_waits_at_the_limit_loses_no_attempt(self):
         own = metastore.Client()
-        with mock.patch.multiple(handles, FINISH_S=0, UNWIND_S=60), own.lock("ledger"):
+        with mock.patch.multiple(shutdown, FINISH_S=0, UNWIND_S=60), own.lock("ledger"):
             async with lifespan(WithWorkers(handle_only_startup)):
                 await book.aenqueue()
                 await until(lambda: len(own.range("_locks/", prefix=True)) == 2)

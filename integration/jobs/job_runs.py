@@ -8,6 +8,7 @@ from typing import Any
 from metastore import Client, JobInfo, Tick
 from metastore.activity.jobs import Record
 from metastore.client.runs.dispatcher import dispatchers
+from metastore.testing.clock import is_idle, refresh
 from metastore.testing.waiting import eventually
 
 WAIT_S = 30
@@ -58,8 +59,8 @@ class Clock:
         """Returns when the jobs have done what is due then."""
         self.time += seconds
         for one in dispatchers():
-            one.refresh()
-        eventually("the jobs are idle", lambda: all(one.is_idle for one in dispatchers()))
+            refresh(one)
+        eventually("the jobs are idle", lambda: all(map(is_idle, dispatchers())))
 
 
 def stored(client: Client, name: str = "job") -> Record:

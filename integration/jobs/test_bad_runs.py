@@ -22,10 +22,13 @@ from integration.jobs.job_runs import (
 )
 from metastore import Client, InvalidRequest, Tick, TimedOut, aio
 from metastore.activity.jobs import FAILURES_KEPT, RUNS_KEPT, Run
+from metastore.client.coroutine_runner import run
 from metastore.client.jobs import periodic
-from metastore.client.runs import dispatcher, handles
+from metastore.client.runs import dispatcher, shutdown
 from metastore.client.runs.calls import CALLING, Call
+from metastore.client.runs.owner import run_owners
 from metastore.testing import LocalCluster
+from metastore.testing.clock import refresh
 from metastore.testing.waiting import eventually
 
 PERIOD_S = 0.02
@@ -73,7 +76,7 @@ def test_a_late_result_replaces_no_newer_one(first: Client, second: Client) -> N
     job = first.every(HOUR_S, mine, name="job", ttl_s=600)
     job_of(first)
     clock.time += HOUR_S
-    job._dispatcher.refresh()
+    refresh(job._dispatcher)
     mine.wait_for(1)
     clock.time += HOUR_S
     second.every(HOUR_S, others, name="job")
@@ -235,7 +238,7 @@ def test_a_shutdown_names_the_runs_that_it_leaves_in_one_warning(
     first.queue("mails").consume(runs)
     runs.wait_for(2)
     for _ in range(2):  # as by the two exit hooks
-        list(handles.finish_runs(first._renewer, 0))
+        run(shutdown.end_runs(run_owners, 0, shutdown.sleep_in_thread))
     runs.gate.set()
     (warning,) = (one for one in caplog.records if "unfinished" in one.message)
     assert warning.levelname == "WARNING"

@@ -31,6 +31,7 @@ from metastore.client.queues import poison
 from metastore.client.queues.advancing import advance_messages
 from metastore.client.runs.runner import RunnerBackend
 from metastore.testing import LocalCluster
+from metastore.testing.clock import is_idle, refresh
 from metastore.testing.waiting import eventually
 from metastore.transport.protocol.operations import Claim
 
@@ -66,8 +67,8 @@ def interrupt_all(client: Client, name: bytes = b"q") -> None:
 
 
 def settle(consumer: Any) -> None:
-    consumer._dispatcher.refresh()
-    eventually("the consumer is idle", lambda: consumer._dispatcher.is_idle)
+    refresh(consumer._dispatcher)
+    eventually("the consumer is idle", lambda: is_idle(consumer._dispatcher))
 
 
 def test_consumers_share_the_limit_and_take_over_the_slots_of_a_dead_worker(first: Client) -> None:

@@ -15,6 +15,7 @@ import pytest
 from integration.jobs.job_runs import WAIT_S, job_of, wait_for_stop
 from metastore import Client, ConsumedMessage, LeaseLost, Unavailable, ops
 from metastore.client import gate
+from metastore.client.coroutine_runner import run
 from metastore.client.leases import lease_task
 from metastore.client.leases.background import pause
 from metastore.client.leases.lease_state import LeaseState
@@ -22,9 +23,10 @@ from metastore.client.leases.sweep import list_keys
 from metastore.client.queues.claims import ClaimRequest
 from metastore.client.recipes.acquisition import Acquisition
 from metastore.client.recipes.waiter import Waiter
-from metastore.client.runs import dispatcher, handles
+from metastore.client.runs import idleness, shutdown
 from metastore.client.runs.calls import Call
 from metastore.client.runs.dispatcher import dispatchers
+from metastore.client.runs.owner import run_owners
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -41,7 +43,7 @@ each_wait = pytest.mark.parametrize("wait", WAITS.values(), ids=WAITS)
 
 @pytest.fixture(autouse=True)
 def patient_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(handles, "UNWIND_S", WAIT_S)
+    monkeypatch.setattr(shutdown, "UNWIND_S", WAIT_S)
 
 
 @pytest.fixture
@@ -225,7 +227,7 @@ def test_a_run_that_outlasts_close_is_abandoned_only_when_it_can_release_nothing
         eventually("the dispatcher notices the close", lambda: handle._dispatcher.has_ended)
 
     has_begun, is_leading, is_abandoned, has_ended = (threading.Event() for _ in range(4))
-    monkeypatch.setattr(handles, "FINISH_S", 0)
+    monkeypatch.setattr(shutdown, "FINISH_S", 0)
     monkeypatch.setattr(Call, "abandon", unwind_at_once)
     first.queue("q").put("")
     consume, every = first.queue("q", ttl_s=600).consume, partial(first.every, 0.05, name="job")
@@ -296,7 +298,9 @@ def test_a_blocking_wait_does_not_return_a_lock_once_a_shutdown_has_cancelled_it
 ) -> None:
     def shut_down(*_: object) -> None:
         dispatchers()[0].stop()
-        assert dispatchers()[0].cancel_waiting_calls()
+        (call,) = dispatchers()[0].calls
+        assert call.is_waiting
+        call.abandon()
 
     monkeypatch.setattr(Acquisition, "_on_win", shut_down)
     work = Waiting(first.lock("ledger", ttl_s=600).acquire)
@@ -416,7 +420,7 @@ def test_a_wait_that_fails_before_its_lost_run_is_abandoned_is_cancelled(
 
     failures: list[BaseException | None] = []
     monkeypatch.setattr(Waiter, "wait", fail_with_the_run)
-    monkeypatch.setattr(dispatcher, "CALL_OBSERVERS", [lambda _, error: failures.append(error)])
+    monkeypatch.setattr(idleness, "CALL_OBSERVERS", [lambda _, error: failures.append(error)])
     first.queue("q").put("")
     asyncio.run(main())
     assert isinstance(failures[0], asyncio.CancelledError)
@@ -500,8 +504,11 @@ def test_a_shutdown_waits_for_a_result_that_is_being_stored(
     eventually("the call begins", lambda: messages)
     consumer.stop(timeout_s=0)
     eventually("the call ends", lambda: not consumer._dispatcher.is_calling)
-    for _ in handles.finish_runs(first._renewer, 0):
+
+    async def sleep(_: float) -> None:
         may_settle.set()
+
+    run(shutdown.end_runs(run_owners, 0, sleep))
     assert may_settle.is_set()
     assert first.queue("q").count() == 0
 

@@ -162,9 +162,9 @@ def test_a_program_waits_once_for_a_hung_run_and_ends(start: Start, program: str
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from metastore import aio
-from metastore.client.runs import handles
+from metastore.client.runs import shutdown
 
-handles.FINISH_S, handles.QUIET_S, began = 0.2, 0, threading.Event()
+shutdown.FINISH_S, shutdown.QUIET_S, began = 0.2, 0, threading.Event()
 
 def hang():
     ThreadPoolExecutor(1).submit(lambda: (began.set(), time.sleep(999))).result()

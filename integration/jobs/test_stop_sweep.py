@@ -21,7 +21,7 @@ import pytest
 
 from integration.jobs.job_runs import WAIT_S
 from metastore import Client, Queue, TimedOut
-from metastore.client.runs import handles
+from metastore.client.runs import shutdown
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -299,9 +299,8 @@ def check_rule(runs: list[Run], *, is_shutdown: bool) -> None:
 @pytest.fixture(autouse=True)
 def patient_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy machine, one second may not be enough, and the rest is then left to expire."""
-    monkeypatch.setattr(handles, "UNWIND_S", WAIT_S)
-    for module in ("leases.renewer", "client", "aio.client"):
-        monkeypatch.setattr(f"metastore.client.{module}.RELEASE_S", WAIT_S)
+    monkeypatch.setattr(shutdown, "UNWIND_S", WAIT_S)
+    monkeypatch.setattr("metastore.client.leases.renewer.RELEASE_S", WAIT_S)
 
 
 @pytest.mark.parametrize("wait", ["lock", "semaphore", "permit", "take"])

@@ -1,6 +1,7 @@
 """The clients and jobs of the application under test, as taken over by redirection.py."""
 
 import asyncio
+import math
 import sys
 import time
 from collections.abc import Container, Coroutine, Iterator
@@ -11,9 +12,11 @@ from typing import Any
 
 from metastore import Client, aio
 from metastore.client.connections.discovery import Discovery
+from metastore.client.coroutine_runner import run
 from metastore.client.recipes.leader import LEADERS, Leader
 from metastore.client.runs.dispatcher import Dispatcher, dispatchers
-from metastore.client.runs.handles import finish
+from metastore.client.runs.owner import RunOwner
+from metastore.client.runs.shutdown import finish_runs, sleep_in_thread
 from metastore.client.target import parse_endpoints
 from metastore.testing.local import LocalCluster
 from metastore.testing.waiting import eventually
@@ -76,7 +79,7 @@ class Application:
             _stop(running)
             eventually("the jobs have stopped", lambda: all(one.has_ended for one in running))
             for one in running:
-                one.rewind()
+                _rewind(one)
 
     def begin_test(self) -> None:
         """Protects the existing clients and jobs from `end_test`, and forgets closed clients."""
@@ -118,17 +121,14 @@ class Application:
         """An application closes its store at the end of its lifespan, and the next test begins
         another lifespan with the same store. So `close` only stops the jobs of the test."""
 
-        def pauses(timeout_s: float | None) -> Iterator[float]:
-            own = [one for one in self._started_by_test() if one.renewer is client._renewer]
-            return finish(own, timeout_s)
+        def own() -> list[RunOwner]:
+            return [one for one in self._started_by_test() if one.renewer is client._renewer]
 
         def close(timeout_s: float | None = None) -> None:
-            for pause_s in pauses(timeout_s):
-                time.sleep(pause_s)
+            run(finish_runs(own, timeout_s, sleep_in_thread))
 
         async def close_in_loop(timeout_s: float | None = None) -> None:
-            for pause_s in pauses(timeout_s):
-                await asyncio.sleep(pause_s)
+            await finish_runs(own, timeout_s, asyncio.sleep)
 
         vars(client)["close"] = close if isinstance(client, Client) else close_in_loop
 
@@ -140,8 +140,16 @@ def _outlives_test(lifetime: Lifetime) -> bool:
 
 
 def _stop(stopped: list[Dispatcher]) -> None:
-    for pause_s in finish(stopped, CLOSE_S):
-        time.sleep(pause_s)
+    run(finish_runs(lambda: [*stopped], CLOSE_S, sleep_in_thread))
+
+
+def _rewind(dispatcher: Dispatcher) -> None:
+    """Lets a dispatcher that has ended be started again."""
+    dispatcher.is_stopped, dispatcher._runner, dispatcher._is_woken = False, None, False
+    dispatcher.awaited_until = math.inf
+    dispatcher.idleness.mark_not_idle()
+    dispatcher._calls.clear()
+    dispatcher.declare()
 
 
 def _stop_leaders(client: AnyClient) -> None:

@@ -18,8 +18,9 @@ from metastore.client.jobs.schedule import Schedule, to_datetime
 from metastore.client.queues.advancing import advance_messages, delayed_messages
 from metastore.client.queues.retries import Failure
 from metastore.client.runs.calls import Call
-from metastore.client.runs.dispatcher import CALL_OBSERVERS, Dispatcher
+from metastore.client.runs.dispatcher import Dispatcher
 from metastore.client.runs.execution import RUN_CONTEXTS
+from metastore.client.runs.idleness import CALL_OBSERVERS
 from metastore.testing.redirection import Redirection
 
 # If one advance() call spans many scheduled times (ticks) of a job, the clock stops only at the
@@ -185,19 +186,32 @@ class Clock:
             count = self._runs_count
             found = self._application.dispatchers()
             for one in found:
-                one.refresh()
+                refresh(one)
             self._wait_until_idle(found, raises)
 
     def _gives_up(self, raises: bool) -> bool:
         return raises and len(self._failures) >= FAILURES_MAX
 
     def _wait_until_idle(self, found: list[Dispatcher], raises: bool) -> None:
-        while busy := [f"the {one.kind} {one.name!r}" for one in found if not one.is_idle]:
+        while busy := [f"the {one.kind} {one.name!r}" for one in found if not is_idle(one)]:
             if self._gives_up(raises):
                 return
             if clock.now() > self._progress_at + SILENCE_S_MAX:
                 raise TimeoutError(f"{', '.join(busy)} did not finish within {SILENCE_S_MAX:g} s")
             time.sleep(POLL_INTERVAL_S)
+
+
+def refresh(dispatcher: Dispatcher) -> None:
+    """Makes the dispatcher look at the store and the clock again."""
+    dispatcher.idleness.refreshes += 1
+    dispatcher.wake()
+
+
+def is_idle(dispatcher: Dispatcher) -> bool:
+    """Returns whether all work that was due at the last `refresh` has been done."""
+    return dispatcher.has_ended or (
+        dispatcher.idleness.has_found_no_work and not dispatcher.is_busy
+    )
 
 
 def _first_visit_ms(schedule: Schedule, start_ms: int, end_ms: int) -> int:

@@ -86,8 +86,7 @@ class Once:
         if not has_won:
             text = f"{self._name!r} did not complete within {self._timeout_s:g} s"
             raise TimedOut(f"{text}; another caller is running it")
-        with self._renewer.lock:
-            self._renewer.stoppable.add(self._election._held)
+        self._election._held.is_stoppable = True
         return self._election._held
 
     async def _campaign(self, wait: Wait) -> bool:

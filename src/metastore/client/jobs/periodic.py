@@ -86,7 +86,7 @@ class Scheduler(Dispatcher):
             win = partial(election.win, self.function.origin.encode(errors="replace"))
             if leased := await self.retry(win, self._check_running):
                 leased.protects_work = False
-                self.mark_not_idle()
+                self.idleness.mark_not_idle()
                 while self.can_begin:
                     with suppress(Compacted):
                         await self._lead(election, leased)
@@ -108,7 +108,7 @@ class Scheduler(Dispatcher):
     async def _meet_leader(self, key: bytes) -> None:
         for item in await self.backend.range(key, b""):
             self._compare_origin(item.value.decode(errors="replace"))
-        self.mark_standing_by()
+        self.idleness.mark_standing_by()
 
     def _compare_origin(self, origin: str) -> None:
         if origin and not self.function.has_origin(origin) and origin not in self._other_origins:
@@ -128,17 +128,17 @@ class Scheduler(Dispatcher):
             while self.can_begin:
                 leased.check()
                 if _newest_revision(watch) > max(stored.revision, loaded_at) or (
-                    0 <= refreshes < self.refreshes
+                    0 <= refreshes < self.idleness.refreshes
                 ):
-                    refreshes = self.refreshes
+                    refreshes = self.idleness.refreshes
                     loaded_at = await self.retry(stored.load, check)
                     continue
-                refreshes = self.refreshes
+                refreshes = self.idleness.refreshes
                 if pause_s := await self._step(election, leased):
                     if self._repeat:
-                        self.mark_not_idle()
+                        self.idleness.mark_not_idle()
                     else:
-                        self.mark_idle(refreshes)
+                        self.idleness.mark_idle(refreshes)
                     await self.wait(self.renewer.now() + min(pause_s, PAUSE_S_MAX))
 
     async def _step(self, election: Election, leased: LeasedKey) -> float:

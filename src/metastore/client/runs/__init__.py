@@ -4,7 +4,10 @@ calls       the state of one call of a function
 execution   runs a call in a thread or in an event loop; threads has the pool
 dispatcher  the base of `every` and `consume`: starts calls and limits their time
 runner      the one thread in which all dispatchers of a client run
-handles     starts and stops dispatchers, also at interpreter exit
+handles     the objects that start and stop a dispatcher
+owner       the one set of all jobs and consumers of a process
+shutdown    what a stop does: the steps of `close` and of interpreter exit
+idleness    tells the test clock when a dispatcher has nothing to do
 function    the name and the signature of a function
 tracebacks  the stack of a running function, and the texts of its failure
 servers     keeps jobs out of a server's master and a pool's workers: `defer_jobs` and `start_jobs`

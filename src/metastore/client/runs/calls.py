@@ -119,6 +119,7 @@ class Call(Cancellable):
         self.started_at = leased.lease.now()  # reset when the function starts running
         self.duration_s: float | None = None  # None until the call has ended
         self.has_begun = False  # whether the function has started running
+        self.is_left = False  # whether a shutdown has stopped waiting for it
         self.has_returned_early = False  # whether it has returned after it had seen `stop`
         self._failure: BaseException | None = None
         # Starting the call and `withdraw` compete for this lock, so only one of them succeeds.

@@ -9,12 +9,11 @@ import asyncio
 import contextvars
 import math
 import os
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
 from typing import TypeVar
-from weakref import WeakSet
 
 from metastore.client.arguments import to_seconds, to_ttl
 from metastore.client.callbacks import noop
@@ -34,6 +33,8 @@ from metastore.client.recipes.backend import Backend, HasBackend
 from metastore.client.runs.calls import Call
 from metastore.client.runs.execution import start_call
 from metastore.client.runs.function import Function
+from metastore.client.runs.idleness import Idleness, report_end
+from metastore.client.runs.owner import RunOwner, run_owners
 from metastore.client.runs.runner import Runner, RunnerBackend
 
 # This logger has no handler, so Python prints its warnings if the application has not set up
@@ -44,20 +45,15 @@ BACKOFF_S_MIN, BACKOFF_S_MAX = 1.0, 60.0  # bounds of the retry delay after `dis
 # Threads cannot be killed, so timed-out calls can keep running. By default, a dispatcher starts no
 # new calls while it has this many of them.
 TIMED_OUT_MAX = 3
-NOT_IDLE = -1  # less than any number of refreshes
 T = TypeVar("T")
-
-# Each gets every call that has ended, with its exception. For the test kit.
-CALL_OBSERVERS: list[Callable[[Call, BaseException | None], object]] = []
-_DISPATCHERS: dict["Dispatcher", None] = {}  # the active dispatchers of all clients
 
 
 def dispatchers() -> list["Dispatcher"]:
-    """Returns the jobs and consumers of this process that have not ended."""
-    return [one for one in list(_DISPATCHERS) if one.process_id == os.getpid()]
+    """Returns the periodic jobs and consumers of this process that have not ended."""
+    return [one for one in run_owners() if isinstance(one, Dispatcher)]
 
 
-class Dispatcher(ABC):
+class Dispatcher(RunOwner):
     """One job or consumer in this process. Only the thread of the runner uses the coroutines and
     the methods for calls. Any thread can use the rest.
 
@@ -93,26 +89,20 @@ class Dispatcher(ABC):
             )
         # Keeps the client from being garbage collected.
         self._client_backend = client._make_backend()
-        self.renewer, self.namespace = self._client_backend.renewer, self._client_backend.namespace
+        super().__init__(self._client_backend.renewer, name)
+        self.namespace = self._client_backend.namespace
         self.renewer.check_open()
         if not self.renewer.environment.has_threads:
             raise ClientMisused("a simulated cluster does not support threads; use a LocalCluster")
-        self.name = name
         self.function = function
         self.time_limit_s = math.inf if time_limit_s is None else time_limit_s
         self.ttl_s = ttl_s
         self.loop = _running_loop(self.kind) if is_async else None
         # A new thread has an empty context, and a new task a copy.
         self._context = contextvars.copy_context() if is_async else contextvars.Context()
-        self.process_id = os.getpid()
         self.is_stopped = False
-        # True from just before claiming work until its result is stored; `close` waits meanwhile.
-        self.is_busy = False
-        self.awaited_until = math.inf  # a shutdown waits for running calls until this time
+        self.idleness = Idleness()
         self._on_end: Callable[[], object] = noop
-        self.refreshes = 0  # how many times `refresh` was called
-        # The value of `refreshes` before the last check that found no work.
-        self._idle_after: float = NOT_IDLE
         self._runner: Runner | None = None
         self._is_woken = False
         # True while calls cannot start, because the event loop is blocked or thread creation
@@ -121,7 +111,6 @@ class Dispatcher(ABC):
         self._backoff_s = BACKOFF_S_MIN
         self._calls: dict[Call, float] = {}  # call -> when to warn that it is still running
         self._timed_out: list[Call] = []  # past their time limit, but perhaps still running
-        self._left: WeakSet[Call] = WeakSet()  # still running at the end of a shutdown
 
     @abstractmethod
     async def dispatch(self) -> None:
@@ -129,9 +118,6 @@ class Dispatcher(ABC):
         its end or its error, unless the dispatcher is stopped."""
 
     # Start and end
-
-    def declare(self) -> None:
-        _DISPATCHERS[self] = None
 
     def call_at_end(self, function: Callable[[], object]) -> None:
         """`function` must not block."""
@@ -155,38 +141,16 @@ class Dispatcher(ABC):
         if self.process_id != os.getpid() and self._runner is not None:
             return  # after a fork, the dispatcher runs only in the parent process
         self.is_stopped = True
-        for call in list(self._calls):
+        for call in self.calls:
             call.interrupt()
         if self._runner is None:
-            self._end()
+            self.end()
         else:
             self._runner.background.wake(self._run)
 
-    def cancel_waiting_calls(self) -> bool:
-        """Cancels the calls that are in a wait. Returns whether there were any."""
-        calls = [call for call in list(self._calls) if call.is_waiting and not call.is_abandoned]
-        for call in calls:
-            call.abandon()
-        return bool(calls)
-
-    def leave_calls(self) -> bool:
-        """Returns whether a shutdown leaves running calls that no earlier shutdown has left."""
-        calls = [call for call in list(self._calls) if call.has_begun and not call.is_done]
-        is_new = not all(call in self._left for call in calls)
-        self._left.update(calls)
-        return is_new
-
-    def rewind(self) -> None:
-        """Lets a dispatcher that has ended be started again. For tests of applications."""
-        self.is_stopped, self._runner, self._is_woken = False, None, False
-        self.awaited_until = math.inf
-        self.mark_not_idle()
-        self._calls.clear()
-        self.declare()
-
     @property
-    def has_ended(self) -> bool:
-        return self not in _DISPATCHERS or self.process_id != os.getpid()
+    def calls(self) -> list[Call]:
+        return list(self._calls)
 
     @property
     def is_running(self) -> bool:
@@ -195,15 +159,6 @@ class Dispatcher(ABC):
 
     def has_store_of(self, other: "Dispatcher | Backend") -> bool:
         return not {*self.renewer.driver.endpoints}.isdisjoint(other.renewer.driver.endpoints)
-
-    @property
-    def is_calling(self) -> bool:
-        return not all(call.is_done for call in list(self._calls))
-
-    @property
-    def is_calling_here(self) -> bool:
-        """Whether the current thread or task is inside the function, and cannot wait for it."""
-        return any(call.is_calling_here for call in list(self._calls))
 
     async def _run(self) -> None:
         while not (self.is_stopped or self.renewer.is_closing):
@@ -219,18 +174,18 @@ class Dispatcher(ABC):
         # then release nothing.
         if self._runner is not None:
             self._runner.leave()
-        self._end()
+        self.end()
 
-    def _end(self) -> None:
-        self.is_stopped, self.is_busy = True, False
-        _DISPATCHERS.pop(self, None)
+    def end(self) -> None:
+        self.is_stopped = True
+        super().end()
         self._on_end()
 
     async def _back_off(self, error: Exception) -> None:
         if self.is_stopped or self.renewer.is_closing:
             return
         self.is_busy = bool(self._calls)
-        self.mark_standing_by()
+        self.idleness.mark_standing_by()
         text = "%s cannot run, retrying in %g s: name=%r error=%s"
         if isinstance(error, PermissionDenied):
             text += "; grant access to its keys, or use client.namespace() with a permitted prefix"
@@ -238,7 +193,7 @@ class Dispatcher(ABC):
         LOG.error(text, self.kind, self._backoff_s, self.name, error, exc_info=details)
         await self.rest(self._backoff_s)
         self._backoff_s = min(2 * self._backoff_s, BACKOFF_S_MAX)
-        self.mark_not_idle()
+        self.idleness.mark_not_idle()
 
     # Waiting
 
@@ -289,29 +244,6 @@ class Dispatcher(ABC):
                     )
                 await self.backend.sleep(RETRY_S)
 
-    # For the test clock, which waits until all due work is done
-
-    def refresh(self) -> None:
-        """Makes the dispatcher look at the store and the clock again."""
-        self.refreshes += 1
-        self.wake()
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether all work that was due at the last `refresh` has been done."""
-        return self.has_ended or (self._idle_after >= self.refreshes and not self.is_busy)
-
-    def mark_idle(self, refreshes: int) -> None:
-        """Records that a check has found no work. `refreshes` was read before that check."""
-        self._idle_after = refreshes
-
-    def mark_standing_by(self) -> None:
-        """Records that this process has no work, whatever a later `refresh` makes due."""
-        self._idle_after = math.inf
-
-    def mark_not_idle(self) -> None:
-        self._idle_after = NOT_IDLE
-
     # Calls
 
     @property
@@ -361,8 +293,7 @@ class Dispatcher(ABC):
                 self._report_late(call, now)
         for call, failure in ended:
             del self._calls[call]
-            for observe in CALL_OBSERVERS:
-                observe(call, failure)
+            report_end(call, failure)
         return ended
 
     def describe(self, call: Call) -> str:

@@ -11,8 +11,8 @@ from django.core.exceptions import ImproperlyConfigured
 
 from metastore.base import redirection
 from metastore.client.client import Client
-from metastore.client.runs.dispatcher import Dispatcher, dispatchers
-from metastore.client.runs.handles import shut_down
+from metastore.client.runs.dispatcher import Dispatcher
+from metastore.client.runs.shutdown import end_runs, owners_of
 
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
@@ -111,9 +111,7 @@ class WithWorkers:
         """Also stops the clients' jobs, but leaves the clients open for the remaining tasks."""
         # The test kit keeps the jobs of a module for later tests, and `close` stops the others.
         renewers = () if redirection.active else [one._renewer for one in self._clients]
-        jobs = [one for one in dispatchers() if one.renewer in renewers]
-        for pause_s in shut_down([*self._consumers, *jobs], None):
-            await asyncio.sleep(pause_s)
+        await end_runs(lambda: [*self._consumers, *owners_of(renewers)], None, asyncio.sleep)
 
 
 def _can_be_closed(client: object) -> bool:

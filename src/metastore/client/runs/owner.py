@@ -1,0 +1,59 @@
+"""The one set of runs of a process, in which a shutdown finds what it must stop and wait for."""
+
+import math
+import os
+from abc import ABC, abstractmethod
+
+from metastore.client.leases.renewer import LeaseRenewer
+from metastore.client.runs.calls import Call
+
+_OWNERS: dict["RunOwner", None] = {}  # of all clients; a dict keeps the order of declaration
+
+
+def run_owners() -> list["RunOwner"]:
+    """Returns the owners of this process that have not ended."""
+    return [one for one in list(_OWNERS) if one.process_id == os.getpid()]
+
+
+class RunOwner(ABC):
+    """A job or a consumer, which calls a function and stores its results. Any thread can use it.
+
+    `renewer` identifies the client, and `name` is for messages.
+    """
+
+    def __init__(self, renewer: LeaseRenewer, name: str) -> None:
+        self.renewer = renewer
+        self.name = name
+        self.process_id = os.getpid()
+        # True from just before claiming work until its result is stored.
+        self.is_busy = False
+        self.awaited_until = math.inf  # a shutdown waits until this time while it is busy
+
+    @property
+    @abstractmethod
+    def calls(self) -> list[Call]:
+        """The calls whose end has not been handled yet."""
+
+    @abstractmethod
+    def stop(self) -> None:
+        """Asks the calls to end. Does not wait, and can be repeated."""
+
+    def declare(self) -> None:
+        _OWNERS[self] = None
+
+    def end(self) -> None:
+        self.is_busy = False
+        _OWNERS.pop(self, None)
+
+    @property
+    def has_ended(self) -> bool:
+        return self not in _OWNERS or self.process_id != os.getpid()
+
+    @property
+    def is_calling(self) -> bool:
+        return not all(call.is_done for call in self.calls)
+
+    @property
+    def is_calling_here(self) -> bool:
+        """Whether the current thread or task is inside a run, and therefore cannot wait for it."""
+        return any(call.is_calling_here for call in self.calls)
