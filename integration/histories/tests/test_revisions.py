@@ -61,8 +61,12 @@ def test_a_revision_that_decreases_between_requests_for_different_keys_is_a_viol
     assert sentences(get(0, "x", None, 5), get(1, "y", None, 4)) == [
         "revision 4 was reported after 5"
     ]
-    assert sentences(put(0, "x", "1", 5), get(1, "y", None, 4))
-    assert sentences(get(0, "x", None, 5), put(1, "y", "1", 5))
+    assert sentences(put(0, "x", "1", 5), get(1, "y", None, 4)) == [
+        "revision 4 was reported after 5"
+    ]
+    assert sentences(get(0, "x", None, 5), put(1, "y", "1", 5)) == [
+        "revision 5 was reported after 5"
+    ]
     assert not sentences(get(0, "x", None, 5), get(0.2, "y", None, 4))
     assert not sentences(get(0, "x", None, 5), get(1, "y", None, 5), put(2, "y", "1", 6))
 
@@ -88,7 +92,9 @@ def test_a_local_read_also_shows_the_last_change_up_to_its_revision() -> None:
         client="c", call=Get("x"), invoked=9, returned=10, outcome=Outcome.OK,
         result=found("1", mod_revision=2, revision=3), is_linearizable=False,
     )  # fmt: skip
-    assert sentences(put(0, "x", "1", 2), put(1, "x", "2", 3), local)
+    assert sentences(put(0, "x", "1", 2), put(1, "x", "2", 3), local) == [
+        "at revision 3 it was '2', and was read as of 2"
+    ]
 
 
 def read_as_absent(revision: int) -> Operation:
@@ -107,10 +113,18 @@ def test_a_local_read_finds_a_key_between_its_put_and_its_deletion() -> None:
 def test_a_delete_with_an_unknown_outcome_explains_an_absence_only_if_it_can_precede_it() -> None:
     written, unknown = put(0, "x", "1", 2), Operation(client="c", call=Delete("x"), invoked=1)
     assert not sentences(written, unknown, read_as_absent(3))
-    assert sentences(written, unknown, read_as_absent(2))
-    assert sentences(written, replace(unknown, invoked=20), read_as_absent(3))
-    assert sentences(written, replace(unknown, call=Delete("y")), read_as_absent(3))
-    assert sentences(written, replace(unknown, outcome=Outcome.FAILED), read_as_absent(3))
+    assert sentences(written, unknown, read_as_absent(2)) == [
+        "at revision 2 it was '1', and was read as absent"
+    ]
+    assert sentences(written, replace(unknown, invoked=20), read_as_absent(3)) == [
+        "at revision 3 it was '1', and was read as absent"
+    ]
+    assert sentences(written, replace(unknown, call=Delete("y")), read_as_absent(3)) == [
+        "at revision 3 it was '1', and was read as absent"
+    ]
+    assert sentences(written, replace(unknown, outcome=Outcome.FAILED), read_as_absent(3)) == [
+        "at revision 3 it was '1', and was read as absent"
+    ]
 
 
 def test_a_read_of_a_change_after_the_revision_of_the_store_is_a_violation() -> None:
@@ -118,13 +132,15 @@ def test_a_read_of_a_change_after_the_revision_of_the_store_is_a_violation() -> 
 
 
 def test_different_contents_of_a_key_at_the_same_revision_are_a_violation() -> None:
-    assert sentences(put(0, "x", "1", 2), get(1, "x", "2", 2, 2))
+    assert sentences(put(0, "x", "1", 2), get(1, "x", "2", 2, 2)) == [
+        "at revision 2 it was '2', and '1'"
+    ]
     one = ok("b", 0, 1, Get("x"), found("1", mod_revision=2, version=1))
     other = ok("b", 0, 1, Get("x"), found("1", mod_revision=2, version=2))
-    assert sentences(one, other)
+    assert sentences(one, other) == ["at revision 2 it was '1' (version 2), and '1' (version 1)"]
     assert not sentences(one, one)
     gone = ok("a", 0, 1, Delete("x"), Result((Existed(True),), revision=2))
-    assert sentences(gone, get(1, "x", "1", 2, 2))
+    assert sentences(gone, get(1, "x", "1", 2, 2)) == ["at revision 2 it was '1', and deleted"]
 
 
 def test_a_version_that_contradicts_the_revisions_of_its_key_is_a_violation() -> None:

@@ -30,7 +30,9 @@ def test_a_returning_voter_elects_a_voter_that_its_member_list_lacks(size: int) 
     cluster.settle(10.0)
 
 
-def test_a_returning_voter_forms_no_majority_with_a_replaced_disk() -> None:
+@pytest.mark.parametrize("is_replaced", [True, False], ids=["replaced", "control"])
+def test_a_returning_voter_forms_no_majority_with_a_replaced_disk(is_replaced: bool) -> None:
+    """The nodes 3, 4 and 5 elect a leader, unless node 4 comes back with its former disk."""
     cluster = without_node_3(5)
     fourth = cluster.nodes[4]
     fourth.kill()
@@ -39,9 +41,11 @@ def test_a_returning_voter_forms_no_majority_with_a_replaced_disk() -> None:
     cluster.simulation.run_for(8.0)
     for node_id in (1, 2, 4):
         cluster.nodes[node_id].kill()
-    fourth.disk, fourth.identity = replaced
-    cluster.checkers.forget_disk(4)
+    if is_replaced:
+        fourth.disk, fourth.identity = replaced
+        cluster.checkers.forget_disk(4)
     cluster.simulation.run_for(3.0)
     fourth.start()
     cluster.nodes[3].start()
-    assert not cluster.simulation.run_until(lambda: cluster.leader_or_none() is not None, 15.0)
+    has_leader = cluster.simulation.run_until(lambda: cluster.leader_or_none() is not None, 15.0)
+    assert has_leader is not is_replaced
