@@ -56,7 +56,9 @@ async def survey(
     omissions = []
     if namespaces.is_partial:
         omissions.append(
-            "not all keys were searched, so the jobs and queues of some namespaces may be missing"
+            "not all keys were searched, so the jobs and queues of some namespaces may be missing; "
+            "if you use namespaces, list each one by itself, as in `metastore queues --namespace "
+            "PREFIX`"
         )
     prefixes = sorted(namespaces.prefixes)
     jobs = await _jobs(reader, prefixes, omissions) if "job" in subjects else []

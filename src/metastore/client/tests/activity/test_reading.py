@@ -223,6 +223,7 @@ def test_namespaces_are_found_between_large_folders(
     large = reads.activity()
     assert [job.namespace for job in large.jobs] == namespaces
     assert (large.jobs, small.omissions, len(large.omissions)) == (small.jobs, (), 1)
+    assert "--namespace" in large.omissions[0]
     assert reads.keys_count < 400
 
 

@@ -183,6 +183,8 @@ def test_a_limit_and_a_period_must_be_positive_and_finite(client: Client, wrong:
 def test_other_invalid_arguments_change_nothing(client: Client) -> None:
     with pytest.raises(InvalidRequest, match="per_s / limit must be"):
         client.rate_limit("api", 1e-300, per_s=1)
+    with pytest.raises(InvalidRequest, match="name must be bytes or str, not None"):
+        client.rate_limit(None, 1, per_s=1)
     with pytest.raises(InvalidRequest, match="at most 255"):
         client.rate_limit("a" * 256, 1, per_s=1)
     with pytest.raises(InvalidRequest, match="mutually exclusive"):
