@@ -1,10 +1,12 @@
 """The storages for the package `limits`, alone and in Flask-Limiter and slowapi."""
 
 import asyncio
+import inspect
 import runpy
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,12 +17,15 @@ from limits import parse, strategies
 from limits.aio import strategies as aio_strategies
 from limits.errors import StorageError
 from limits.storage import storage_from_string
+from msgspec.structs import replace
 from slowapi import Limiter
 
 from metastore import RequestRefused, SettingsInvalid, Unavailable
 from metastore.integrations import limits as adapter
+from metastore.integrations.counter_budget import counters_that_fit
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
+from metastore.transport.protocol.detailed_status import StoreStatus, parse_status
 
 STRATEGIES = ["fixed-window", "sliding-window-counter"]
 WAIT_S = 30
@@ -94,6 +99,52 @@ def test_any_key_gets_a_short_counter_and_reset_deletes_all(
     monkeypatch.setitem(adapter._PAGE, "limit", 2)
     assert storage.reset() == len(keys)
     assert not store.range("", prefix=True)
+
+
+@pytest.mark.parametrize("scheme", ["metastore://", "async+metastore://"])
+def test_a_flood_of_visitors_leaves_room_in_a_small_store(scheme: str) -> None:
+    async def flood(storage: Any, count: int) -> None:
+        for number in range(count):
+            if inspect.isawaitable(hit := storage.incr(str(number), 86_400)):
+                await hit
+
+    with LocalCluster(1, settings={"quota_bytes": 100_000, "sync": "never"}) as cluster:
+        options = {"secret_url": cluster.endpoints[0], "namespace": "shop/" * 8}
+        storage: Any = storage_from_string(scheme, timeout_s=WAIT_S, **options)
+
+        async def main() -> None:
+            with pytest.raises(RequestRefused, match="too many rate limit counters"):
+                await flood(storage, 1000)
+            if inspect.isawaitable(closing := storage.client.close()):
+                await closing
+
+        asyncio.run(main())
+        store = cluster.client()
+        eventually("the warning", lambda: store.admin.status()[1].findings, WAIT_S)
+        eventually("the size", lambda: store.admin.status()[1].used_bytes > 68_000, WAIT_S)
+        assert store.admin.status()[1].used_bytes <= 75_000
+        store.queue("mails").put("hello")
+        explicit = adapter.MetastoreStorage(counters_max=1000, timeout_s=WAIT_S, **options)
+        with explicit.client:
+            assert explicit.incr("one more", 60) == 1
+
+
+def test_the_default_counts_the_memory_of_a_counter_if_the_quota_does() -> None:
+    with LocalCluster(1, settings={"sync": "never"}) as cluster:
+        storage = adapter.MetastoreStorage(secret_url=cluster.endpoints[0], timeout_s=WAIT_S)
+        with storage.client as client:
+
+            def measured() -> StoreStatus | None:
+                found = parse_status(client.admin.status()[1].details).store
+                return found if found.key_count > 400 else None
+
+            for number in range(200):
+                storage.incr(str(number), 86_400)
+            store = eventually("the status has the counters", measured, WAIT_S)
+    with_quota = partial(replace, store)
+    assert 185 <= counters_that_fit(with_quota(quota_bytes=store.used_bytes * 4 // 3), b"") <= 200
+    for quota_bytes in (0, 2 << 30):
+        assert counters_that_fit(with_quota(quota_bytes=quota_bytes), b"") == 250_000
 
 
 def test_expired_counters_do_not_keep_a_store_full() -> None:

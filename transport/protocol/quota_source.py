@@ -2,6 +2,10 @@
 
 from enum import StrEnum
 
+# The Python objects of a key and of a lease, which the footprint adds to the stored bytes.
+KEY_BYTES = 300
+LEASE_BYTES = 600
+
 
 class QuotaSource(StrEnum):
     """The limit that has determined a quota. The values appear in the status and the log."""

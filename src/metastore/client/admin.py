@@ -32,6 +32,7 @@ from metastore.client.results import (
     decode_only,
 )
 from metastore.client.tokens import Prefixes, TokenInfo, TokenList
+from metastore.transport.protocol.detailed_status import StoreStatus, parse_statuses, without_errors
 from metastore.transport.protocol.envelope import MemberAddresses
 from metastore.transport.protocol.member_ops import CheckReplicas, ListMembers
 from metastore.transport.protocol.operations import Operation
@@ -110,6 +111,19 @@ class BaseAdmin(ProcessBound):
             if discovery.members != known and left_s():
                 replies = await ask()
         return {node_id: decode_status(node_id, reply) for node_id, reply in replies.items()}
+
+    async def _store_status_or_none(self) -> StoreStatus | None:
+        """Asks only one node, so that no stopped member delays the call. It prefers the leader,
+        whose quota applies. Returns None if that node does not reply, or is still starting."""
+        await self._known_nodes(None)
+        discovery = self._backend.discovery
+        leading = discovery.status_sockets(discovery.leader_id)
+        addresses = sorted(discovery.status_sockets(None), key=lambda one: one not in leading)
+        replies = await self._backend.ask_statuses(addresses[:1], self._limit(None))
+        for status in without_errors(parse_statuses(replies)).values():
+            if status.store.quota_source:
+                return status.store
+        return None
 
     async def _disarm(self, timeout_s: float | timedelta | None) -> AlarmList:
         deadline = self._backend.now() + self._limit(timeout_s)

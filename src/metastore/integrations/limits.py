@@ -1,8 +1,7 @@
 """Storage backends for the `limits` package, which Flask-Limiter and slowapi use.
 
 Importing this module registers the `metastore://` and `async+metastore://` schemes. The store does
-the counting, keeps the time and deletes old counters (see `ops.hit`), so a backend has no state and
-no thread.
+the counting, keeps the time and deletes old counters (see `ops.hit`), so a backend has no thread.
 """
 
 import hashlib
@@ -13,9 +12,11 @@ from datetime import timedelta
 from typing import Any, cast
 
 from metastore.client import ops
+from metastore.client.arguments import to_bytes
+from metastore.client.coroutine_runner import run
 from metastore.client.errors import BatchError, MetastoreError, OperationalError, RequestRefused
-from metastore.client.ops import COUNTERS_MAX
 from metastore.client.results import BatchResult, HitResult
+from metastore.integrations.counter_budget import CounterBudget
 from metastore.integrations.options import ignore_unknown, namespace_of
 from metastore.integrations.urls import URL_OPTION, open_async_store, open_store
 
@@ -37,8 +38,8 @@ OPTIONS = (URL_OPTION, "namespace", "key_prefix", "timeout_s", "counters_max", "
 class _Requests:
     """The part that both storages share."""
 
-    def __init__(self, counters_max: int) -> None:
-        self._counters_max = counters_max
+    def __init__(self, counters_max: int | None, namespace: str) -> None:
+        self.budget = CounterBudget(counters_max, to_bytes(namespace or "", "namespace"))
         self.hit("", 1, 0)  # validates `counters_max` without sending a request
 
     def hit(self, key: str, expiry: int, amount: int, limit: int | None = None) -> ops.Operation:
@@ -48,12 +49,12 @@ class _Requests:
             amount,
             window_s=expiry,
             limit=limit,
-            counters_max=self._counters_max,
+            counters_max=self.budget.counters_max,
         )
 
-    def read(self, key: str) -> ops.Operation:
-        """A full store accepts this request, which also deletes expired counters."""
-        return self.hit(key, 1, 0)
+    def cleanup(self) -> ops.Operation:
+        """Returns a read, which a full store accepts, and which deletes expired counters."""
+        return self.hit("", 1, 0)
 
 
 class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
@@ -67,7 +68,8 @@ class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
         namespace: A prefix for all keys, for example to match a token's permissions.
         timeout_s: The timeout for a hit in seconds. Defaults to 0.8.
         counters_max: The maximum number of counters. A hit that needs another one raises
-            RequestRefused. Defaults to 250,000.
+            RequestRefused. Defaults to what fits into three quarters of the store's quota, and at
+            most 250,000.
         **redis_options: `key_prefix` is treated as `namespace`. Other options are ignored with a
             warning.
 
@@ -88,12 +90,12 @@ class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
         secret_url: str | None = None,
         namespace: str = "",
         timeout_s: float | timedelta = TIMEOUT_S,
-        counters_max: int = COUNTERS_MAX,
+        counters_max: int | None = None,
         **redis_options: Any,
     ) -> None:
         super().__init__(uri, wrap_exceptions)
         namespace = _check_options(namespace, redis_options)
-        self._requests = _Requests(counters_max)
+        self._requests = _Requests(counters_max, namespace)
         self.client = open_store(uri, secret_url, timeout_s=timeout_s)
         self._store = self.client.namespace(namespace) if namespace else self.client
 
@@ -104,25 +106,25 @@ class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
         """Adds to the counter of a fixed window of `expiry` seconds, and returns its count."""
-        return self._send(self._requests.hit(key, expiry, amount)).count
+        return self._hit(key, expiry, amount).count
 
     def get(self, key: str) -> int:
         """Returns the count of the current window."""
-        return self._send(self._requests.read(key)).count
+        return self._hit(key, 1, 0).count
 
     def get_expiry(self, key: str) -> float:
         """Returns the end of the current window, by the clock of this machine."""
-        return self._send(self._requests.read(key)).reset_in_s + time.time()
+        return self._hit(key, 1, 0).reset_in_s + time.time()
 
     def acquire_sliding_window_entry(
         self, key: str, limit: int, expiry: int, amount: int = 1
     ) -> bool:
         """Counts the hit and returns True, unless it would exceed the limit."""
-        return self._send(self._requests.hit(key, expiry, amount, limit)).is_allowed
+        return self._hit(key, expiry, amount, limit).is_allowed
 
     def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
         """Returns the count and the remaining seconds of the previous and the current window."""
-        return _windows(self._send(self._requests.read(key)), expiry)
+        return _windows(self._hit(key, 1, 0), expiry)
 
     def clear(self, key: str) -> None:
         """Deletes one counter."""
@@ -153,14 +155,18 @@ class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
             deleted += store.delete_range(page[0].key, start).deleted
         return deleted
 
-    def _send(self, operation: ops.Operation) -> HitResult:
+    def _hit(self, key: str, expiry: int, amount: int, limit: int | None = None) -> HitResult:
+        """With the amount 0, only reads the counter."""
+        if self._requests.budget.is_outdated:
+            run(self._requests.budget.refresh(self.client.admin))
+        operation = self._requests.hit(key, expiry, amount, limit)
         try:
             return _only(self._store.batch([operation]))
         except BatchError as error:
             cause = error.failures[0].error
         if isinstance(cause, RequestRefused):
-            # A read removes expired counters, which could otherwise keep the store full.
-            self._store.batch([self._requests.read("")], return_errors=True)
+            # Expired counters could otherwise keep the store full.
+            self._store.batch([self._requests.cleanup()], return_errors=True)
         raise cause
 
 
@@ -177,12 +183,12 @@ class AsyncMetastoreStorage(aio_storage.Storage, aio_storage.SlidingWindowCounte
         secret_url: str | None = None,
         namespace: str = "",
         timeout_s: float | timedelta = TIMEOUT_S,
-        counters_max: int = COUNTERS_MAX,
+        counters_max: int | None = None,
         **redis_options: Any,
     ) -> None:
         super().__init__(uri, wrap_exceptions)
         namespace = _check_options(namespace, redis_options)
-        self._requests = _Requests(counters_max)
+        self._requests = _Requests(counters_max, namespace)
         self.client = open_async_store(uri.removeprefix("async+"), secret_url, timeout_s=timeout_s)
         self._store = self.client.namespace(namespace) if namespace else self.client
 
@@ -193,25 +199,25 @@ class AsyncMetastoreStorage(aio_storage.Storage, aio_storage.SlidingWindowCounte
 
     async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
         """Adds to the counter of a fixed window of `expiry` seconds, and returns its count."""
-        return (await self._send(self._requests.hit(key, expiry, amount))).count
+        return (await self._hit(key, expiry, amount)).count
 
     async def get(self, key: str) -> int:
         """Returns the count of the current window."""
-        return (await self._send(self._requests.read(key))).count
+        return (await self._hit(key, 1, 0)).count
 
     async def get_expiry(self, key: str) -> float:
         """Returns the end of the current window, by the clock of this machine."""
-        return (await self._send(self._requests.read(key))).reset_in_s + time.time()
+        return (await self._hit(key, 1, 0)).reset_in_s + time.time()
 
     async def acquire_sliding_window_entry(
         self, key: str, limit: int, expiry: int, amount: int = 1
     ) -> bool:
         """Counts the hit and returns True, unless it would exceed the limit."""
-        return (await self._send(self._requests.hit(key, expiry, amount, limit))).is_allowed
+        return (await self._hit(key, expiry, amount, limit)).is_allowed
 
     async def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
         """Returns the count and the remaining seconds of the previous and the current window."""
-        return _windows(await self._send(self._requests.read(key)), expiry)
+        return _windows(await self._hit(key, 1, 0), expiry)
 
     async def clear(self, key: str) -> None:
         """Deletes one counter."""
@@ -241,13 +247,16 @@ class AsyncMetastoreStorage(aio_storage.Storage, aio_storage.SlidingWindowCounte
             deleted += (await store.delete_range(page[0].key, start)).deleted
         return deleted
 
-    async def _send(self, operation: ops.Operation) -> HitResult:
+    async def _hit(self, key: str, expiry: int, amount: int, limit: int | None = None) -> HitResult:
+        if self._requests.budget.is_outdated:
+            await self._requests.budget.refresh(self.client.admin)
+        operation = self._requests.hit(key, expiry, amount, limit)
         try:
             return _only(await self._store.batch([operation]))
         except BatchError as error:
             cause = error.failures[0].error
         if isinstance(cause, RequestRefused):
-            await self._store.batch([self._requests.read("")], return_errors=True)
+            await self._store.batch([self._requests.cleanup()], return_errors=True)
         raise cause
 
 

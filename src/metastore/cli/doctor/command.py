@@ -25,9 +25,9 @@ from metastore.client.errors import OperationalError
 from metastore.health import rules
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding
 from metastore.health.verdict import Verdict
-from metastore.node.services.capacity import KEY_BYTES
 from metastore.node.settings.sources import given_flags, options
 from metastore.transport.protocol.detailed_status import StoreStatus, without_errors
+from metastore.transport.protocol.quota_source import KEY_BYTES
 
 HOUR_S = 3600
 
