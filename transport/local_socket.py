@@ -254,6 +254,7 @@ class LocalClients:
             "received": self._received_count,
             "replied": self._replied_count,
             "dropped": dict(self._dropped),
+            "local_connections": len(self._streams) - len(self._refused),
         }
 
     def disconnect(self) -> None:
@@ -294,7 +295,11 @@ class FolderClients:
     def counters(self) -> dict[str, Any]:
         remote, local = self._remote.counters(), self._local.counters()
         totals = {name: remote[name] + local[name] for name in ("received", "replied")}
-        return totals | {"dropped": dict(Counter(remote["dropped"]) + Counter(local["dropped"]))}
+        return (
+            local
+            | totals
+            | {"dropped": dict(Counter(remote["dropped"]) + Counter(local["dropped"]))}
+        )
 
     def close(self) -> None:
         self._remote.close()

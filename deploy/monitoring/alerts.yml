@@ -32,8 +32,9 @@ groups:
             and on (job, instance) etcd_server_is_leader == 1
           )
 
-      # This alert also reports 80% of the quota (store_full) and of the rate limit counters
-      # (counters_full), and a node with too little memory or disk (memory_too_small, disk_too_small).
+      # This alert also reports 80% of the quota (store_full), the leases (leases_full), the rate limit
+      # counters (counters_full) and other limits (limit_near), and a node with too little memory or
+      # disk (memory_too_small, disk_too_small).
       #
       # To avoid duplicate alerts, broken links and a lost leader are suppressed while a member is
       # missing. The missing member is suppressed if another finding or MetaStoreNodeDown covers it.

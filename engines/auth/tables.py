@@ -60,7 +60,7 @@ class AuthTables:
         # Metadata rows to write, by name (None deletes the row). The attribute itself is None
         # unless the engine tracks changes.
         self.changed_rows: dict[bytes, bytes | None] | None = None
-        self._size_bytes = 0
+        self.size_bytes = 0
 
     # Changes. For a new auth revision after changes of the tables, the caller calls `advance`.
 
@@ -70,7 +70,7 @@ class AuthTables:
         Returns False and changes nothing if the new size would exceed a limit."""
         tables: dict[bytes, dict[str, Any]]
         tables = {ROLE_ROW: self.roles, TOKEN_ROW: self.tokens, USER_ROW: self.users}
-        size_bytes, meta_rows = self._size_bytes, {}
+        size_bytes, meta_rows = self.size_bytes, {}
         for prefix, name, value in changes:
             row, before = prefix + name.encode(), tables[prefix].get(name)
             old, new = (None if one is None else _encode(one) for one in (before, value))
@@ -78,9 +78,9 @@ class AuthTables:
                 return False
             size_bytes += _size_bytes(row, new) - _size_bytes(row, old)
             meta_rows[row] = new
-        if size_bytes > max(rules.AUTH_BYTES_MAX, self._size_bytes):
+        if size_bytes > max(rules.AUTH_BYTES_MAX, self.size_bytes):
             return False
-        self._size_bytes = size_bytes
+        self.size_bytes = size_bytes
         for prefix, name, value in changes:
             if value is None:
                 del tables[prefix][name]
@@ -143,7 +143,7 @@ class AuthTables:
             # Count the size exactly as at run time. Otherwise, the same change could exceed the
             # limit on some replicas only, after their restart.
             if name != SCALARS_ROW:
-                self._size_bytes += _size_bytes(name, value)
+                self.size_bytes += _size_bytes(name, value)
 
     def _load(self, name: bytes, value: bytes) -> None:
         """Raises ValueError if the row is invalid."""

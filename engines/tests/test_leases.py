@@ -9,6 +9,7 @@ from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.state import State
 from metastore.engines.tests.state_machine import SEEN, Machine, loaded
 from metastore.transport.protocol import rules, schema
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (
     LeaseCheckpoint,
     LeaseEvict,
@@ -68,6 +69,7 @@ def test_more_leases_than_the_limit_are_refused(
     grant(machine, 7)
     refusal = (Code.RESOURCE_EXHAUSTED, "TOO_MANY_LEASES")
     assert machine.one(LeaseGrant(8, 30)) == refusal
+    assert "ttl_s" in Reason.TOO_MANY_LEASES.message
     machine.one(LeaseRevoke(7))
     grant(machine, 8)
 

@@ -22,6 +22,7 @@ from metastore.engines.watch_frames import Position, View
 from metastore.engines.watched_ranges import Range, normal_range_or_none
 from metastore.engines.watches import PendingEvents, WatchTable
 from metastore.engines.watches import WatchCursor as TableWatch
+from metastore.health.capacities import Limit, is_crowded
 from metastore.node.services.queue_waits import QueueWaits
 from metastore.transport.client_socket import Delivery
 from metastore.transport.protocol.envelope import (
@@ -241,6 +242,17 @@ class WatchService:
         """Returns the current numbers as {"watches", "clients", "catching_up"}."""
         catching_up = len(self.table.ready)
         return {"watches": self.count, "clients": len(self._clients), "catching_up": catching_up}
+
+    def usage(self) -> dict[Limit, tuple[int, int]]:
+        """Returns the use and the maximum of each limit at which a new watch is refused."""
+        # Only many watches in total are worth a walk over all clients.
+        clients = self._clients if is_crowded(self.count, WATCHES_PER_CLIENT_MAX) else ()
+        most = max((len(client.watches) for client in clients), default=0)
+        return {
+            Limit.WATCHES: (self.count + self.waits.queues_count, WATCHES_MAX),
+            Limit.CLIENT_WATCHES: (most, WATCHES_PER_CLIENT_MAX),
+            Limit.WATCHED_BYTES: (self._range_bytes, RANGE_BYTES_MAX),
+        }
 
     def has_watches(self, identity: bytes) -> bool:
         """Returns whether this connection has watches, or replies that wait because the client had

@@ -110,7 +110,11 @@ class Reason(Enum):
     LEASE_NOT_FOUND = Code.NOT_FOUND, "etcdserver: requested lease not found"
     LEASE_EXISTS = _REFUSED, "etcdserver: lease already exists"
     LEASE_TTL_TOO_LARGE = Code.OUT_OF_RANGE, "etcdserver: too large lease TTL"
-    TOO_MANY_LEASES = _EXHAUSTED, "metastore: too many leases"
+    TOO_MANY_LEASES = (
+        _EXHAUSTED,
+        "metastore: too many leases; each key with ttl_s has its own, so use a shorter ttl_s, or "
+        "attach many keys to one lease",
+    )
     SESSION_NOT_FOUND = _REFUSED, "metastore: session not found"
     SESSION_ANSWERED = _REFUSED, "metastore: the reply to this request was already acknowledged"
     REPLY_TOO_LARGE = _REFUSED, "metastore: the request was applied, but its reply was not stored"

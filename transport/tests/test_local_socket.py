@@ -79,6 +79,7 @@ def test_connections_above_the_limit_are_refused_until_one_is_closed(node: Node)
     third.send([Hello(1).encode()])
     assert node.drain() == []
     assert "connections_max" in error_in(third).message
+    assert node.clients.counters()["local_connections"] == 2
     first.link.close()
     node.drain()
     node.greeted()

@@ -114,7 +114,7 @@ def test_a_refused_token_changes_nothing(text: str, monkeypatch: pytest.MonkeyPa
     machine.run(token_add("web", JOBS), UserAdd("operator", b""))
     machine.run(UserGrant("operator", "web"))
     # There is budget for the role and the user, but not for the token as well.
-    monkeypatch.setattr(rules, "AUTH_BYTES_MAX", machine.state.auth._size_bytes + 70)
+    monkeypatch.setattr(rules, "AUTH_BYTES_MAX", machine.state.auth.size_bytes + 70)
     before = list(machine.state.meta_rows())
     reply = schema.encode_results(machine.run(REFUSED[text]))
     assert text in schema.decode_only_result(TokensOk, reply).message

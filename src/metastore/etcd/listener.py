@@ -21,6 +21,7 @@ from metastore.base.etcd_options import CONNECTIONS_MAX
 from metastore.base.tls import Tls, TlsFiles
 from metastore.etcd.calls import Caller
 from metastore.etcd.http2.frames import PREFACE
+from metastore.health.capacities import is_crowded
 from metastore.transport.addresses import (
     TLS_SCHEMES,
     bind_address_of,
@@ -260,6 +261,7 @@ class Listener:
         self.make_grpc_protocol = make_grpc_protocol
         self.connections_max = connections_max
         self.refused_count = 0  # connections that arrived after the limit was reached
+        self._has_warned = False
         self._listen = listen
         self._tls = None if tls is None else Tls(tls)
         self._servers: list[asyncio.Server] = []
@@ -338,8 +340,19 @@ class Listener:
             self.ended(newest)
             newest.abort()
         self._connections.add(connection)
+        self._warn_if_crowded()
         self._by_host.setdefault(connection.host, {})[connection] = None
         return True
+
+    def _warn_if_crowded(self) -> None:
+        """Warns once, and again only after half of the connections have ended."""
+        count = len(self._connections)
+        if is_crowded(count, self.connections_max) and not self._has_warned:
+            self._has_warned = True
+            fields = {"connections": count, "connections_max": self.connections_max}
+            _log.warning("connection limit almost reached", extra=fields)
+        elif not is_crowded(2 * count, self.connections_max):
+            self._has_warned = False
 
     def ended(self, connection: AcceptedConnection) -> None:
         if connection in self._connections:

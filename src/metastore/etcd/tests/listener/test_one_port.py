@@ -118,6 +118,19 @@ async def test_a_service_receives_the_real_address_of_the_client() -> None:
         assert len(fronted_.server._connections) == 0
 
 
+async def test_a_warning_precedes_the_limit_of_connections(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with fronted(connections_max=5) as fronted_:
+        kept = []
+        for warnings_count in (0, 0, 0, 1, 1):
+            kept.append(await asyncio.open_connection("127.0.0.1", fronted_.port))
+            await fronted_.until(lambda: len(fronted_.front._connections) == len(kept))
+            assert caplog.text.count("limit almost reached") == warnings_count
+        for _, writer in kept:
+            writer.close()
+
+
 async def test_connections_above_the_limit_are_refused_until_others_end() -> None:
     async with fronted(connections_max=2) as fronted_:
         kept = [await asyncio.open_connection("127.0.0.1", fronted_.port) for _ in range(2)]
