@@ -131,17 +131,17 @@ def test_a_double_click_is_one_action_however_fast_the_page_is(
 def test_a_button_ignores_clicks_while_it_is_pending_and_just_after_it_has_moved(
     client: Client, url: str, open_page: Open
 ) -> None:
-    click_when_moved = """button => new Promise((resolve) => {
-        const observer = new MutationObserver(() => resolve(button.click(), observer.disconnect()));
+    click_when_moved = """button => {
+        const observer = new MutationObserver(() => [button.click(), observer.disconnect()]);
         observer.observe(button.closest("td:has(.message)"), { childList: true });
-    })"""
+    }"""
     first, *_ = add_dead_letters(client, "mails", 3)
     page = open_page(url, "jobs?open=_queues/mails/%23")
     sent, held = actions_of(page), []
     second = page.get_by_role("button", name="Requeue", exact=True).nth(1)
     api.expect(second).to_be_enabled()
-    client.queue("mails").discard(first)
     second.evaluate(click_when_moved)
+    client.queue("mails").discard(first)
     api.expect(page.locator("#outcome")).to_contain_text("click was ignored")
 
     page.route("**/api/queue", lambda route: held.append(route))
