@@ -3,6 +3,7 @@
 import asyncio
 import contextvars
 import os
+import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
@@ -28,13 +29,18 @@ from metastore.client.runs.calls import Call
 from metastore.client.runs.dispatcher import LOG, RETRY_S
 from metastore.client.runs.execution import run_here, start_call
 from metastore.client.runs.function import Function
+from metastore.client.runs.owner import RunOwner
+from metastore.client.runs.shutdown import end_runs_before_executors
 from metastore.client.runs.threads import Threads
 
 T = TypeVar("T")
 
 
-class Once:
-    """One call of `once` of the threaded client. All of it happens in the calling thread."""
+class Once(RunOwner):
+    """One call of `once` of the threaded client. All of it happens in the calling thread.
+
+    A shutdown sees it only while it leads, because a caller that waits has no run to finish.
+    """
 
     def __init__(
         self,
@@ -46,9 +52,12 @@ class Once:
     ) -> None:
         timeout_s = to_timeout(timeout_s)
         self._backend = client._make_backend()
-        self._renewer = self._backend.renewer
         self._election = Election(client, ONCE + to_name(name), ttl_s)
         self._stored = StoredRecord(self._backend, ONCE, name)
+        super().__init__(self._backend.renewer, os.fsdecode(to_name(name)))
+        self._thread = threading.current_thread()
+        self.is_daemon = self._thread.daemon
+        self._is_stopped = False
         self._function = Function(function)
         self._name = name
         self._timeout_s = timeout_s
@@ -63,14 +72,50 @@ class Once:
             try:
                 with suppress(_Replaced):
                     if (leased := await self._win()) is not None:
+                        self._join_runs()
                         await self._work(leased)
             finally:
-                await self._election.resign()
+                try:
+                    await self._election.resign()
+                finally:
+                    self.end()
         return self._run is not None and self._run.is_same(self._stored.record.last)
+
+    # For a shutdown
+
+    def _join_runs(self) -> None:
+        self.is_busy, self._election.call = True, None
+        if self.renewer.environment.has_threads:
+            end_runs_before_executors()
+            self.declare()
+
+    @property
+    def calls(self) -> list[Call]:
+        return [] if (call := self._election.call) is None else [call]
+
+    @property
+    def is_calling_here(self) -> bool:
+        # A signal handler can also interrupt this thread before or after the function.
+        return self._thread is threading.current_thread() or super().is_calling_here
+
+    def stop(self) -> None:
+        """Lets a function that has not begun still begin, because its caller may be another run
+        that is finishing."""
+        self._is_stopped = True
+        for call in self.calls:
+            if call.has_begun:
+                call.interrupt()
+
+    def _make_tick(self, run: Run, token: int, call: Call, stop: object) -> object:
+        if self._is_stopped:  # read after `has_begun` is set; `stop` does it in the other order
+            call.interrupt()
+        return make_tick(to_datetime(run.tick_ms), token, run.attempt, call, stop)
+
+    # The steps of `ensure`
 
     async def _load(self) -> None:
         left_s = max(REQUEST_S_MIN, self._deadline - self._backend.now())
-        await self._stored.load(min(left_s, self._renewer.timeout_s))
+        await self._stored.load(min(left_s, self.renewer.timeout_s))
 
     async def _win(self) -> LeasedKey | None:
         """Returns None if the job was completed while this caller was held back at the gate."""
@@ -79,14 +124,13 @@ class Once:
         try:
             has_won = await wait.run(partial(self._retry, campaign))
         except Unavailable:
-            self._renewer.check_open()  # a close raises the same error at the gate as behind it
+            self.renewer.check_open()  # a close raises the same error at the gate as behind it
             raise
         if self._stored.record.is_done:
             return None
         if not has_won:
             text = f"{self._name!r} did not complete within {self._timeout_s:g} s"
             raise TimedOut(f"{text}; another caller is running it")
-        self._election._held.is_stoppable = True
         return self._election._held
 
     async def _campaign(self, wait: Wait) -> bool:
@@ -102,10 +146,10 @@ class Once:
         await self._retry(self._load)  # the previous leader may have completed the job
         if (run := await self._claim(leased)) is None:
             return
-        argument = partial(make_tick, to_datetime(run.tick_ms), self._stored.revision, run.attempt)
+        argument = partial(self._make_tick, run, self._stored.revision)
         call = self._election.call = Call(self._function, argument, leased)
         # Check again, because a `close` before the assignment above could not interrupt the call.
-        self._renewer.check_open()
+        self.renewer.check_open()
         process_id = os.getpid()
         cancellation = await self._make(call)
         check_process(process_id)  # raises if the function forked and returned in the child
@@ -180,7 +224,7 @@ class Once:
             try:
                 return await request()
             except (LeaseLost, Unavailable, OutcomeUnknown) as error:
-                self._renewer.check_open()
+                self.renewer.check_open()
                 is_extended = at_least_while is not None and not at_least_while.is_lost
                 if self._backend.now() >= self._deadline and not is_extended:
                     text = f"{self._name!r} did not complete within {self._timeout_s:g} s: {error}"
@@ -199,6 +243,11 @@ class Once:
 
 class AsyncOnce(Once):
     """One call of `once` of the asyncio client. A regular function runs in a thread."""
+
+    @property
+    def is_calling_here(self) -> bool:
+        """Other tasks of the caller's thread can wait for the run."""
+        return any(call.is_calling_here for call in self.calls)
 
     async def _make(self, call: Call) -> BaseException | None:
         loop, finished, cancellation = asyncio.get_running_loop(), AsyncSignal(), None

@@ -136,6 +136,10 @@ class Call(Cancellable):
         return threading.Event.is_set(self.stop)
 
     @property
+    def is_in_coroutine(self) -> bool:
+        return self._on_interrupt is not None
+
+    @property
     def is_calling_here(self) -> bool:
         """Whether the current thread or task is inside this call."""
         return self in CALLING.get()

@@ -16,10 +16,12 @@ def run_owners() -> list["RunOwner"]:
 
 
 class RunOwner(ABC):
-    """A job or a consumer, which calls a function and stores its results. Any thread can use it.
+    """A periodic job, a consumer or a call of `once`, which calls a function and stores its results.
 
-    `renewer` identifies the client, and `name` is for messages.
+    Any thread can use it. `renewer` identifies the client, and `name` is for messages.
     """
+
+    is_daemon = True  # whether its runs are in threads for which Python's exit does not wait
 
     def __init__(self, renewer: LeaseRenewer, name: str) -> None:
         self.renewer = renewer
@@ -36,7 +38,7 @@ class RunOwner(ABC):
 
     @abstractmethod
     def stop(self) -> None:
-        """Asks the calls to end. Does not wait, and can be repeated."""
+        """Asks the calls to end. Does not wait."""
 
     def declare(self) -> None:
         _OWNERS[self] = None

@@ -1,19 +1,24 @@
 """What a stop does. A client takes these steps when it is closed, or its process exits normally.
 
-`end_runs`, while the client is still usable:
+A *run* is one call of the function of `every`, `once` or `consume`. First, in `end_runs`, the client
+is still usable:
 
-1. Stop the jobs and consumers, and wait up to FINISH_S for their runs.
+1. Take no new work, set `stop` for each run, and wait up to FINISH_S until the results are stored.
+   A run that gives up is repeated by another process; calls.py says what counts as giving up.
 2. Cancel the runs that are only waiting, for example for a lock, so that they hand their work back.
-3. Warn about the other runs, which keep what they hold.
+3. Warn about the other runs. They keep their message, their job and their locks.
 
-`release_clients`, from whose start the client is closed:
+Then, in `release_clients`, the client counts as closed:
 
 4. Tell the functions of `lead` to stop, and wait for them up to the client's timeout.
-5. Release all that is not in use. The rest counts as lost, and expires with its lease.
+5. Release all that is not in use. The rest is left to expire with its lease, and is reported as
+   lost, which cancels the coroutines of the remaining runs. A thread cannot be cancelled.
 6. Close the connections.
+7. Give those coroutines CLEANUP_S for their `finally` blocks.
 
 The steps come first in this file, and then their callers. The end of a job's `with` block takes
 only step 1, and Django's `WithWorkers` takes steps 1 to 3 before the application's own cleanup.
+SIGTERM leads here only through a handler (signals.py); without one, it is a crash.
 """
 
 import atexit
@@ -47,6 +52,7 @@ from metastore.client.runs.threads import Threads
 # process after 30 s, and it has other things to do before.
 FINISH_S = 20.0
 UNWIND_S = 1.0  # the extra time for runs that are then cancelled to store their results
+CLEANUP_S = 1.0  # the time for the coroutines that are cancelled last to end
 QUIET_S = 0.5  # log a warning if a shutdown waits this long for runs to finish
 POLL_INTERVAL_S = 0.005  # how often to check whether a stopping run has finished
 
@@ -78,30 +84,35 @@ async def end_runs(find: FindOwners, timeout_s: float | None, sleep: Sleep) -> N
 
 
 async def finish_runs(find: FindOwners, timeout_s: float | None, sleep: Sleep) -> list[RunOwner]:
-    """Step 1. Sets `stop` for each run, and cancels nothing. Returns the stopped owners."""
+    """Step 1. Returns the owners that it has stopped, including those that `find` has returned only
+    later, such as a `once` that has won its election meanwhile."""
     started_at, limit_s = clock.now(), FINISH_S if timeout_s is None else timeout_s
-    owners = find()
-    awaited = []
-    for one in owners:
-        one.stop()
-        if not one.is_calling_here:
-            # A `with` block, `close` and interpreter exit share one limit.
-            one.awaited_until = min(one.awaited_until, started_at + limit_s)
-            awaited.append(one)
-    has_warned = False
+    stopped: dict[RunOwner, None] = {}
+    awaited: list[RunOwner] = []
+
+    def stop_new_owners() -> None:
+        for one in [one for one in find() if one not in stopped]:
+            stopped[one] = None
+            one.stop()
+            if not one.is_calling_here:
+                # A `with` block, `close` and interpreter exit share one limit.
+                one.awaited_until = min(one.awaited_until, started_at + limit_s)
+                awaited.append(one)
+
+    busy, has_warned = awaited, False
     try:
-        while awaited := [
-            one for one in awaited if one.is_busy and clock.now() < one.awaited_until
-        ]:
+        stop_new_owners()
+        while busy := [one for one in awaited if one.is_busy and clock.now() < one.awaited_until]:
             if clock.now() - started_at >= QUIET_S and not has_warned:
                 has_warned = True
                 text = "waiting up to %g s for runs to finish: names=%r"
-                LOG.warning(text, limit_s, [one.name for one in awaited])
+                LOG.warning(text, limit_s, [one.name for one in busy])
             await sleep(POLL_INTERVAL_S)
+            stop_new_owners()
     finally:
-        for one in awaited:  # if Ctrl-C ended the wait, do not wait for these runs again
+        for one in busy:  # if Ctrl-C ended the wait, do not wait for these runs again
             one.awaited_until = -math.inf
-    return owners
+    return list(stopped)
 
 
 async def _cancel_waiting_runs(owners: list[RunOwner], sleep: Sleep) -> None:
@@ -138,16 +149,18 @@ def _warn_about_unfinished_runs(owners: list[RunOwner]) -> None:
         LOG.warning(text, names)
 
 
-# Steps 4 to 6
+# Steps 4 to 7
 
 
 async def release_clients(
     clients: Collection[LeaseRenewer], timeout_s: float | None, closer: Closer
 ) -> None:
+    calls = [call for owner in owners_of(clients) for call in owner.calls]
     releases = {one: _begin_release(one, timeout_s, closer.is_in_use) for one in clients}
     for renewer, released in releases.items():
         limit_s = _leader_limit_s(renewer, timeout_s) + 2 * renewers.RELEASE_S
-        await closer.disconnect_after(released, limit_s)
+        await closer.disconnect_after(released, limit_s)  # step 6
+    await _wait_for_cleanup(calls, closer.sleep)
 
 
 def _begin_release(
@@ -162,7 +175,7 @@ def _begin_release(
 
     async def steps() -> None:
         await _stop_leaders(renewer, is_in_use, deadline)
-        await renewer.release(is_in_use)  # step 5; the loss cancels the remaining coroutines
+        await renewer.release(is_in_use)  # step 5
         then()
 
     return renewer.close(steps)
@@ -177,8 +190,15 @@ async def _stop_leaders(renewer: LeaseRenewer, is_in_use: IsInUse, deadline: flo
         await pause(renewer.now() + POLL_INTERVAL_S)
 
 
+async def _wait_for_cleanup(calls: list[Call], sleep: Sleep) -> None:
+    """Step 7. Otherwise, the end of `asyncio.run` or of the process would cut the cleanup off."""
+    deadline = clock.now() + CLEANUP_S
+    while clock.now() < deadline and any(one.is_abandoned and one.is_in_coroutine for one in calls):
+        await sleep(POLL_INTERVAL_S)
+
+
 def _leaderships(renewer: LeaseRenewer) -> list[LeasedKey]:
-    return [one for one in renewer.held_keys() if one.is_stoppable]
+    return [one for one in renewer.held_keys() if one.is_leadership]
 
 
 def _leader_limit_s(renewer: LeaseRenewer, timeout_s: float | None) -> float:
@@ -212,7 +232,8 @@ def close_threaded(renewer: LeaseRenewer, timeout_s: float | None) -> None:
         later = partial(Context().run, close_threaded, renewer, timeout_s)
         threading.Thread(target=later, name="metastore-close", daemon=True).start()
     elif renewer.is_interrupted() or _is_leading(renewer, thread):
-        # Step 4 needs this frame to return, so the renewer's thread also takes step 6.
+        # Steps 4 and 5 need this frame to return, so the renewer's thread takes step 6, too, and
+        # nothing waits for step 7.
         run(end_runs(partial(owners_of, [renewer]), timeout_s, sleep_in_thread))
         if _begin_release(renewer, timeout_s, in_use_except_by(None), disconnect) is None:
             disconnect()
@@ -236,8 +257,11 @@ def _shut_down_at_exit() -> None:
 
 
 def _end_runs_at_exit() -> None:
+    def daemons() -> list[RunOwner]:
+        return [one for one in run_owners() if one.is_daemon]  # Python waits for any other `once`
+
     with suppress(KeyboardInterrupt):  # Ctrl-C ends the wait without printing a traceback
-        run(end_runs(run_owners, None, sleep_in_thread))
+        run(end_runs(daemons, None, sleep_in_thread))
 
 
 @functools.cache
