@@ -171,7 +171,8 @@ class TimedOut(OperationalError, TimeoutError):
 class LeaseLost(OperationalError):
     """The lease has expired or been revoked, or the client can no longer be sure that it is valid.
 
-    Another client may already hold the locks that depended on it.
+    Another client may already hold the locks that depended on it. The `check` of a run or a leader
+    also raises this error when its work has been told to stop.
 
     Attributes:
         lease_id: The ID of the lease.
@@ -182,6 +183,13 @@ class LeaseLost(OperationalError):
         super().__init__(f"lease {lease_id:x} is lost: {reason}")
         self.lease_id = lease_id
         self.reason = reason
+
+
+def told_to_stop(lease_id: int, reason: str) -> LeaseLost:
+    """Returns the error for work that must end as after a loss, although its lease is not lost."""
+    error = LeaseLost(lease_id, reason)
+    error.args = (reason,)
+    return error
 
 
 class CommandRejected(MetastoreError):

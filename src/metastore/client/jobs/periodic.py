@@ -144,7 +144,7 @@ class Scheduler(Dispatcher):
     async def _step(self, election: Election, leased: LeasedKey) -> float:
         """Takes one step, or returns the seconds until the next one is due."""
         record, now_ms = self._stored.record, wall_ms(self.backend)
-        self.due_ms = math.inf if record.is_paused else self._due_ms(record, now_ms)
+        self.due_ms = self._next_tick_ms(now_ms)
         interrupted = record.interrupted
         if record.is_paused and interrupted and interrupted.tick_ms == record.last_tick_ms:
             # A paused job retries manually requested runs, but not scheduled ones.
@@ -158,7 +158,7 @@ class Scheduler(Dispatcher):
         elif record.current is not None:
             await self._store_interruption(leased, replace(record.current, error=NO_RESULT))
         elif interrupted is not None:
-            if (pause_s := self._repeat_at(interrupted) - self.renewer.now()) > 0:
+            if (pause_s := self._pause_before_repeat_s(interrupted, now_ms)) > 0:
                 return pause_s
             await self._tick(election, leased, interrupted.tick_ms, interrupted.attempt + 1)
         elif self.due_ms <= now_ms:  # all missed ticks are coalesced into one run
@@ -178,6 +178,10 @@ class Scheduler(Dispatcher):
     async def _store_next_tick(self, leased: LeasedKey, record: Record, now_ms: int) -> None:
         changed = replace(record, next_tick_ms=self._due_ms(record, now_ms), resumed_ms=0)
         await self._update(leased, lambda found: changed if found == record else None)
+
+    def _next_tick_ms(self, now_ms: int) -> float:
+        record = self._stored.record
+        return math.inf if record.is_paused else self._due_ms(record, now_ms)
 
     def _due_ms(self, record: Record, now_ms: int) -> int:
         """Returns the next tick. It is in the past if ticks were missed."""
@@ -203,11 +207,18 @@ class Scheduler(Dispatcher):
             text = "clock is %.0f s behind the job's last tick, %s: name=%r"
             LOG.warning(text, ahead_ms / 1000, effect, self.name)
 
-    def _repeat_at(self, run: Run) -> float:
+    def _pause_before_repeat_s(self, run: Run, now_ms: int) -> float:
+        """Returns the seconds until the next attempt. Only the first, short delays may keep other
+        runs, or the test clock, waiting."""
         if self._repeat is None or not run.is_same(self._repeat[0]):
             delay_s = REPEAT_DELAY_S * 2 ** (min(run.attempt, ATTEMPTS_MAX) - 1)
             self._repeat = (run, self.renewer.now() + delay_s)
-        return self._repeat[1]
+        pause_s = self._repeat[1] - self.renewer.now()
+        if run.attempt < ATTEMPTS_MIN:
+            return pause_s
+        if self._stored.record.is_requested or self.idleness.has_test_clock:
+            return 0
+        return min(pause_s, (self.due_ms - now_ms) / 1000)
 
     def _taken_over(self, leased: LeasedKey, now_ms: int, record: Record) -> Record:
         # After a change of the schedule, a tick of the old one runs only if it is overdue.
@@ -255,6 +266,9 @@ class Scheduler(Dispatcher):
                     await self._store_end(leased, give_back, None)
                 elif (result := result_of(run, call, failure)).outcome == INTERRUPTED:
                     await self._store_interruption(leased, result)
+                elif self.is_stopped and call.has_failed_after_stop and call not in self._timed_out:
+                    # The stop may have caused the error, for example by closing connections.
+                    await self._store_interruption(leased, result, failure)
                 else:
                     await self._store_result(leased, result, failure)
         finally:
@@ -298,11 +312,14 @@ class Scheduler(Dispatcher):
     def _attempts_max(self, run: Run) -> int:
         if self._at_most_once:
             return 1
-        if self._stored.record.next_tick_ms <= wall_ms(self.backend):
+        now_ms = wall_ms(self.backend)
+        if self._next_tick_ms(now_ms) <= now_ms:
             return max(ATTEMPTS_MIN, run.attempt)
         return ATTEMPTS_MAX
 
-    async def _store_interruption(self, leased: LeasedKey, run: Run) -> None:
+    async def _store_interruption(
+        self, leased: LeasedKey, run: Run, error: BaseException | None = None
+    ) -> None:
         def change(record: Record) -> Record | None:
             return record.with_result(run) if run.is_same(record.current) else None
 
@@ -315,9 +332,9 @@ class Scheduler(Dispatcher):
         if await self._store_end(leased, change, run):
             where = f"name={self.name!r} process={run.host}:{run.pid}"
             if is_final:
-                LOG.error("job failed: %s reason=%s", where, text)
+                LOG.error("job failed: %s reason=%s", where, text, exc_info=error)
             else:
-                LOG.warning("job run interrupted: %s reason=%s", where, text)
+                LOG.warning("job run interrupted: %s reason=%s", where, text, exc_info=error)
 
     async def _store_end(
         self, leased: LeasedKey, change: Callable[[Record], Record | None], ended: Run | None

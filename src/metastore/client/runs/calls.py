@@ -10,6 +10,9 @@ its job only sets `stop`, because a run that finishes does not have to be repeat
     abandon              yes           yes                   yes
 
 Before the function has begun, any of these keeps it from beginning, and so does `withdraw`.
+
+A function that returns has succeeded, unless it has *given up*: it has found `stop` set by the
+client, or `check` has raised LeaseLost. Giving up counts as an interruption, like that exception.
 """
 
 import asyncio
@@ -21,7 +24,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Protocol
 
 from metastore.client.cancellation import CALLING, Cancellable, RunState
-from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost
+from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost, told_to_stop
 from metastore.client.exception_groups import consists_of
 from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.lease_state import LeasedKey, LeaseInDoubt, Validity
@@ -44,7 +47,7 @@ class _Stop(threading.Event):
     """
 
     is_requested = False  # whether the client has set it; the application can set it, too
-    was_seen = False  # whether the application has found it set after that
+    was_seen = False  # whether the function has learned from it or from `check` that it must end
     _loop_thread_id: int | None = None
     _last_wait: Coroutine[Any, Any, bool] | None = None
 
@@ -121,6 +124,8 @@ class Call(Cancellable):
         self.has_begun = False  # whether the function has started running
         self.is_left = False  # whether a shutdown has stopped waiting for it
         self.has_returned_early = False  # whether it has returned after it had seen `stop`
+        # Whether the client had set `stop` before the function raised; None without an exception.
+        self.has_failed_after_stop: bool | None = None
         self._failure: BaseException | None = None
         # Starting the call and `withdraw` compete for this lock, so only one of them succeeds.
         self._start_lock = threading.Lock()
@@ -151,9 +156,9 @@ class Call(Cancellable):
         self.location.set_coroutine(None)
         if failure is None and self.state is RunState.CANCELLED:
             return self.cancellation()  # the function has ignored it, but has not done its work
-        if failure is None and self.stop.was_seen:
-            self.has_returned_early = True
-            return LeaseLost(self.leased.lease.id, "the function returned after it had seen `stop`")
+        if self.has_returned_early:
+            text = "the function returned after it was told to stop"
+            return told_to_stop(self.leased.lease.id, text)
         return failure
 
     def was_interrupted_by(self, failure: BaseException) -> bool:
@@ -165,15 +170,17 @@ class Call(Cancellable):
 
     def check(self) -> None:
         """Raises LeaseLost if the function must end or has ended, or LeaseInDoubt."""
-        self.leased.verify()
-        if self.stop.is_set():  # counts as a look, because the function may swallow the exception
-            raise LeaseLost(
-                self.leased.lease.id,
-                "the job was stopped, or this run was canceled or exceeded its time limit",
-            )
+        try:
+            self.leased.verify()
+        except LeaseLost:
+            self.stop.was_seen = True  # the function may swallow the exception, and return
+            raise
+        if self.stop.is_set():  # this also counts as a look
+            text = "the run was stopped or canceled, or has exceeded its time limit"
+            raise told_to_stop(self.leased.lease.id, text)
         # A thread can outlive its run, and a periodic job keeps the same key for the next run.
         if self.is_done:
-            raise LeaseLost(self.leased.lease.id, "this run has ended")
+            raise told_to_stop(self.leased.lease.id, "this run has ended")
 
     def interrupt(self) -> None:
         """Asks the function to end."""
@@ -215,8 +222,18 @@ class Call(Cancellable):
         if self.is_stopped:
             on_interrupt()
 
+    def note_failure(self) -> None:
+        """Records that the function has just raised. A task ends its call a turn later."""
+        if self.has_failed_after_stop is None:
+            self.has_failed_after_stop = self.stop.is_requested
+
     def end(self, failure: BaseException | None) -> None:
         """Marks the call as done, even if the function has not begun."""
+        if failure is None:
+            # Decided now, because a thread that the function has left behind can still look.
+            self.has_returned_early = self.stop.was_seen
+        else:
+            self.note_failure()
         self._failure, self._on_interrupt = failure, None
         self.location.forget_greenlet()
         if os.getpid() != self.leased.process_id and failure is not None:

@@ -169,6 +169,7 @@ async def _supervise(
             call.function.check_result(await awaitable)
             await call.stop.check_awaited()
     except (Exception, SystemExit) as error:  # SystemExit would end the event loop
+        call.note_failure()
         return error
     finally:
         if _is_loop_ending(call):

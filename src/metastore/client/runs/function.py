@@ -9,8 +9,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import PurePath
 
-from metastore.client.errors import InvalidRequest
-from metastore.client.log import SafeLogger
+from metastore.client.errors import ClientMisused, InvalidRequest
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format
@@ -20,7 +19,8 @@ if sys.version_info >= (3, 14):
 else:
     _signature = inspect.signature
 
-LOG = SafeLogger("metastore.jobs")
+# The generators that an executor's `map` returns, after it has submitted all work.
+_MAP_RESULTS = ("result_iterator", "_chain_from_iterable_of_lists")
 
 
 class Function:
@@ -53,7 +53,6 @@ class Function:
             _check_takes_message(function)
         self._takes_argument = takes_message or _takes_tick(function)
         self._check_result = check_result
-        self._has_warned = False
         self.origin = _origin_of(self._inner)
 
     def __call__(self, argument: object) -> object:
@@ -62,13 +61,10 @@ class Function:
     def check_result(self, result: object) -> None:
         """Raises an exception if the value that a call has returned means a failure."""
         self._check_result(result)
-        # Only a warning, because `return pool.map(...)` returns such a generator after real work.
-        if _is_unstarted_generator(result) and not self._has_warned:
-            self._has_warned = True
-            LOG.warning(
-                "function returned a generator whose code will not run: function=%s; iterate over "
-                "the generator in the function",
-                self.origin,
+        if _is_unstarted_generator(result):
+            raise ClientMisused(
+                f"{self.origin} has returned a generator, so its code has not run; iterate over the "
+                "generator in the function"
             )
 
     def default_name(self) -> str:
@@ -104,7 +100,8 @@ class Function:
 
 def _is_unstarted_generator(result: object) -> bool:
     if inspect.isgenerator(result):
-        return inspect.getgeneratorstate(result) == inspect.GEN_CREATED
+        is_unstarted = inspect.getgeneratorstate(result) == inspect.GEN_CREATED
+        return is_unstarted and result.gi_code.co_name not in _MAP_RESULTS
     # Python 3.11 tells only whether an asynchronous generator has finished.
     return inspect.isasyncgen(result) and result.ag_frame is not None
 

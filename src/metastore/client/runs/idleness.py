@@ -25,6 +25,10 @@ class Idleness:
         self._idle_after: float = NOT_IDLE
 
     @property
+    def has_test_clock(self) -> bool:
+        return self.refreshes > 0
+
+    @property
     def has_found_no_work(self) -> bool:
         """Whether a check since the last refresh has found no work."""
         return self._idle_after >= self.refreshes
