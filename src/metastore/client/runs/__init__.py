@@ -7,6 +7,7 @@ runner      the one thread in which all dispatchers of a client run
 handles     the objects that start and stop a dispatcher
 owner       the one set of all jobs and consumers of a process
 shutdown    what a stop does: the steps of `close` and of interpreter exit
+signals     catches SIGTERM and Ctrl-C on request, for `run_until_stopped`
 idleness    tells the test clock when a dispatcher has nothing to do
 function    the name and the signature of a function
 tracebacks  the stack of a running function, and the texts of its failure

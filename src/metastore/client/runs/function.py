@@ -63,8 +63,8 @@ class Function:
         self._check_result(result)
         if _is_unstarted_generator(result):
             raise ClientMisused(
-                f"{self.origin} has returned a generator, so its code has not run; iterate over the "
-                "generator in the function"
+                f"{self.origin} has returned a generator, so its code has not run; iterate over "
+                "the generator in the function"
             )
 
     def default_name(self) -> str:

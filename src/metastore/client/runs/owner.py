@@ -16,7 +16,7 @@ def run_owners() -> list["RunOwner"]:
 
 
 class RunOwner(ABC):
-    """A periodic job, a consumer or a call of `once`, which calls a function and stores its results.
+    """A periodic job, a consumer or a call of `once`. It calls a function, and stores the results.
 
     Any thread can use it. `renewer` identifies the client, and `name` is for messages.
     """

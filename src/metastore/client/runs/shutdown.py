@@ -1,7 +1,7 @@
 """What a stop does. A client takes these steps when it is closed, or its process exits normally.
 
-A *run* is one call of the function of `every`, `once` or `consume`. First, in `end_runs`, the client
-is still usable:
+A *run* is one call of the function of `every`, `once` or `consume`. First, in `end_runs`, the
+client is still usable:
 
 1. Take no new work, set `stop` for each run, and wait up to FINISH_S until the results are stored.
    A run that gives up is repeated by another process; calls.py says what counts as giving up.

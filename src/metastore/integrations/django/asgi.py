@@ -1,18 +1,25 @@
 """Runs Django's tasks in an ASGI server, and lets them finish at its lifespan shutdown.
 
 uvicorn ends its process with SIGTERM after that event, so the client's exit hooks never run.
+hypercorn's workers have no handler for SIGTERM, which would kill them during or before that event.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, MutableMapping, Sequence
+import signal
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, MutableMapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 
 from metastore.base import redirection
 from metastore.client.client import Client
+from metastore.client.errors import ClientMisused
+from metastore.client.recipes.leader import start_task
 from metastore.client.runs.dispatcher import Dispatcher
 from metastore.client.runs.shutdown import end_runs, owners_of
+from metastore.client.runs.signals import catching
 
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
@@ -26,7 +33,8 @@ class WithWorkers:
     """An ASGI application that also runs tasks in threads. Use it instead of `start_workers`.
 
     The tasks start immediately. At shutdown, they get up to 20 seconds, and only then does
-    `application` receive the event. All traffic is passed on unchanged.
+    `application` receive the event. All traffic is passed on unchanged. If the server has no
+    handler for SIGTERM after the lifespan's startup, that signal also lets the tasks finish first.
 
     Args:
         application: The ASGI application. It does not have to support the lifespan protocol.
@@ -59,13 +67,23 @@ class WithWorkers:
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         if scope["type"] == "lifespan":
-            await self._run_lifespan(scope, receive, send)
+            with ExitStack() as sigterm:
+                await self._run_lifespan(scope, receive, send, sigterm)
         else:
             await self._application(scope, receive, send)
 
-    async def _run_lifespan(self, scope: Message, receive: Receive, send: Send) -> None:
-        """Lets the application handle the events, and handles those that it leaves."""
+    async def _run_lifespan(
+        self, scope: Message, receive: Receive, send: Send, sigterm: ExitStack
+    ) -> None:
+        """Lets the application handle the events, and handles those that it leaves. Closing
+        `sigterm` restores that signal's default, and repeats the signal if it was postponed."""
         last = ""  # the type of the last message in either direction
+
+        async def terminate() -> None:
+            await self._stop()
+            if last != SHUTDOWN:  # otherwise, the application's cleanup comes first
+                await self._close_clients()
+                sigterm.close()
 
         async def receive_event() -> Message:
             nonlocal last
@@ -80,7 +98,9 @@ class WithWorkers:
         async def send_reply(reply: Message) -> None:
             nonlocal last
             if last == SHUTDOWN:  # only now, because the application's cleanup can use the clients
-                await asyncio.gather(*(asyncio.to_thread(one.close) for one in self._clients))
+                await self._close_clients()
+            elif last == STARTUP:  # only now, because the application may install its own handler
+                sigterm.enter_context(_postponing_sigterm(terminate))
             last = reply["type"]
             await send(reply)
 
@@ -112,6 +132,32 @@ class WithWorkers:
         # The test kit keeps the jobs of a module for later tests, and `close` stops the others.
         renewers = () if redirection.active else [one._renewer for one in self._clients]
         await end_runs(lambda: [*self._consumers, *owners_of(renewers)], None, asyncio.sleep)
+
+    async def _close_clients(self) -> None:
+        await asyncio.gather(*(asyncio.to_thread(one.close) for one in self._clients))
+
+
+@contextmanager
+def _postponing_sigterm(terminate: Callable[[], Coroutine[Any, Any, None]]) -> Iterator[None]:
+    """If SIGTERM would kill the process, lets it start `terminate`, and kill only at the end."""
+    is_postponed = False
+
+    def postpone(loop: asyncio.AbstractEventLoop) -> None:
+        nonlocal is_postponed
+        if not is_postponed:
+            is_postponed = True
+            loop.call_soon_threadsafe(start_task, terminate())
+
+    try:
+        with ExitStack() as stack:
+            if signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+                with suppress(ClientMisused, RuntimeError):  # in another thread, or under trio
+                    listener = partial(postpone, asyncio.get_running_loop())
+                    stack.enter_context(catching(signal.SIGTERM, listener))
+            yield
+    finally:
+        if is_postponed:
+            signal.raise_signal(signal.SIGTERM)
 
 
 def _can_be_closed(client: object) -> bool:

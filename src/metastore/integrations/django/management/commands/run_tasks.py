@@ -1,6 +1,5 @@
 """`manage.py run_tasks`: a process that only runs tasks."""
 
-import os
 import signal
 import threading
 from argparse import ArgumentParser
@@ -11,6 +10,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError
 
 from metastore.client.errors import MetastoreError
+from metastore.client.runs.signals import catching
 from metastore.integrations.django.tasks import CONCURRENCY, start_workers
 
 
@@ -38,10 +38,7 @@ class Command(BaseCommand):  # type: ignore[misc]
         )
 
     def handle(self, *, backend: str, queues: list[str] | None, concurrency: int, **_: Any) -> None:
-        signal.signal(signal.SIGTERM, signal.default_int_handler)
-        # The process pool of a task ends its children with this signal.
-        os.register_at_fork(after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL))
-        with suppress(KeyboardInterrupt):
+        with suppress(KeyboardInterrupt), catching(signal.SIGTERM, _interrupt):
             try:
                 consumers = start_workers(backend, queues=queues, concurrency=concurrency)
             except (ImproperlyConfigured, MetastoreError) as error:
@@ -62,3 +59,7 @@ class Command(BaseCommand):  # type: ignore[misc]
                 self.stdout.flush()
                 for consumer in consumers:
                     consumer.stop()
+
+
+def _interrupt() -> None:
+    raise KeyboardInterrupt
