@@ -1,6 +1,5 @@
 # send_texts.py
 import asyncio
-import signal
 import sys
 
 import httpx
@@ -9,10 +8,6 @@ import metastore
 
 
 async def main(url):
-    stop = asyncio.Event()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
-
-    # The store must close first, because the calls that it waits for still need `http`.
     async with httpx.AsyncClient(timeout=10) as http, metastore.aio.open("data") as store:
         texts = store.queue("texts", limit=3)  # at most 3 calls at a time, across all workers
 
@@ -32,12 +27,8 @@ async def main(url):
         if await texts.cancel(reminder):
             print("cancelled the reminder")
 
-        async with texts.consume(send, concurrency=10):
-            while not stop.is_set() and await texts.count():  # a real worker: await stop.wait()
-                await asyncio.sleep(0.1)
-
-        for letter in await texts.dead_letters():
-            print(f"gave up on {letter.json()['to']}: {letter.reason}")
+        texts.consume(send, concurrency=10)
+        await store.run_until_stopped()
 
 
 if __name__ == "__main__":

@@ -3,26 +3,15 @@
 The fixtures come with MetaStore. In these tests, `metastore.open` leads to `metastore_cluster`.
 """
 
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
-
 from service import Service
 
 from metastore import Client
 from metastore.testing import LocalCluster
 
 
-@contextmanager
-def running(name: str) -> Iterator[None]:
-    service = Service(name, interval_s=0.05)
-    thread = threading.Thread(target=service.run)
-    thread.start()
-    try:
-        yield
-    finally:
-        service.stopping.set()
-        thread.join()
+def running(name: str) -> Client:
+    """Starts the service. The end of a `with` block stops it."""
+    return Service(name, interval_s=0.05).store
 
 
 def wait_for_new_tasks(store: Client, cluster: LocalCluster) -> None:

@@ -1,11 +1,7 @@
 import os
-import signal
-import sys
-import time
 
 import metastore
 
-signal.signal(signal.SIGTERM, lambda *_: sys.exit())  # lets a running job finish
 store = metastore.open("data")
 
 
@@ -23,9 +19,5 @@ def send_report():
 store.once("set-up", set_up)
 store.every(1, send_report)  # seconds
 print("ready")
-try:
-    while True:
-        time.sleep(60)  # a real program serves requests here
-except KeyboardInterrupt:
-    store.close()
-    print("stopped")
+store.run_until_stopped()
+print("stopped")

@@ -152,7 +152,9 @@ def test_a_signal_lets_the_message_and_the_tick_of_a_worker_finish(
     # Both functions work until after the signal. A look at `stop` would mean that they give up.
     done = programs.root / "done"
     work = f"while not os.path.exists({str(done)!r}): {step}"
-    code = "import os\n" + re.sub(r"print\(.*(message|tick)\..*", rf"\g<0>\n    {work}", code)
+    code = "import os, threading\n" + re.sub(
+        r"print\(.*(message|tick)\..*", rf"\g<0>\n    {work}", code
+    )
     (send,) = re.findall(r"python -c '(.*)'", page)
     store, process = programs.open(), programs.start(code)
     assert programs.start(send).wait(60) == 0
@@ -165,10 +167,10 @@ def test_a_signal_lets_the_message_and_the_tick_of_a_worker_finish(
     with pytest.raises(subprocess.TimeoutExpired):
         process.wait(0.5)
     done.touch()
-    assert process.wait(60) == (0 if number == signal.SIGTERM else -signal.SIGINT)
+    assert process.wait(60) == 0
     assert store.queue("mails").count() == 0
     assert [run.outcome for run in store.job("send_report").info().runs] == ["ok"]
-    assert number == signal.SIGINT or "Traceback" not in capfd.readouterr().err
+    assert "Traceback" not in capfd.readouterr().err
 
 
 CHAT_USERS = """

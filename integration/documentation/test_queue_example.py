@@ -48,29 +48,28 @@ def test_the_example_limits_retries_gives_up_and_cancels(programs: Programs) -> 
             script, url = ROOT / "examples/queues/send_texts.py", server.make_url("/")
             variables = os.environ | {"no_proxy": "*"}
             process = programs.start_command([sys.executable, str(script), str(url)], variables)
+            await asyncio.to_thread(eventually, "all texts are settled", is_settled, 60)
+            process.terminate()
             return (await asyncio.to_thread(process.communicate, timeout=60))[0]
 
-    api = Api(programs.open())
-    assert asyncio.run(run()).splitlines() == [
-        "cancelled the reminder",
-        "gave up on nobody: DoNotRetry: HTTP 400: unknown recipient",
+    def is_settled() -> bool:
+        return api.calls.total() > 0 and texts.count() == 0
+
+    store = programs.open()
+    api, texts = Api(store), store.queue("texts")
+    assert asyncio.run(run()) == "cancelled the reminder\n"
+    assert [(letter.json()["to"], letter.reason) for letter in texts.dead_letters()] == [
+        ("nobody", "DoNotRetry: HTTP 400: unknown recipient")
     ]
     assert api.calls == {"ann": 1, "bob": 2, "eve": 1, "joe": 1, "kim": 1, "nobody": 1}
     assert api.taken_count == 3
-
-
-CTRL_C = """
-import signal
-
-signal.signal(signal.SIGINT, signal.default_int_handler)  # a background process ignores SIGINT
-"""
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=["SIGINT", "SIGTERM"])
 def test_a_signal_lets_the_running_calls_of_the_example_finish(
     programs: Programs, number: int
 ) -> None:
-    code = CTRL_C + (ROOT / "examples/queues/send_texts.py").read_text("utf-8")
+    code = (ROOT / "examples/queues/send_texts.py").read_text("utf-8")
     store = programs.open()
     with socket.create_server(("127.0.0.1", 0)) as api:
         api.settimeout(60)

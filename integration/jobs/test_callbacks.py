@@ -5,9 +5,9 @@ Every row runs with both clients. A failure must be raised or logged, and nothin
 
 import asyncio
 import inspect
-import logging
 import threading
 from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial, wraps
@@ -287,13 +287,15 @@ def test_a_leader_refuses_a_function_that_it_cannot_run(
 
 @pytest.mark.parametrize("function", [generator, async_generator])
 @pytest.mark.parametrize("call", JOBS)
-def test_a_wrapped_generator_succeeds_with_a_warning(
-    application: Application, caplog: pytest.LogCaptureFixture, call: str, function: Callback
-) -> None:
+def test_a_wrapped_generator_fails(application: Application, call: str, function: Callback) -> None:
     result = application.run(call, forwarding(function), partial(application.has_finished, call))
-    assert result == SUCCESS[call]
-    levels = [one.levelno for one in caplog.records if "returned a generator" in one.message]
-    assert levels == [logging.WARNING]
+    assert result == failure(ClientMisused)[call]
+
+
+@pytest.mark.parametrize("kind", [ThreadPoolExecutor, ProcessPoolExecutor])
+def test_the_generator_of_an_executors_map_is_a_success(first: Client, kind: Any) -> None:
+    with kind(1) as pool:
+        assert first.once(NAME, lambda: pool.map(abs, []))
 
 
 # Endings
@@ -353,10 +355,12 @@ FAILURES = {raises: failure(OSError), awaits_a_cancelled_task: failure(asyncio.C
 ENDINGS_DURING_THE_STOP = {
     # The queue allows one attempt, and the work may be done.
     returns: interruption(LeaseLost) | {"consume": Result("failed", logged=[LeaseLost])},
-    raises: failure(OSError),
+    # The stop may have caused the error, and a tick that has failed is not retried.
+    raises: failure(OSError) | {"every": Result("interrupted", logged=[OSError])},
     checks: interruption(LeaseLost),
     checks_in_a_task_group: interruption(ExceptionGroup),
-    checks_beside_a_failure: failure(ExceptionGroup),
+    checks_beside_a_failure: failure(ExceptionGroup)
+    | {"every": Result("interrupted", logged=[ExceptionGroup])},
 }
 
 

@@ -1,6 +1,7 @@
 """`once` with a real node. Each client stands for one process."""
 
 import asyncio
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -15,6 +16,8 @@ from integration.jobs.job_runs import (
 )
 from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, RequestRefused, Tick, TimedOut, aio
+from metastore.client.coroutine_runner import run
+from metastore.client.jobs.once import Once
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -186,3 +189,57 @@ def test_a_success_is_stored_although_every_await_is_cancelled(
 
     runs = Runs()
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("style", ["threads", "asyncio"])
+def test_close_gives_once_the_time_of_other_runs_and_not_the_clients_timeout(
+    node: LocalCluster, second: Client, caplog: pytest.LogCaptureFixture, style: str
+) -> None:
+    def migrate(tick: Tick) -> None:
+        has_begun.set()
+        wait_for_stop(tick)
+        eventually("close names it", lambda: "to finish: names=['job']" in caplog.text)
+        assert not client.is_closed
+
+    async def main() -> bool:
+        call = asyncio.to_thread if style == "threads" else lambda method, *rest: method(*rest)
+        calling = asyncio.ensure_future(call(client.once, "job", migrate))
+        await asyncio.to_thread(has_begun.wait, WAIT_S)
+        await call(client.close)
+        return await calling
+
+    has_begun = threading.Event()
+    client = (node.client if style == "threads" else node.aio_client)(timeout_s=WAIT_S)
+    assert asyncio.run(main())
+    assert "waiting up to 20 s" in caplog.text
+    assert job_of(second).state == "done"
+
+
+def test_a_once_that_begins_during_close_is_stopped_and_awaited_too(
+    first: Client, second: Client
+) -> None:
+    def consume(message: object) -> None:
+        has_begun.set()
+        wait_for_stop(message)
+        calls.append(pool.submit(first.once, "job", migrate))
+        assert is_migrating.wait(WAIT_S)
+
+    def migrate(tick: Tick) -> None:
+        is_migrating.set()
+        eventually("the consumer has finished", lambda: not second.queue("q").count())
+        assert wait_for_stop(tick)
+        assert not first.is_closed
+
+    has_begun, is_migrating, calls = threading.Event(), threading.Event(), []
+    with ThreadPoolExecutor() as pool:
+        first.queue("q").put("")
+        first.queue("q").consume(consume)
+        assert has_begun.wait(WAIT_S)
+        first.close()
+        assert calls[0].result()
+
+
+def test_a_once_that_close_has_stopped_before_its_function_still_begins(first: Client) -> None:
+    once = Once(first, "job", wait_for_stop, 10, None)
+    once.stop()
+    assert run(once.ensure())

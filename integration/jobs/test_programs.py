@@ -97,7 +97,7 @@ sys.stdin.read()
     wait_for_waiters(first)
     _, errors = program.communicate(timeout=WAIT_S)
     assert "ValueError: printed without" in errors
-    assert runs.wait_for(1).time.timestamp() > begun.tick
+    assert (runs.wait_for(1).time.timestamp(), runs.ticks[0].attempt) == (begun.tick, 2)
 
 
 def test_a_program_that_ends_finishes_its_run_before_its_process_pool(

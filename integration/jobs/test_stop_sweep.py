@@ -2,30 +2,35 @@
 
 When a shutdown's time is up, a run whose own thread or task is in a wait hands everything back.
 Every other run keeps its message, its job and its locks. After a time limit, every run hands
-everything back once it has ended.
+everything back once it has ended. A run that gives up by returning never completes its work.
 
 Most violations are races within one turn of an event loop. The test's ID seeds the moments, but the
 threads still race, so a failure can need several repetitions.
 """
 
 import asyncio
+import os
 import random
+import signal
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
+from functools import partial
 from typing import Any
 
 import pytest
 
 from integration.jobs.job_runs import WAIT_S
-from metastore import Client, Queue, TimedOut
+from metastore import Client, MetastoreError, Queue, TimedOut
 from metastore.client.runs import shutdown
+from metastore.client.runs.owner import run_owners
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
-KINDS = ("consumer", "job", "consumer", "job")  # the runs of one trial
+KINDS = ("consumer", "job", "consumer", "job", "once")  # the runs of one trial
+SIGNAL = "run_until_stopped"
 TTL_S = 600  # nothing expires during a test
 PERMIT_S = 0.15
 SPREAD_S = 0.01  # how far the end of a wait can be from the end of its run, on an idle event loop
@@ -54,6 +59,7 @@ class Run:
         self.may_end = threading.Event()
         if rng.random() < 0.4:  # otherwise, the work outlasts the run
             self.may_end.set()
+        self.gives_up = self.may_end.is_set() and rng.random() < 0.5
         self.steps: list[str] = []
         self.ready_at = 0.0
 
@@ -80,17 +86,17 @@ class Run:
 
     # The functions of the application
 
-    def function(self, _: object) -> None:
+    def function(self, tick: Any) -> None:
         if not self.steps:
             with self._recording(), self._waiting():
-                self._work()
+                self._work(tick.stop)
 
-    async def blocking_coroutine(self, _: object) -> None:
+    async def blocking_coroutine(self, tick: Any) -> None:
         if not self.steps:
             with self._recording(), self._waiting():
-                await asyncio.to_thread(self._work)
+                await asyncio.to_thread(self._work, tick.stop)
 
-    async def coroutine(self, _: object) -> None:
+    async def coroutine(self, tick: Any) -> None:
         if self.steps:
             return
         awaited = self.awaited(self.store)
@@ -104,7 +110,7 @@ class Run:
                 held = await awaited.take() if self.wait == "take" else awaited
                 await stack.enter_async_context(held)
                 self.steps.append("won")
-                await asyncio.to_thread(self._work)
+                await asyncio.to_thread(self._work, tick.stop)
 
     @contextmanager
     def _waiting(self) -> Iterator[None]:
@@ -119,8 +125,10 @@ class Run:
             self.steps.append("won")
             yield
 
-    def _work(self) -> None:
+    def _work(self, stop: Any) -> None:
         self.steps.append("working")
+        if self.gives_up:
+            eventually(f"{self} is stopped", stop.is_set, 2 * WAIT_S)
         time.sleep(self.work_s)
         self.may_end.wait(2 * WAIT_S)
         self.steps.append("worked")
@@ -130,7 +138,7 @@ class Run:
         self.steps.append("began")
         try:
             yield
-            self.steps.append("returned")
+            self.steps.append("gave up" if self.gives_up else "returned")
         except asyncio.CancelledError:
             self.steps.append("cancelled")
             if not self.ignores_cancellation:
@@ -144,16 +152,35 @@ class Run:
         if self.wait in ("lock", "semaphore"):
             self.blocker = self.awaited(self.other).acquire()
         self.store, function = store, getattr(self, style)
-        if self.kind == "job":
-            handle = store.every(0.02, function, name=self.name, ttl_s=TTL_S)
+        if self.kind == "once":
+            self._call_once(partial(store.once, self.name, function, ttl_s=TTL_S), style)
+        elif self.kind == "job":
+            store.every(0.02, function, name=self.name, ttl_s=TTL_S)
         else:
             self.queue(self.other).put("")
-            handle = self.queue(store).consume(function)
-        self.dispatcher = handle._dispatcher
+            self.queue(store).consume(function)
+
+    def _call_once(self, once: Callable[[], Any], style: str) -> None:
+        """The caller gets an error unless the function succeeds in time."""
+
+        def call() -> None:
+            with suppress(MetastoreError, asyncio.CancelledError):
+                once()
+
+        async def call_in_task() -> None:
+            with suppress(MetastoreError):
+                await once()
+
+        if style == "coroutine":
+            self._task = asyncio.create_task(call_in_task())
+        else:
+            threading.Thread(target=call, daemon=True).start()
 
     def has_reached_its_wait(self) -> bool:
-        is_ready, calls = self.ready_at, list(self.dispatcher._calls)
-        return "won" in self.steps or bool(is_ready and any(call.is_waiting for call in calls))
+        if not self.ready_at:
+            return False
+        (self.owner,) = (one for one in run_owners() if one.name == self.name)
+        return "won" in self.steps or any(call.is_waiting for call in self.owner.calls)
 
     def unblock(self) -> None:
         if self.wait == "take":
@@ -162,8 +189,8 @@ class Run:
             self.blocker.release()
 
     def exceed_time_limit(self) -> None:
-        self.dispatcher.time_limit_s = 0.001
-        self.dispatcher.wake()
+        self.owner.time_limit_s = 0.001
+        self.owner.wake()
 
     def is_settled(self) -> bool:
         return "ended" in self.steps or ("working" in self.steps and not self.may_end.is_set())
@@ -180,7 +207,7 @@ class Run:
             found["item"] = bool(list(self.awaited(self.other).messages("taken")))
         if self.kind == "consumer":
             found["message"] = bool(list(self.queue(self.other).messages("taken")))
-        elif self.dispatcher.is_stopped:  # a time limit does not end the leadership
+        elif self.store.is_closed:  # a time limit does not end the leadership
             found["job"] = self.other.job(self.name).info().leader is not None
         return found
 
@@ -195,13 +222,16 @@ class Run:
         waiters = f"_rate_limits/waiters/{self.name}/"
         eventually(f"{self} leaves the rate limit", lambda: not self._has_keys(waiters), WAIT_S)
 
-    def check_messages(self, *, is_shutdown: bool) -> None:
-        """A message may disappear only after its work, and a mere wait costs it no attempt."""
+    def check_results(self, *, is_shutdown: bool) -> None:
+        """Only its work completes a message or a job, and a mere wait costs no attempt."""
         has_won = "won" in self.steps
         if self.kind == "consumer":
             assert "returned" in self.steps or self.queue(self.other).count() == 1, self
             if is_shutdown and not has_won:
                 assert next_attempt(self.queue(self.other)) == 1, self
+        elif "returned" not in self.steps and is_shutdown:
+            last = self.other.job(self.name).info().last_run
+            assert last.outcome == "interrupted" if last else has_won, self
         if self.wait == "take" and not has_won:
             assert next_attempt(self.awaited(self.other)) == 1, self
 
@@ -224,6 +254,16 @@ class ThreadedWorker:
 
     def close(self, timeout_s: float) -> None:
         self.store.close(timeout_s)
+
+    def run_until_stopped(self, timeout_s: float) -> None:
+        def terminate() -> None:
+            while signal.getsignal(signal.SIGTERM) is old_handler:
+                time.sleep(0)
+            os.kill(os.getpid(), signal.SIGTERM)
+
+        old_handler = signal.getsignal(signal.SIGTERM)
+        threading.Thread(target=terminate, daemon=True).start()
+        self.store.run_until_stopped(close_timeout_s=timeout_s)
 
 
 class AsyncWorker:
@@ -274,11 +314,11 @@ def end_around_the_wins(
     for timer in timers:
         timer.start()
     time.sleep(rng.uniform(0, 1.5 * spread_s))
-    if ending == "close":
-        worker.close(rng.choice((0, 0, rng.uniform(0, SPREAD_S))))
-    else:
+    if ending == "time_limit":
         for run in runs:
             run.exceed_time_limit()
+    else:
+        getattr(worker, ending)(rng.choice((0, 0, rng.uniform(0, SPREAD_S))))
     for timer in timers:
         timer.join()
 
@@ -293,7 +333,7 @@ def check_rule(runs: list[Run], *, is_shutdown: bool) -> None:
         eventually(f"{run} ends", lambda run=run: "ended" in run.steps, WAIT_S)
         if not (is_shutdown and "won" in run.steps):
             run.check_hands_everything_back()
-        run.check_messages(is_shutdown=is_shutdown)
+        run.check_results(is_shutdown=is_shutdown)
 
 
 @pytest.fixture(autouse=True)
@@ -304,14 +344,14 @@ def patient_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("wait", ["lock", "semaphore", "permit", "take"])
-@pytest.mark.parametrize("style", ["function", "blocking_coroutine", "coroutine"])
 @pytest.mark.parametrize(
-    ("ending", "trials"),
+    ("style", "ending", "trials"),
     [
-        pytest.param("close", 3, marks=pytest.mark.smoke),
-        pytest.param("time_limit", 1, marks=pytest.mark.smoke),
-        pytest.param("close", 50, marks=pytest.mark.long),
-        pytest.param("time_limit", 15, marks=pytest.mark.long),
+        pytest.param(style, ending, trials, marks=mark)
+        for style in ("function", "blocking_coroutine", "coroutine")
+        for ending, short, long in (("close", 3, 50), ("time_limit", 1, 15), (SIGNAL, 1, 15))
+        for trials, mark in ((short, pytest.mark.smoke), (long, pytest.mark.long))
+        if (style, ending) != ("coroutine", SIGNAL)  # its event loop is not in the main thread
     ],
 )
 def test_a_run_that_waits_hands_everything_back_and_a_run_that_works_keeps_it(
@@ -324,8 +364,9 @@ def test_a_run_that_waits_hands_everything_back_and_a_run_that_works_keeps_it(
     trials: int,
 ) -> None:
     rng = random.Random(f"{ending}-{trials}-{style}-{wait}")
+    kinds = [kind for kind in KINDS if (kind, ending) != ("once", "time_limit")]
     for trial in range(trials):
-        runs = [Run(f"run-{trial}-{n}", kind, wait, second, rng) for n, kind in enumerate(KINDS)]
+        runs = [Run(f"run-{trial}-{n}", kind, wait, second, rng) for n, kind in enumerate(kinds)]
         with ExitStack() as stack:
             if style == "coroutine":
                 worker = AsyncWorker(node, rng.choice((0, 0.002, 0.01)), stack)
@@ -338,7 +379,7 @@ def test_a_run_that_waits_hands_everything_back_and_a_run_that_works_keeps_it(
             for run in runs:
                 eventually(f"{run} waits", run.has_reached_its_wait, WAIT_S)
             end_around_the_wins(worker, runs, ending, rng)
-            check_rule(runs, is_shutdown=ending == "close")
+            check_rule(runs, is_shutdown=ending != "time_limit")
 
     unexpected = [
         record.getMessage()

@@ -33,9 +33,9 @@ class BaseTick(Generic[Stop]):
         """Raises an exception if the run should stop.
 
         Raises:
-            LeaseLost: `stop` is set, the lease has been lost, or the run has ended. If the function
-                lets this error propagate within its `time_limit_s`, the run counts as interrupted
-                and is repeated.
+            LeaseLost: `stop` is set, the lease has been lost, or the run has ended. Within its
+                `time_limit_s`, the run then counts as interrupted and is repeated, even if the
+                function catches the error and returns.
         """
         self._check()
 

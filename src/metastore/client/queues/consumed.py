@@ -39,8 +39,8 @@ class BaseConsumedMessage(HasValue, Generic[Stop]):
         """Raises an exception if the work should stop.
 
         Raises:
-            LeaseLost: `stop` is set, or the lease has been lost. If the consumer was stopped and
-                the function lets this error propagate, the message returns to the queue and the
+            LeaseLost: `stop` is set, or the lease has been lost. The message is then not removed,
+                even if the function catches the error and returns. If the consumer was stopped, the
                 attempt does not count.
         """
         self._check()

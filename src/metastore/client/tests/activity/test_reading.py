@@ -40,7 +40,8 @@ class Counting:
 
 def a_run(minutes_ago: int, **fields: Any) -> Run:
     started_ms = NOW_MS - minutes_ago * MINUTE_MS
-    return Run(number=1, tick_ms=0, attempt=1, host="web", pid=7, started_ms=started_ms, **fields)
+    fields = {"attempt": 1} | fields
+    return Run(number=1, tick_ms=0, host="web", pid=7, started_ms=started_ms, **fields)
 
 
 def put_job(client: Client, key: str, *, has_process: bool = True, **fields: Any) -> None:
@@ -69,6 +70,8 @@ def test_each_problem_of_a_job_has_its_finding(simulated: SimulatedCluster) -> N
         "every/ahead by seconds": {"last_tick_ms": NOW_MS + 30_000},
         "every/failing": failed,
         "every/hanging": {"current": a_run(5, late_after_ms=MINUTE_MS), "next_tick_ms": past_ms},
+        "every/interrupted twice": {"last": a_run(1, outcome="interrupted", attempt=2)},
+        "every/interrupted": {"last": a_run(1, outcome="interrupted", attempt=3)},
         "every/long": {"current": a_run(5, late_after_ms=9 * MINUTE_MS), "next_tick_ms": past_ms},
         "every/overdue": {"next_tick_ms": past_ms},
         "every/paused": failed | {"is_paused": True, "has_process": False},
@@ -89,6 +92,7 @@ def test_each_problem_of_a_job_has_its_finding(simulated: SimulatedCluster) -> N
         ("crashed", "job_without_process"),
         ("failing", "job_failing"),
         ("hanging", "job_hanging"),
+        ("interrupted", "job_failing"),
         ("overdue", "job_overdue"),
         ("raised", "job_failing"),
         ("stopped", "job_without_process"),
