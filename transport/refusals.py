@@ -4,6 +4,7 @@ import logging
 import time
 from collections.abc import Callable
 
+from metastore.base.user_text import escaping_logger
 from metastore.transport.limits import (
     REFUSAL_REASONS_MAX,
     REFUSED_SENDERS_FORGOTTEN_SECONDS,
@@ -13,7 +14,7 @@ from metastore.transport.limits import (
 OTHER_REASON = "other"
 Counts = dict[str, dict[str, int]]
 
-LOG = logging.getLogger("metastore.transport.handshakes")
+LOG = escaping_logger("metastore.transport.handshakes")
 
 
 class Refusals:

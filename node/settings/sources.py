@@ -17,7 +17,8 @@ from typing import Any, get_args
 
 import click
 
-from metastore.base.trusted_paths import open_to_read
+from metastore.base.trusted_paths import read_text
+from metastore.base.user_text import shortened
 from metastore.node.command_line import flag_name
 from metastore.node.settings.checks import complete
 from metastore.node.settings.schema import NodeSettingsInvalid, Origins, Settings, schema
@@ -26,6 +27,7 @@ from metastore.transport.encryption.tokens import without_secrets
 from metastore.transport.protocol.member_ops import TEXT_CHARACTERS_MAX
 
 PREFIX = "METASTORE_"
+DOTS_MAX = 256  # in one line of a file; 64 members with IPv4 addresses have 192
 CONFIG_VARIABLE = PREFIX + "CONFIG"
 # Variables of the client and its commands, which have the same prefix and can be set in the same
 # shell.
@@ -129,16 +131,20 @@ def parse_flags(argv: Sequence[str]) -> dict[str, Any]:
 def read_file(path: Path) -> dict[str, Any]:
     """Returns the raw values of a TOML file. Raises NodeSettingsInvalid."""
     try:
-        with open_to_read(Path(os.path.expanduser(path))) as file:
-            return tomllib.load(file)
+        text = read_text(os.path.expanduser(path))
+        # The time and the memory of tomllib grow with the square of the parts of a dotted key.
+        if any(line.count(".") > DOTS_MAX and line[0] != "#" for line in text.split("\n")):
+            raise ValueError(f"a line has more than {DOTS_MAX} dots")
+        return tomllib.loads(text)
     except OSError as error:
         reason = error.strerror or str(error)
         raise NodeSettingsInvalid(
             "settings", "config", str(path), f"a readable file ({reason})"
         ) from None
     except (ValueError, RecursionError) as error:  # bad syntax, huge numbers or too much nesting
+        reason = "it is nested too deeply" if isinstance(error, RecursionError) else str(error)
         raise NodeSettingsInvalid(
-            "settings", "config", str(path), f"valid TOML ({error})"
+            "settings", "config", str(path), f"valid TOML in UTF-8 ({shortened(reason)})"
         ) from None
 
 

@@ -8,7 +8,9 @@ import hmac
 import os
 import re
 import secrets
+import shlex
 import stat
+from codecs import BOM_UTF8
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -91,7 +93,7 @@ def curves_of(content: Sequence[Secret]) -> list[CurveClient]:
 def read_secret_file(path: FilePath) -> tuple[Secret, ...]:
     """Returns the secret, followed by the next one during a rotation. Raises SecretFileInvalid if
     the file is missing or malformed, or if other users have access to it."""
-    lines = [line.strip() for line in _read(Path(path)).splitlines()]
+    lines = [line.strip() for line in _read(Path(path)).removeprefix(BOM_UTF8).splitlines()]
     lines = [line for line in lines if line and not line.startswith(b"#")]
     if not 1 <= len(lines) <= 2 or not all(map(_SECRET.fullmatch, lines)):
         reason = (
@@ -221,7 +223,8 @@ def _check_access(path: Path, status: os.stat_result) -> None:
     if mode & forbidden and _is_in_kubernetes_volume(path):
         forbidden &= ~(stat.S_IRGRP | stat.S_IROTH)
     if mode & forbidden:
-        reason = f"other users can read or change it (mode {mode:04o}); run `chmod 600 {path}`"
+        command = shlex.join(["chmod", "600", str(path)])
+        reason = f"other users can read or change it (mode {mode:04o}); run `{command}`"
         raise SecretFileInvalid(path, reason)
 
 

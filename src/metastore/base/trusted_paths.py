@@ -20,6 +20,8 @@ from typing import BinaryIO, NamedTuple, TypeAlias
 from metastore.base import system
 
 LINKS_MAX = 40  # maximum number of symbolic links in one path, as on Linux
+FILE_BYTES_MAX = 4 << 20  # for keys and certificates; a bundle of all authorities has 0.2 MiB
+SETTINGS_BYTES_MAX = 256 << 10
 _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
 FilePath: TypeAlias = str | os.PathLike[str]
@@ -58,10 +60,19 @@ def open_to_read(path: FilePath, buffering: int = -1) -> BinaryIO:
     return open(path, "rb", buffering, opener=open_from_start)
 
 
-def read_bytes(path: FilePath) -> bytes:
-    """Returns the contents of a file."""
+def read_bytes(path: FilePath, bytes_max: int = FILE_BYTES_MAX) -> bytes:
+    """Returns the contents of a small file. Raises OSError for a larger one."""
     with open_to_read(path) as file:
-        return file.read()
+        data = file.read(bytes_max + 1)
+    if len(data) > bytes_max:
+        text = f"it is larger than {bytes_max >> 10:,} KiB; check that it is the right file"
+        raise OSError(errno.EFBIG, text, os.fspath(path))
+    return data
+
+
+def read_text(path: FilePath) -> str:
+    """Returns a file of settings. Also raises ValueError if it is not UTF-8."""
+    return read_bytes(path, SETTINGS_BYTES_MAX).decode("utf-8-sig")
 
 
 @contextmanager

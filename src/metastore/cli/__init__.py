@@ -8,6 +8,8 @@ folder_node    attaches to a folder's node, or starts it
 stop           stops a folder's node
 privileges     makes root act as the owner of a folder or data directory
 exit_codes     the exit code for each error, and how a command reports a problem
+streams        reads the standard input, and escapes what a terminal gets
+words          splits the lines of `txn` into words
 keys, txn      commands for keys, watches and transactions
 bulk           `load` and `dump`, which import and export many keys
 leases, lock   commands for leases, locks and elections

@@ -14,7 +14,7 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
-from metastore.base.trusted_paths import read_bytes
+from metastore.base.trusted_paths import read_text
 from metastore.cli.folder_node import attach_or_start_node
 from metastore.cli.options import given_globals, global_options
 from metastore.client.client import Client
@@ -180,7 +180,7 @@ def read_cluster_or_none(ctx: click.Context) -> ClusterFile | None:
     if (path := _resolve(ctx).cluster_file) is None:
         return None
     try:
-        document = json.loads(read_bytes(path))
+        document = json.loads(read_text(path))
         nodes = document["nodes"]
         found = ClusterFile(
             {int(node["node_id"]): str(node["address"]) for node in nodes},
@@ -189,7 +189,7 @@ def read_cluster_or_none(ctx: click.Context) -> ClusterFile | None:
         )
     except OSError as error:
         raise click.UsageError(f"cannot read {path}: {error.strerror}", ctx) from None
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
         raise click.UsageError(f"{path} is not a cluster file; use --endpoints", ctx) from None
     if not found.addresses:
         raise click.UsageError(f"{path} lists no nodes; use --endpoints", ctx)

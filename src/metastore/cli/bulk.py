@@ -8,10 +8,12 @@ the first could overwrite the second.
 import os
 import sys
 import time
+from codecs import BOM_UTF8
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import IO
 
 import click
@@ -20,7 +22,8 @@ from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import warn
 from metastore.cli.keys import level_option, scan_one_revision
 from metastore.cli.options import TrustedFile
-from metastore.cli.terminal.json_lines import BadLine, decode_line, encode_line
+from metastore.cli.streams import echo, write_bytes, write_line
+from metastore.cli.terminal.json_lines import LINE_BYTES_MAX, BadLine, decode_line, encode_line
 from metastore.cli.terminal.printing import progress_bar
 from metastore.client.arguments import Level, prefix_range
 from metastore.client.client import Client
@@ -28,6 +31,7 @@ from metastore.client.errors import InvalidRequest, MetastoreError, OutcomeUnkno
 from metastore.client.pipeline import Future, Pipeline
 from metastore.client.results import BatchResult, ErrorResult
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.results import Code
 
 BATCH_KEYS_MAX = 128
 # Maximum size of a batch's keys and values; a larger pair is sent alone.
@@ -52,6 +56,9 @@ class LoadFailed(InvalidRequest):
     """Raised for a line that cannot be stored. The message contains the line number and the
     reason."""
 
+    def __init__(self, number: int, reason: object, code: int = Code.INVALID_ARGUMENT) -> None:
+        super().__init__(f"line {number}: {str(reason).removeprefix('metastore: ')}", code)
+
 
 def read_batches(lines: Iterable[bytes], skipped: list[int] | None = None) -> Iterator[LineBatch]:
     """Yields the lines as batches. Raises LoadFailed at the first invalid line. The batch with this
@@ -61,19 +68,19 @@ def read_batches(lines: Iterable[bytes], skipped: list[int] | None = None) -> It
     end_bytes = 0
     for number, line in enumerate(lines, 1):
         end_bytes += len(line)
-        if not line.strip():
+        if len(line) <= LINE_BYTES_MAX and not line.removeprefix(BOM_UTF8).strip():
             continue
         try:
             key, value, lease = decode_line(line)
         except BadLine as error:
-            raise LoadFailed(f"line {number}: {error}") from None
+            raise LoadFailed(number, error) from None
         if lease and skipped is not None:
             skipped.append(number)
             continue
         # Commands are ordered by the old store's revisions, so new ones could sort before them.
         if b"/#log/commands/" in key:
             text = "a state machine cannot be loaded; use `metastore backup` and `restore`"
-            raise LoadFailed(f"line {number}: {text}")
+            raise LoadFailed(number, text)
         size_bytes = len(key) + len(value)
         is_full = len(batch.pairs) >= BATCH_KEYS_MAX
         if batch.pairs and (is_full or batch.size_bytes + size_bytes > BATCH_BYTES_MAX):
@@ -94,6 +101,7 @@ class Loader:
         self, client: Client, on_stored: Callable[[LineBatch], None], timeout_s: float
     ) -> None:
         self.keys_count = 0
+        self.unknown_count = 0  # keys that were sent, and neither acknowledged nor refused
         self.batches_count = 0
         self.repeated_count = 0
         self.has_queues = False
@@ -105,11 +113,10 @@ class Loader:
         self._pipeline: Pipeline = client.pipeline(window=IN_FLIGHT_MAX)
 
     def load(self, batches: Iterable[LineBatch]) -> None:
-        """Stores all batches.
+        """Stores all batches. After an error, it waits for those in flight, and counts them.
 
-        Raises LoadFailed for a line that can never be stored, after waiting for the batches in
-        flight. Raises Unavailable or OutcomeUnknown if nothing could be stored for `timeout_s`
-        seconds.
+        Raises LoadFailed for a line that can never be stored. Raises Unavailable or OutcomeUnknown
+        if nothing could be stored for `timeout_s` seconds.
         """
         try:
             for batch in batches:
@@ -120,21 +127,21 @@ class Loader:
                     self._settle_first()
                 self._send(batch)
                 self._keys_under_way |= keys
-        except LoadFailed:
-            self._settle_all()
+            while self._under_way:
+                self._settle_first()
+        except (MetastoreError, OSError):
+            while self._under_way:
+                with suppress(MetastoreError, OSError):  # the first error is reported
+                    self._settle_first()
             raise
-        self._settle_all()
-
-    def _settle_all(self) -> None:
-        while self._under_way:
-            self._settle_first()
 
     def _send(self, batch: LineBatch) -> None:
         operations = [schema.put(key, value) for key, value in batch.pairs]
         try:
             future = self._pipeline.batch(operations, return_errors=True)
         except InvalidRequest as error:
-            raise LoadFailed(f"line {batch.line_numbers[0]}: {error}") from None
+            raise LoadFailed(batch.line_numbers[0], error) from None
+        self.unknown_count += len(batch.pairs)
         self._pipeline.send()
         self._under_way.append((batch, future))
 
@@ -147,21 +154,26 @@ class Loader:
                 results = future.result()
                 break
             except InvalidRequest as error:  # for example, the batch exceeds the node's size limit
-                raise LoadFailed(f"line {batch.line_numbers[0]}: {error}", error.code) from None
+                self.unknown_count -= len(batch.pairs)
+                raise LoadFailed(batch.line_numbers[0], error, error.code) from None
             except (OutcomeUnknown, Unavailable) as error:
                 self._check_deadline(batch, error)
                 self.repeated_count += 1
                 operations = [schema.put(key, value) for key, value in batch.pairs]
                 future = self._pipeline.batch(operations, return_errors=True)
-        for number, result in zip(batch.line_numbers, results, strict=True):
-            if isinstance(result, ErrorResult):
-                raise LoadFailed(f"line {number}: {result.message}", result.code)
         self._stored_at = time.monotonic()
+        self._keys_under_way.difference_update(key for key, _ in batch.pairs)
+        # The node stores the rest of a batch even if it refuses some of its pairs.
+        outcomes = list(zip(batch.line_numbers, batch.pairs, results, strict=True))
+        batch.pairs = [pair for _, pair, result in outcomes if not isinstance(result, ErrorResult)]
+        self.unknown_count -= len(outcomes)
         self.batches_count += 1
         self.keys_count += len(batch.pairs)
         self.has_queues |= any(b"/#ready/" in key for key, _ in batch.pairs)
-        self._keys_under_way.difference_update(key for key, _ in batch.pairs)
         self._on_stored(batch)
+        for number, _, result in outcomes:
+            if isinstance(result, ErrorResult):
+                raise LoadFailed(number, result.message, result.code)
 
     def _check_deadline(self, batch: LineBatch, error: MetastoreError) -> None:
         if time.monotonic() - self._stored_at > self._timeout_s:
@@ -211,8 +223,8 @@ def load(
     {"key": "a", "value": "1"}
     {"key_base64": "/w==", "value_base64": "AAE="}
 
-    If the load is interrupted, run it again from the start. An invalid line stops the load; the
-    batches before it have been stored.
+    If the load is interrupted, run it again from the start. An invalid line stops the load. Other
+    lines, also later ones, may have been stored by then, and the report says how many.
 
     Keys that had a lease or a TTL are skipped, because a lock or a claim on a message would never
     end without its lease. State machines are refused, and new messages can overtake those of a
@@ -228,17 +240,19 @@ def load(
 
         def on_stored(batch: LineBatch) -> None:
             if acknowledged is not None:
-                acknowledged.writelines(encode_line(key, None) + b"\n" for key, _ in batch.pairs)
+                lines = b"".join(encode_line(key, None) + b"\n" for key, _ in batch.pairs)
+                (write_bytes if acknowledged is sys.stdout.buffer else acknowledged.write)(lines)
                 acknowledged.flush()
             show(f"line {batch.last_line}", batch.end_bytes, size_bytes)
 
         loader = Loader(client, on_stored, retry_for_s)
         try:
-            loader.load(read_batches(file, None if keep_leased else skipped))
+            lines = iter(partial(file.readline, LINE_BYTES_MAX + 1), b"")
+            loader.load(read_batches(lines, None if keep_leased else skipped))
         finally:
             seconds = time.monotonic() - started_at
             stack.close()
-            click.echo(_report(loader, seconds), err=True)
+            echo(_report(loader, seconds), err=True)
     if loader.has_queues:
         warn("new messages can overtake the loaded ones; to keep the order, drain each queue first")
     if skipped:
@@ -251,9 +265,10 @@ def load(
 def _report(loader: Loader, seconds: float) -> str:
     rate = loader.keys_count / max(seconds, 0.001)
     repeated = f", {loader.repeated_count} requests retried" if loader.repeated_count else ""
+    unknown = f"; up to {loader.unknown_count} more may have been stored"
     return (
         f"loaded {loader.keys_count} keys in {loader.batches_count} requests, "
-        f"{seconds:.2f} s, {rate:.0f} keys/s{repeated}"
+        f"{seconds:.2f} s, {rate:.0f} keys/s{repeated}{unknown if loader.unknown_count else ''}"
     )
 
 
@@ -278,7 +293,6 @@ def dump(
     if node is not None:
         level, endpoint_only = "local", True
     key, range_end = prefix_range(os.fsencode(prefix))
-    output = sys.stdout.buffer
     with open_client(ctx, is_pinned=endpoint_only, endpoint=node) as client:
         for item in scan_one_revision(client, key, range_end, level=level):
-            output.write(encode_line(item.key, item.value, item.lease) + b"\n")
+            write_line(encode_line(item.key, item.value, item.lease))

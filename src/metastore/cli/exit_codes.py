@@ -5,7 +5,11 @@ from typing import NoReturn
 
 import click
 
+from metastore.base.user_text import shortened
+from metastore.cli.streams import echo
 from metastore.client.errors import MetastoreError, NodeStopped, OutcomeUnknown, Unavailable
+
+LINE_CHARACTERS_MAX = 2000
 
 
 class ExitCode(IntEnum):
@@ -32,7 +36,12 @@ def exit_code_of(error: MetastoreError) -> ExitCode:
 
 
 def warn(text: object) -> None:
-    click.echo(f"metastore: {text}", err=True)
+    echo(f"metastore: {with_short_lines(str(text))}", err=True)
+
+
+def with_short_lines(message: str) -> str:
+    """An error can quote its input, which can have megabytes."""
+    return "\n".join(shortened(line, LINE_CHARACTERS_MAX) for line in message.split("\n"))
 
 
 def fail(text: object, code: ExitCode = ExitCode.FAILED) -> NoReturn:

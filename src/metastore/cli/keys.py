@@ -14,6 +14,7 @@ import click
 
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import ExitCode, fail
+from metastore.cli.streams import read_request, write_bytes, write_line, write_line_now
 from metastore.cli.terminal.interrupts import exit_on_closed_stdout, until_interrupted
 from metastore.cli.terminal.printing import (
     JSON,
@@ -32,8 +33,6 @@ from metastore.cli.terminal.printing import (
     result_lines,
     stream_option,
     write_item,
-    write_line,
-    write_line_now,
     write_result,
 )
 from metastore.client.arguments import LEVELS, Level
@@ -88,7 +87,7 @@ def put(
         raise click.UsageError("specify a VALUE, or --ignore-value to keep the current value", ctx)
     if lease and ignore_lease:
         raise click.UsageError("--lease and --ignore-lease are mutually exclusive", ctx)
-    data = sys.stdin.buffer.read() if value == "-" else os.fsencode(value or "")
+    data = read_request() if value == "-" else os.fsencode(value or "")
     with open_client(ctx) as client:
         result = client.put(
             os.fsencode(key),
@@ -174,7 +173,7 @@ def get(
         for item in items:
             found_count += 1
             if raw:
-                sys.stdout.buffer.write(item.value)
+                write_bytes(item.value)
                 return
             if output != TABLE:
                 write_item(item_fields(item, keys_only=keys_only), output)

@@ -11,6 +11,7 @@ import click
 from metastore.base.stalled_output import drop_stalled_errors, drop_stalled_output
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import fail, warn
+from metastore.cli.streams import write_line, write_line_now
 from metastore.cli.terminal.interrupts import exit_on_closed_stdout, until_interrupted
 from metastore.cli.terminal.json_lines import encode_field
 from metastore.cli.terminal.printing import (
@@ -18,8 +19,6 @@ from metastore.cli.terminal.printing import (
     output_option,
     stream_option,
     write_item,
-    write_line,
-    write_line_now,
     write_result,
 )
 from metastore.cli.terminal.printing import lease_id as to_lease_id

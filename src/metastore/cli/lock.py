@@ -19,6 +19,7 @@ from metastore.base.stalled_output import drop_stalled_errors
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import ExitCode, fail, warn
 from metastore.cli.process_tree import Orphans, stop_tree, tree_of, wait_for_tree, watchdog
+from metastore.cli.streams import write_line_now
 from metastore.cli.terminal.interrupts import (
     POLL_INTERVAL_S_MAX,
     exit_on_closed_stdout,
@@ -34,7 +35,6 @@ from metastore.cli.terminal.printing import (
     pair_line,
     stream_option,
     write_item,
-    write_line_now,
 )
 from metastore.client.errors import LeaseLost, TimedOut
 from metastore.client.recipes.acquisition import Acquisition

@@ -21,7 +21,8 @@ from click.shell_completion import CompletionItem
 from metastore import __version__
 from metastore.base.private_files import make_new_files_private
 from metastore.base.standard_streams import buffer_output, open_missing_streams
-from metastore.cli.exit_codes import ExitCode, exit_code_of
+from metastore.base.user_text import LAYOUT, printable
+from metastore.cli.exit_codes import ExitCode, exit_code_of, warn, with_short_lines
 from metastore.cli.folder import folder_hint, use_folder
 from metastore.cli.options import GlobalOptions, TrustedPath, given_globals, warn_of_unused_globals
 from metastore.client.errors import MetastoreError, Unavailable
@@ -146,6 +147,8 @@ class LazyGroup(click.Group):
             return super().make_context(*arguments, **options)
         except BrokenPipeError:
             raise click.exceptions.Exit(ExitCode.BROKEN_PIPE) from None
+        except click.UsageError as error:
+            raise _fit_to_show(error) from None
 
     def invoke(self, ctx: click.Context) -> Any:
         """Runs the subcommand. Prints every expected error as one line and exits with its exit
@@ -168,9 +171,7 @@ class LazyGroup(click.Group):
             example = f"metastore {name} … {ctx.invoked_subcommand} …"
             raise click.UsageError(f"put {name} before the command: {example}", error.ctx) from None
         except click.UsageError as error:
-            if (hidden := without_secrets(error.message)) != error.message:
-                raise click.UsageError(hidden, error.ctx) from None
-            raise
+            raise _fit_to_show(error) from None
         except MetastoreError as error:
             # Messages of a node can already begin with this prefix.
             hint = folder_hint(ctx) if isinstance(error, Unavailable) else ""
@@ -179,6 +180,13 @@ class LazyGroup(click.Group):
         except OSError as error:
             _complain(f"cannot read or write: {error}")
             ctx.exit(ExitCode.INPUT_OUTPUT)
+
+
+def _fit_to_show(error: click.UsageError) -> click.UsageError:
+    """Click prints the error, which can quote a secret, a huge word or an escape sequence."""
+    message = error.format_message()
+    shown = printable(with_short_lines(without_secrets(message)), LAYOUT)
+    return error if shown == message else click.UsageError(shown, error.ctx)
 
 
 def _finite(_: click.Context, __: click.Parameter, value: float) -> float:
@@ -285,7 +293,7 @@ def main() -> None:
 def _complain(text: str) -> None:
     """Prints an error. If the standard error is closed, only the exit code reports the error."""
     with contextlib.suppress(OSError):
-        click.echo(f"metastore: {without_tokens(text)}", err=True)
+        warn(without_tokens(text))
 
 
 def _flush_or_abandon(stream: TextIO) -> None:

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 import click
 
 from metastore.cli.main import cli
+from metastore.cli.streams import echo
 
 # Click's marker for a paragraph that is not rewrapped; our help uses it for examples.
 EXAMPLE = "\b"
@@ -82,4 +83,4 @@ def _text(text: str) -> str:
 
 
 if __name__ == "__main__":
-    click.echo(page(), nl=False)
+    echo(page().removesuffix("\n"))

@@ -14,6 +14,7 @@ import zmq
 from metastore.cli.exit_codes import ExitCode, fail, warn
 from metastore.cli.folder_node import attach_or_start_node
 from metastore.cli.options import UnlistedOption, global_options, with_secret_file
+from metastore.cli.streams import echo
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.client.errors import InvalidRequest
@@ -60,7 +61,7 @@ def ready(ctx: click.Context, /, **flags: Any) -> None:
     # Only a warning for the cluster, but the clients of this gateway must find another one.
     if broken := [one for one in judge_node(status).findings if _is_broken_gateway(one)]:
         fail(broken[0])
-    click.echo(f"{name} is ready; node {status.leader_id} is the leader")
+    echo(f"{name} is ready; node {status.leader_id} is the leader")
 
 
 def _is_broken_gateway(finding: Finding) -> bool:

@@ -13,6 +13,7 @@ from metastore.base import file_locks
 from metastore.cli.exit_codes import fail, warn
 from metastore.cli.folder import POLL_INTERVAL_S, check_access, existing_folder
 from metastore.cli.privileges import Place, as_owner_of_folder
+from metastore.cli.streams import echo
 from metastore.client.errors import NodeStopped
 from metastore.embedded import control_socket, files, messages, progress
 
@@ -35,7 +36,7 @@ def stop(ctx: click.Context) -> None:
     users = stop_node(folder)
     if users is None:
         _remove_sockets(folder)
-        click.echo(f"the node for {folder} is not running")
+        echo(f"the node for {folder} is not running")
     elif users:
         listed = ", ".join(str(one or "a process in another container") for one in users)
         text = (
@@ -43,7 +44,7 @@ def stop(ctx: click.Context) -> None:
         )
         fail(text)
     else:
-        click.echo(f"the node for {folder} has stopped")
+        echo(f"the node for {folder} has stopped")
 
 
 def _remove_sockets(folder: Path) -> None:

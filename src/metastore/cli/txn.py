@@ -4,16 +4,18 @@ Conditions and operations are split into words as in a shell, so quoted text sta
 parsers raise click.UsageError with a description of the valid forms.
 """
 
+import io
 import os
-import shlex
-import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from itertools import islice
 
 import click
 
+from metastore.base.user_text import shortened
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import ExitCode
+from metastore.cli.streams import read_request
 from metastore.cli.terminal.printing import (
     lease_id,
     output_option,
@@ -21,13 +23,17 @@ from metastore.cli.terminal.printing import (
     result_lines,
     write_result,
 )
+from metastore.cli.words import split_words
 from metastore.client import comparisons, ops
 from metastore.client.arguments import prefix_range
 from metastore.client.comparisons import Comparison, Subject
+from metastore.transport.encryption.tokens import without_secrets
 from metastore.transport.protocol.operations import Operation
 
 CONDITION_FORM = "'value KEY = TEXT' or '{version|create|mod|lease} KEY {=|!=|>|>=|<|<=} NUMBER'"
 OPERATION_FORM = "'put KEY VALUE [--lease ID]', 'get KEY [--prefix]' or 'del KEY [--prefix]'"
+WORDS_MAX = 5
+LINES_MAX = 3 * 16_384  # the conditions and both branches, with the largest `txn_operations_max`
 
 _SUBJECTS: dict[str, Callable[[bytes], Subject]] = {
     "value": comparisons.value,
@@ -59,18 +65,21 @@ def parse_lines(text: str) -> Transaction:
     comments are ignored. An error contains the line number."""
     found = Transaction()
     branches = {"then": found.then, "else": found.otherwise}
-    for number, line in enumerate(text.splitlines(), 1):
-        word, _, rest = line.strip().partition(" ")
-        if not word or word.startswith("#"):
+    # `splitlines` would also split a value at a form feed or a Unicode line separator.
+    for number, line in enumerate(io.StringIO(text, newline=None), 1):
+        if not line.strip() or line.lstrip().startswith("#"):
             continue
+        word, rest = (*line.removesuffix("\n").split(maxsplit=1), "")[:2]
         try:
+            if len(found.conditions) + len(found.then) + len(found.otherwise) == LINES_MAX:
+                raise click.UsageError(f"no node accepts more than {LINES_MAX} lines")
             if word == "if":
                 found.conditions.append(parse_condition(rest))
             elif word in branches:
                 branches[word].append(parse_operation(rest))
             else:
                 raise click.UsageError(
-                    f"expected if, then or else at the start of the line, not {word!r}"
+                    f"expected if, then or else at the start of the line, not {_quoted(word)}"
                 )
         except click.UsageError as error:
             raise click.UsageError(f"line {number}: {error}") from None
@@ -81,7 +90,7 @@ def parse_condition(text: str) -> Comparison:
     """Returns the comparison for a condition."""
     words = _split(text)
     if len(words) != 4 or words[0] not in _SUBJECTS or words[2] not in _COMPARISONS:
-        raise click.UsageError(f"{text!r} is not a condition; expected {CONDITION_FORM}")
+        raise click.UsageError(f"{_quoted(text)} is not a condition; expected {CONDITION_FORM}")
     name, key, comparison, operand = words
     subject = _SUBJECTS[name](os.fsencode(key))
     return _COMPARISONS[comparison](subject, _parse_operand(name, operand))
@@ -107,14 +116,18 @@ def parse_operation(text: str) -> Operation:
             )
         case ["del", key, "--prefix"]:
             return ops.delete(*prefix_range(os.fsencode(key)))
-    raise click.UsageError(f"{text!r} is not an operation; expected {OPERATION_FORM}")
+    raise click.UsageError(f"{_quoted(text)} is not an operation; expected {OPERATION_FORM}")
 
 
 def _split(text: str) -> list[str]:
     try:
-        return shlex.split(text)
+        return list(islice(split_words(text), WORDS_MAX + 1))
     except ValueError as error:
-        raise click.UsageError(f"{text!r} cannot be split into words: {error}") from None
+        raise click.UsageError(f"{_quoted(text)} cannot be split into words: {error}") from None
+
+
+def _quoted(text: str) -> str:
+    return repr(shortened(without_secrets(text)))
 
 
 def _parse_operand(name: str, text: str) -> bytes | int:
@@ -126,7 +139,7 @@ def _parse_operand(name: str, text: str) -> bytes | int:
         return int(text)
     except ValueError:
         raise click.UsageError(
-            f"{text!r} is not a number; {name} must be compared with a number"
+            f"{_quoted(text)} is not a number; {name} must be compared with a number"
         ) from None
 
 
@@ -192,7 +205,7 @@ def txn(
             [parse_operation(text) for text in otherwise],
         )
     else:
-        transaction = parse_lines(sys.stdin.buffer.read().decode(errors="surrogateescape"))
+        transaction = parse_lines(read_request().decode("utf-8-sig", errors="surrogateescape"))
     if not (transaction.then or transaction.otherwise):
         ctx.fail("the transaction is empty; specify --then or --else")
     with open_client(ctx) as client:

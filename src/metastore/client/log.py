@@ -3,6 +3,8 @@
 Some of these fail outside of a web request, and that must not kill the thread that renews leases or
 runs jobs. Others block during a partition, so neither a ShieldedThread nor a thread that holds the
 driver's lock calls them.
+
+The loggers escape the text of users, so a call can pass any text as an argument.
 """
 
 import logging
@@ -13,6 +15,8 @@ from collections import deque
 from contextlib import suppress
 from typing import Any
 
+from metastore.base.user_text import escape_record, escaping_logger
+
 RECORDS_MAX = 10_000  # beyond this backlog, a ShieldedThread drops its oldest record
 FLUSH_S_MAX = 1.0  # how long a ShieldedThread waits for its backlog when the client closes
 FLUSH_POLL_S = 0.005
@@ -20,7 +24,7 @@ FLUSH_POLL_S = 0.005
 
 class SafeLogger(logging.LoggerAdapter[logging.Logger]):
     def __init__(self, name: str) -> None:
-        super().__init__(logging.getLogger(name))
+        super().__init__(escaping_logger(name))
 
     def log(self, level: int, msg: object, *args: object, **options: Any) -> None:
         try:
@@ -127,7 +131,9 @@ def _print_instead(error: Exception, level: int, msg: object, args: Any, exc_inf
     """Logs outside of the application's logging, with the exception of the original record."""
     with suppress(Exception):
         text = f"{msg} (the application's logging failed: %r)"
-        logging.Logger(__name__).log(level, text, *args, error, exc_info=exc_info)
+        logger = logging.Logger(__name__)
+        logger.addFilter(escape_record)
+        logger.log(level, text, *args, error, exc_info=exc_info)
 
 
 LOG = SafeLogger("metastore.client")

@@ -21,6 +21,7 @@ from metastore.base import log_lines
 from metastore.base.etcd_options import TlsFilesInvalid
 from metastore.base.service_manager import WATCHDOG_SHARE, ServiceManager
 from metastore.base.stalled_output import drop_stalled_errors
+from metastore.base.user_text import printable
 from metastore.client.errors import InvalidRequest
 from metastore.etcd.access.tokens import TokenSpecInvalid
 from metastore.etcd.calls import ApiError
@@ -54,7 +55,7 @@ def run(options: Mapping[str, Any]) -> int:
 
 
 def _failed(error: Exception, code: int) -> int:
-    text = " ".join(str(error).split())
+    text = printable(" ".join(str(error).split()))
     # Standard error may be closed. The exit code still reports the failure.
     with suppress(OSError, ValueError):
         sys.stderr.write(f"metastore gateway stopped, exit code {code}: {text}\n")

@@ -2,13 +2,13 @@
 
 import difflib
 import functools
-import logging
 from collections.abc import Collection, Iterable
 
+from metastore.base.user_text import escaping_logger
 from metastore.client.errors import SettingsInvalid
 from metastore.integrations.urls import URL_OPTION
 
-LOG = logging.getLogger("metastore.integrations")
+LOG = escaping_logger("metastore.integrations")
 
 
 def ignore_unknown(what: str, names: Iterable[str], known: Collection[str]) -> None:

@@ -1,6 +1,5 @@
 """Loads pydantic-settings from the keys under a prefix, either once or continuously."""
 
-import logging
 import threading
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -9,6 +8,7 @@ from inspect import getattr_static
 from json import JSONDecodeError
 from typing import Any, Generic, Self, TypeVar
 
+from metastore.base.user_text import escaping_logger
 from metastore.client.client import Client
 from metastore.client.errors import InvalidRequest, OperationalError
 from metastore.client.process_bound import ForkAware, ProcessBound
@@ -23,7 +23,7 @@ except ModuleNotFoundError as error:
         "this module requires pydantic-settings 2.9 or later: pip install -U pydantic-settings"
     ) from error
 
-LOG = logging.getLogger("metastore.settings")
+LOG = escaping_logger("metastore.settings")
 
 Settings = TypeVar("Settings", bound=BaseSettings)
 

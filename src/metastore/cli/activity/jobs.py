@@ -23,6 +23,7 @@ from metastore.cli.activity.listing import (
 )
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import fail, warn
+from metastore.cli.streams import echo
 from metastore.cli.terminal.printing import TABLE, output_option, write_document
 from metastore.client.activity.job_control import Job
 from metastore.client.client import Client
@@ -127,7 +128,7 @@ def _act(handle: Job, job: JobInfo, action: str, output: str) -> None:
     elif action == "run_now" and job.current_run is not None:
         result = "will run after its current run"
     if output == TABLE:
-        click.echo(f"the job {name} {result}")
+        echo(f"the job {name} {result}")
     else:
         names = {"namespace": shown_name(job.namespace), "name": shown_name(job.name)}
         write_document(names | {"action": action}, output)
@@ -194,7 +195,7 @@ def _show_one(job: JobInfo) -> None:
     newest = [run for run in (job.current_run, job.last_run) if run]
     runs = newest + [run for run in job.runs if all(run.number != one.number for one in newest)]
     if runs:
-        click.echo()
+        echo()
     columns = ("run", "started (UTC)", "attempt", "process", "took", "result", "error")
     write_rows(columns, list(map(_run_row, runs)))
     earlier = ""

@@ -15,9 +15,11 @@ from metastore.activity.names import shown_name
 from metastore.activity.participants import Participant
 from metastore.activity.queue_listing import QueueInfo
 from metastore.activity.survey import Activity
+from metastore.base.user_text import printable
 from metastore.cli.exit_codes import ExitCode, warn
+from metastore.cli.streams import echo, echo_table
 from metastore.cli.terminal.json_lines import encode_field
-from metastore.cli.terminal.printing import make_table, printable, table_text
+from metastore.cli.terminal.printing import make_table, table_text
 from metastore.client.activity.reading import Requests, read_activity
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import PermissionDenied
@@ -71,7 +73,7 @@ def write_rows(
     columns: Sequence[str], rows: Sequence[Sequence[object]], if_empty: str = ""
 ) -> None:
     if rows:
-        click.echo(table_text(make_table(columns, rows, wraps=True)))
+        echo_table(table_text(make_table(columns, rows, wraps=True)))
     elif if_empty:
         warn(if_empty)
 
@@ -79,14 +81,14 @@ def write_rows(
 def write_facts(facts: dict[str, object]) -> None:
     width = max(map(len, facts))
     for name, value in facts.items():
-        click.echo(f"{name:<{width}}  {printable(str(value))}")
+        echo(f"{name:<{width}}  {printable(str(value))}")
 
 
 def write_section(title: str, text: str = "") -> None:
     """Prints a heading, followed by text that an application has stored."""
-    click.echo(f"\n{printable(title)}")
+    echo(f"\n{printable(title)}")
     for line in text.splitlines():
-        click.echo(f"    {printable(line)}")
+        echo(f"    {printable(line)}")
 
 
 def to_json(value: Any, name: str = "") -> Any:

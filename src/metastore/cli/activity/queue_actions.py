@@ -23,6 +23,7 @@ from metastore.cli.activity.listing import (
 )
 from metastore.cli.activity.queue_tables import show_message, show_queue, show_state
 from metastore.cli.exit_codes import ExitCode, fail, warn
+from metastore.cli.streams import echo
 from metastore.cli.terminal.printing import (
     TABLE,
     progress_bar,
@@ -77,7 +78,7 @@ class QueueActions:
         if self._output == TABLE:
             show_state(state, islice(messages, limit or MESSAGES_SHOWN))
             if next(messages, None) is not None:
-                click.echo("and more; raise --limit, or export all of them with -o json")
+                echo("and more; raise --limit, or export all of them with -o json")
         elif sys.stdout.isatty():  # no progress bar here, because it would overwrite the output
             for message in islice(messages, limit):
                 write_item(to_json(message), self._output)
@@ -167,7 +168,7 @@ class QueueActions:
 
     def _report(self, text: str, document: dict[str, int]) -> None:
         if self._output == TABLE:
-            click.echo(text)
+            echo(text)
         else:
             write_document(document, self._output)
 

@@ -2,12 +2,11 @@
 
 from collections.abc import Iterable, Sequence
 
-import click
-
 from metastore.activity.messages import BODY_BYTES_MAX, MESSAGE_STATES, MessageInfo, MessageState
 from metastore.activity.queue_listing import (
     QueueInfo,
 )
+from metastore.base.user_text import printable
 from metastore.cli.activity.listing import (
     display_name,
     name_of,
@@ -17,9 +16,7 @@ from metastore.cli.activity.listing import (
     write_rows,
     write_section,
 )
-from metastore.cli.terminal.printing import (
-    printable,
-)
+from metastore.cli.streams import echo
 
 # Tables cut a message body to this length, and a failure reason to twice this length.
 CHARACTERS_SHOWN = 60
@@ -40,7 +37,7 @@ def show_queues(queues: Sequence[QueueInfo]) -> None:
     write_rows(columns, rows, "no queues with messages or consumers found")
     for queue in queues:
         if reason := printable(_brief(queue.retry_reason)):
-            click.echo(f"{name_of(queue)}: a message is waiting for a retry: {reason}")
+            echo(f"{name_of(queue)}: a message is waiting for a retry: {reason}")
 
 
 def show_queue(queue: QueueInfo) -> None:
@@ -53,7 +50,7 @@ def show_queue(queue: QueueInfo) -> None:
         }
     )
     if queue.consumers:
-        click.echo()
+        echo()
     rows = [
         (f"{one.host}:{one.pid}", one.function, one.concurrency, one.limit or "-", when(one.since))
         for one in queue.consumers
@@ -63,7 +60,7 @@ def show_queue(queue: QueueInfo) -> None:
     _show_messages("to be retried", queue.retried_messages)
     _show_messages("dead letter", queue.dead_letters)
     if (hidden := queue.dead_letter_count - len(queue.dead_letters)) > 0:
-        click.echo(f"and {hidden} more; use --limit to show them")
+        echo(f"and {hidden} more; use --limit to show them")
     shown = set()  # print each traceback once, because many messages fail in the same way
     for message in (*queue.dead_letters, *queue.retried_messages, *queue.taken_messages):
         text = next((one.traceback for one in reversed(message.failures) if one.traceback), "")
@@ -116,7 +113,7 @@ def show_message(message: MessageInfo) -> None:
 
 def _show_taken(messages: Sequence[MessageInfo]) -> None:
     if messages:
-        click.echo()
+        echo()
     rows = [
         (one.id, one.attempts, _summary(one), who(claim), when(claim.since))
         for one in messages
@@ -127,7 +124,7 @@ def _show_taken(messages: Sequence[MessageInfo]) -> None:
 
 def _show_messages(title: str, messages: Sequence[MessageInfo]) -> None:
     if messages:
-        click.echo()
+        echo()
     rows = [
         (one.id, one.attempts, one.postponements, _summary(one), _brief(one.reason))
         for one in messages

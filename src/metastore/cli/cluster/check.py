@@ -9,6 +9,7 @@ import click
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import ExitCode, fail, warn
 from metastore.cli.options import given_timeout, global_options
+from metastore.cli.streams import echo, echo_table, write_line
 from metastore.cli.terminal.printing import (
     TABLE,
     UNCUT_WIDTH,
@@ -17,7 +18,6 @@ from metastore.cli.terminal.printing import (
     output_option,
     table_text,
     write_document,
-    write_line,
 )
 from metastore.client.errors import Compacted, RequestRefused, Unavailable
 from metastore.client.results import ReplicaCheck
@@ -88,7 +88,7 @@ def _compare_replicas(ctx: click.Context, output: str) -> None:
 def _print(found: ReplicaCheck) -> None:
     for replica in found.replicas:
         digest = f"  {replica.digest.hex()}" if any(replica.digest) else ""
-        click.echo(f"node {replica.node_id}  {replica.verdict:<9}{digest}".rstrip())
+        echo(f"node {replica.node_id}  {replica.verdict:<9}{digest}".rstrip())
     differing = [replica for replica in found.replicas if replica.verdict == "differs"]
     for replica in differing:
         reason = "differs from the majority" if any(replica.digest) else "cannot read its data"
@@ -101,7 +101,7 @@ def _print(found: ReplicaCheck) -> None:
             "docs/operations/members.md)"
         )
     elif not differing:
-        click.echo(f"the replicas that responded have the same data as of index {found.index}")
+        echo(f"the replicas that responded have the same data as of index {found.index}")
 
 
 def _disarm(ctx: click.Context) -> None:
@@ -109,13 +109,11 @@ def _disarm(ctx: click.Context) -> None:
         found = client.admin.disarm(timeout_s=given_timeout(ctx))
     for alarm in found.alarms:
         name = Alarm(alarm).name if alarm in tuple(Alarm) else str(alarm)
-        click.echo(f"cleared the alarm {name}")
+        echo(f"cleared the alarm {name}")
     for node_id in sorted({node_id for node_id, _ in found.quarantined}):
-        click.echo(
-            f"node {node_id} may serve clients again, unless the next check finds a difference"
-        )
+        echo(f"node {node_id} may serve clients again, unless the next check finds a difference")
     if not found.alarms and not found.quarantined:
-        click.echo("there are no alarms")
+        echo("there are no alarms")
 
 
 def _comparable_hashes(ctx: click.Context, wanted: int) -> tuple[int, list[dict[str, Any]]]:
@@ -142,7 +140,7 @@ def _compare_hashes(ctx: click.Context, wanted: int, output: str) -> None:
         columns = ("node", "hash", "compacted", "address")
         fields = ("node_id", "hash", "compacted_revision", "address")
         cells = [[row.get(field, "-") for field in fields] for row in rows]
-        click.echo(table_text(make_table(columns, cells, numbers=columns[:3]), UNCUT_WIDTH))
+        echo_table(table_text(make_table(columns, cells, numbers=columns[:3]), UNCUT_WIDTH))
     else:
         write_document({"revision": revision, "nodes": rows}, output)
     if len({row["hash"] for row in rows if "hash" in row}) > 1:
@@ -153,7 +151,7 @@ def _compare_hashes(ctx: click.Context, wanted: int, output: str) -> None:
     if silent:
         ctx.exit(ExitCode.UNAVAILABLE)
     if output == TABLE:
-        click.echo(f"all {len(rows)} nodes agree at revision {revision}")
+        echo(f"all {len(rows)} nodes agree at revision {revision}")
 
 
 def _hash_of(ctx: click.Context, node_id: int, address: str, revision: int) -> dict[str, Any]:

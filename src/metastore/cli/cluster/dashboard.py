@@ -16,6 +16,7 @@ import zmq
 
 from metastore.cli.addresses import find_security, open_client
 from metastore.cli.options import given_timeout, global_options
+from metastore.cli.streams import echo
 from metastore.client.cluster.status_client import STATUS_TIMEOUT_S, ask_statuses
 from metastore.client.errors import Unavailable
 from metastore.transport.addresses import folder_or_none
@@ -76,7 +77,7 @@ async def _serve(ctx: click.Context, node: tuple[str, str], port: int, opens: bo
         async with serving_page(node, port=port, security=find_security(ctx)) as url:
             # The user of a folder has one node, and cares more about the jobs than about it.
             url += "" if global_options(ctx).folder is None else "/jobs"
-            click.echo(f"{url}\nPress Ctrl-C to stop.")
+            echo(f"{url}\nPress Ctrl-C to stop.")
             with _opened(url) if opens else nullcontext():
                 await stop.wait()
     except ApiError as error:

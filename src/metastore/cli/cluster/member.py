@@ -13,6 +13,7 @@ from metastore.cli.addresses import find_security, open_client
 from metastore.cli.exit_codes import warn
 from metastore.cli.keys import level_option
 from metastore.cli.options import given_timeout
+from metastore.cli.streams import echo, echo_table
 from metastore.cli.terminal.printing import (
     TABLE,
     UNCUT_WIDTH,
@@ -120,7 +121,7 @@ def list_(ctx: click.Context, level: Level, output: str) -> None:
         write_document([asdict(member) | {"address": member.address} for member in found], output)
         return
     table = make_table(COLUMNS, map(_row, found), numbers=("node", "priority"))
-    click.echo(table_text(table, UNCUT_WIDTH))
+    echo_table(table_text(table, UNCUT_WIDTH))
     for line in _next_steps(found, cluster_id, find_security(ctx) is not None):
         warn(line)
 
@@ -159,10 +160,10 @@ def add(ctx: click.Context, node_id: int, address: str, role: MemberRole, priori
         cluster_id = opened.admin.cluster_id
     added = _find(members, node_id)
     if added.state != MemberState.AWAITED:
-        click.echo(f"node {node_id} is already a {added.role}")
+        echo(f"node {node_id} is already a {added.role}")
         return
-    click.echo(f"node {node_id} was added as a {role}; start it with a new data_dir:")
-    click.echo(_serve_line(added, members, cluster_id, find_security(ctx) is not None))
+    echo(f"node {node_id} was added as a {role}; start it with a new data_dir:")
+    echo(_serve_line(added, members, cluster_id, find_security(ctx) is not None))
 
 
 @member.command()
@@ -177,7 +178,7 @@ def promote(ctx: click.Context, node_id: int, force: bool) -> None:
     """
     with open_client(ctx) as client:
         members = client.admin.member_promote(node_id, force=force, timeout_s=given_timeout(ctx))
-    click.echo(f"node {node_id} is now a voter; {_voters(members)}")
+    echo(f"node {node_id} is now a voter; {_voters(members)}")
 
 
 @member.command()
@@ -196,8 +197,8 @@ def remove(ctx: click.Context, node_ids: tuple[int, ...], force: bool) -> None:
     chosen = tuple(dict.fromkeys(node_ids))
     with open_client(ctx) as client:
         members = client.admin.member_remove(*chosen, force=force, timeout_s=given_timeout(ctx))
-    click.echo(f"removed: {', '.join(map(str, chosen))}; {_voters(members)}")
-    click.echo(
+    echo(f"removed: {', '.join(map(str, chosen))}; {_voters(members)}")
+    echo(
         "a removed node exits with code 7, and its ID cannot be reused; you can delete its data_dir"
     )
 
@@ -230,7 +231,7 @@ def update(ctx: click.Context, node_id: int, address: str | None, priority: int 
         )
     updated = _find(members, node_id)
     name = f" ({updated.name})" if updated.name else ""
-    click.echo(f"node {node_id}{name}: priority {updated.priority}, address {updated.address}")
+    echo(f"node {node_id}{name}: priority {updated.priority}, address {updated.address}")
     if address is not None:
         warn(
             f"start node {node_id} with this address from now on, or it will revert to the old "
@@ -254,7 +255,7 @@ def transfer(ctx: click.Context, node_id: int | None) -> None:
     """
     with open_client(ctx) as client:
         leader_id = client.admin.move_leader(node_id or 0, timeout_s=given_timeout(ctx))
-    click.echo(f"node {leader_id} is the leader")
+    echo(f"node {leader_id} is the leader")
 
 
 def _find(members: Sequence[Member], node_id: int) -> Member:

@@ -4,6 +4,7 @@ The secret is never shown on the screen or sent over a connection.
 """
 
 import os
+import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -16,6 +17,7 @@ from metastore.cli.exit_codes import fail, warn
 from metastore.cli.folder import last_start
 from metastore.cli.options import TrustedPath, given_globals
 from metastore.cli.privileges import as_owner_of_folder
+from metastore.cli.streams import echo
 from metastore.cli.terminal.outputs import output_argument, stream_or_none
 from metastore.transport.encryption.secret import (
     begin_rotation,
@@ -70,7 +72,7 @@ def create(ctx: click.Context, file: Path) -> None:
     os.umask(umask)
     with _reporting_errors():
         create_secret_file(file)
-    click.echo(f"Created {file}. Copy it to each node, and set METASTORE_SECRET_FILE to its path.")
+    echo(f"Created {file}. Copy it to each node, and set METASTORE_SECRET_FILE to its path.")
 
 
 @secret.command()
@@ -86,7 +88,7 @@ def rotate(ctx: click.Context, file: Path) -> None:
     metastore secret rotate /etc/metastore/secret
     """
     file, command = _change(ctx, file, begin_rotation)
-    click.echo(
+    echo(
         f"Added a new secret to {file}. Next steps:\n"
         "  1. Copy the file to each node, and check the nodes with: metastore status\n"
         "  2. Give each application a new URL: metastore token create NAME\n"
@@ -108,7 +110,7 @@ def finish(ctx: click.Context, file: Path) -> None:
     metastore secret finish /etc/metastore/secret
     """
     file, _ = _change(ctx, file, finish_rotation)
-    click.echo(
+    echo(
         f"Removed the old secret from {file}. Next steps:\n"
         "  1. Copy the file to each node.\n"
         f"  2. {_REVOKE_OLD_TOKENS}\n"
@@ -122,7 +124,7 @@ def _change(ctx: click.Context, file: Path, change: Callable[[Path], None]) -> t
     if ctx.get_parameter_source("file") is not ParameterSource.DEFAULT_MAP:
         with _reporting_errors():
             change(file)
-        return file, f"metastore secret finish {file}"
+        return file, f"metastore secret finish {shlex.quote(str(file))}"
     folder = file.parent
     with as_owner_of_folder(folder) as place:
         file = Path(last_start(place.inside).secret_file or place.inside / file.name)
@@ -131,7 +133,7 @@ def _change(ctx: click.Context, file: Path, change: Callable[[Path], None]) -> t
         except SecretFileInvalid as error:
             hint = " (root acts as the folder's owner, unless you specify a FILE)"
             fail(f"{error}{hint if os.geteuid() != user else ''}")
-    return folder / file, f"metastore --dir {folder} secret finish"
+    return folder / file, f"metastore --dir {shlex.quote(str(folder))} secret finish"
 
 
 @contextmanager

@@ -14,11 +14,13 @@ from typing import TYPE_CHECKING, Any
 import click
 import zmq
 
+from metastore.base.user_text import printable
 from metastore.cli.addresses import find_endpoints, find_security, open_client, read_cluster_or_none
 from metastore.cli.exit_codes import ExitCode
 from metastore.cli.folder import folder_hint
 from metastore.cli.folder_node import attach_or_start_node
 from metastore.cli.options import given_timeout, global_options
+from metastore.cli.streams import echo, echo_table
 from metastore.cli.terminal.interrupts import exit_on_closed_stdout, until_interrupted
 from metastore.cli.terminal.printing import (
     TABLE,
@@ -231,9 +233,9 @@ def status(ctx: click.Context, output: str, is_live: bool, interval_s: float) ->
             _show_live(_views(ctx, interval_s))
         for view in _views(ctx, interval_s):
             if output == TABLE:
-                click.echo(f"{view.time:%Y-%m-%d %H:%M:%S} UTC")
+                echo(f"{view.time:%Y-%m-%d %H:%M:%S} UTC")
                 _print(view, output)
-                click.echo()
+                echo()
             else:
                 write_item({"time": view.time.isoformat(timespec="seconds"), **_document(view)})
 
@@ -257,7 +259,7 @@ def _show_live(views: Iterable[ClusterView]) -> None:
         for view in views:
             lines = [f"{view.time:%Y-%m-%d %H:%M:%S} UTC", *view.verdict.lines()]
             table = Text.from_ansi(table_text(_table(view), UNCUT_WIDTH))
-            live.update(Group(table, Text("\n".join(lines))), refresh=True)
+            live.update(Group(table, Text("\n".join(map(printable, lines)))), refresh=True)
 
 
 def _print(view: ClusterView, output: str) -> None:
@@ -265,8 +267,8 @@ def _print(view: ClusterView, output: str) -> None:
         write_document(_document(view), output)
         return
     if view.addresses:
-        click.echo(table_text(_table(view), UNCUT_WIDTH))
-    click.echo("\n".join(view.verdict.lines()))
+        echo_table(table_text(_table(view), UNCUT_WIDTH))
+    echo("\n".join(view.verdict.lines()))
 
 
 def _document(view: ClusterView) -> dict[str, Any]:

@@ -12,6 +12,7 @@ import zmq
 from metastore.cli.addresses import find_endpoints, find_security, open_client
 from metastore.cli.folder_node import attach_or_start_node
 from metastore.cli.options import global_options
+from metastore.cli.streams import echo, echo_table
 from metastore.cli.terminal.printing import (
     TABLE,
     make_table,
@@ -123,7 +124,7 @@ def create(
             write=map(os.fsencode, write),
             fingerprints=fingerprints,
         )
-    click.echo(format_url(Token(keys, cluster_keys), addresses or find_endpoints(ctx)))
+    echo(format_url(Token(keys, cluster_keys), addresses or find_endpoints(ctx)))
 
 
 def _secrets_of_nodes(client: Client, security: ClientSecurity | None) -> list[Sequence[str]]:
@@ -169,7 +170,7 @@ def list_(ctx: click.Context, output: str) -> None:
     ]
     if output == TABLE:
         cells = [(*row[:2], *(" ".join(keys) or "-" for keys in row[2:4]), row[4]) for row in rows]
-        click.echo(table_text(make_table(_COLUMNS, cells, wraps=True)))
+        echo_table(table_text(make_table(_COLUMNS, cells, wraps=True)))
         return
     write_document([dict(zip(_COLUMNS, row, strict=True)) for row in rows], output)
 
@@ -188,4 +189,4 @@ def revoke(ctx: click.Context, name: str, token_id: int | None) -> None:
     """
     with open_client(ctx) as client:
         for revoked in client.admin.token_revoke(name, token_id):
-            click.echo(f"revoked token {revoked.id} of {revoked.user}")
+            echo(f"revoked token {revoked.id} of {revoked.user}")

@@ -6,6 +6,7 @@ the data directory's disk.
 
 import errno
 import os
+import shlex
 import ssl
 import stat
 from collections.abc import Iterator, Mapping
@@ -150,7 +151,7 @@ def _check_certificate(file: Path | None, key_file: Path | None) -> Iterator[Fin
         return
     if mode & (stat.S_IROTH | stat.S_IWOTH):
         text = f"every user on this machine can read or change {key_file}"
-        yield Finding(WARNING, text, f"run `chmod 600 {key_file}`")
+        yield Finding(WARNING, text, f"run `chmod 600 {shlex.quote(str(key_file))}`")
     days = (end - datetime.now(UTC)).days
     if days < CERTIFICATE_DAYS_MIN:
         text = f"the certificate {file} expires on {end:%Y-%m-%d}"

@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 
+from metastore.base.user_text import printable
 from metastore.cli.addresses import command_for_same_store, open_client
 from metastore.cli.cluster.status import EXIT_CODES, judge_cluster, reply_timeout_s, view_cluster
 from metastore.cli.doctor.before_start import check_start
@@ -19,7 +20,8 @@ from metastore.cli.options import (
     warn_of_unused_globals,
     with_secret_file,
 )
-from metastore.cli.terminal.printing import TABLE, output_option, printable, write_document
+from metastore.cli.streams import echo
+from metastore.cli.terminal.printing import TABLE, output_option, write_document
 from metastore.client.cluster.certificates import certificate_expiries
 from metastore.client.errors import OperationalError
 from metastore.health import rules
@@ -93,7 +95,7 @@ def doctor(
         found += check_backups(backups, backup_hours * HOUR_S)
     verdict = Verdict.of(found)
     if output == TABLE:
-        click.echo("\n".join(_lines(verdict.findings, subject)))
+        echo("\n".join(_lines(verdict.findings, subject)))
     else:
         rows = [finding.as_dict() for finding in verdict.findings]
         write_document({"checked": subject, "findings": rows}, output)

@@ -1,5 +1,6 @@
 """Runs quick checks on a stopped node's data directory, and on the newest backup in a folder."""
 
+import shlex
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -19,12 +20,12 @@ from metastore.offline.verify import Integrity, verify_directory, verify_file
 _ADVICE = {
     Integrity.WARNING: "no action is needed: the node repairs this when it starts",
     Integrity.UNREADABLE: (
-        "check the permissions and the disk, then run `metastore inspect --verify {path}`"
+        "check the permissions and the disk, then run `metastore inspect --verify {quoted}`"
     ),
     Integrity.NEWER: "install the release that last ran in {path}",
     Integrity.DAMAGED: (
-        "keep the directory, and run `metastore inspect --verify {path}`; if the other nodes have "
-        "a majority, start the node with a new data_dir"
+        "keep the directory, and run `metastore inspect --verify {quoted}`; if the other nodes "
+        "have a majority, start the node with a new data_dir"
     ),
 }
 _NO_NODE = "check the path; for a folder with backups, use `metastore doctor --backups DIR`"
@@ -46,7 +47,8 @@ def check_directory(path: Path, settings: Settings | None = None) -> Iterator[Fi
     try:
         for verdict, part, message in verify_directory(path, _no_progress, is_quick=True):
             if verdict is not Integrity.OK:
-                advice = _ADVICE[verdict].format(path=path) if is_used(path) else _NO_NODE
+                advice = _ADVICE[verdict] if is_used(path) else _NO_NODE
+                advice = advice.format(path=path, quoted=shlex.quote(str(path)))
                 severity = NOTE if verdict is Integrity.WARNING else ERROR
                 yield Finding(severity, f"{part} in {path}: {message}", advice)
     except DataDirectoryLocked:
@@ -120,7 +122,8 @@ def check_backups(folder: Path, age_s_max: float) -> Iterator[Finding]:
         yield Finding(WARNING, f"the newest backup, {path}, is damaged: {message}", advice)
     elif verdict is not Integrity.OK:
         text = f"the newest backup, {path}, could not be verified: {message}"
-        yield Finding(WARNING, text, f"fix the cause, and run `metastore inspect {path}`")
+        command = shlex.join(["metastore", "inspect", str(path)])
+        yield Finding(WARNING, text, f"fix the cause, and run `{command}`")
 
 
 def _files(folder: Path) -> list[tuple[float, Path]]:

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from metastore.cli.terminal.printing import printable
+from metastore.base.user_text import printable
 from metastore.client.client import Client
 from metastore.health.findings import NOTE, Finding, size
 from metastore.transport.protocol.operations import prefix_end

@@ -9,6 +9,7 @@ from pathlib import Path
 import click
 
 from metastore.cli.exit_codes import ExitCode
+from metastore.cli.streams import echo
 from metastore.cli.terminal.outputs import (
     InputPath,
     output_argument,
@@ -45,7 +46,7 @@ def convert(ctx: click.Context, backup: Path, target: Path) -> None:
     try:
         check_protobuf()
     except ProtobufMissing as error:
-        click.echo(f"metastore: nothing was converted: {error}", err=True)
+        echo(f"metastore: nothing was converted: {error}", err=True)
         ctx.exit(ExitCode.UNAVAILABLE)
     from metastore.offline.etcd.export import export_snapshot
 
@@ -54,7 +55,7 @@ def convert(ctx: click.Context, backup: Path, target: Path) -> None:
             with progress_bar() as show:
                 made = export_snapshot(backup, file, show)
         except DATA_ERRORS as error:
-            click.echo(f"metastore: nothing was converted: {error_message(error)}", err=True)
+            echo(f"metastore: nothing was converted: {error_message(error)}", err=True)
             # BACKUP exists, so a missing file or folder is that of TARGET.
             is_damaged = is_damage(error) and not isinstance(error, OSError)
             ctx.exit(ExitCode.FAILED if is_damaged else ExitCode.UNAVAILABLE)

@@ -21,6 +21,7 @@ from metastore.cli.etcd.etcd_flags import (
 )
 from metastore.cli.etcd.etcd_mapping import MemberLayout, data_dir, layout_of, node_settings
 from metastore.cli.options import global_options, with_secret_file
+from metastore.cli.streams import echo
 from metastore.client.client import Client
 from metastore.client.errors import Unavailable
 from metastore.engines.contract import FromLaterRelease
@@ -44,7 +45,7 @@ class MemberIds(NamedTuple):
 def _print_version(ctx: click.Context, _: click.Parameter, is_given: bool) -> None:
     if is_given and not ctx.resilient_parsing:
         version = os.environ.get("METASTORE_ETCD_VERSION") or ETCD_VERSION
-        click.echo(f"etcd Version: {version}\nmetastore Version: {__version__}")
+        echo(f"etcd Version: {version}\nmetastore Version: {__version__}")
         ctx.exit()
 
 
@@ -93,7 +94,7 @@ def etcd(ctx: click.Context, /, **given: tuple[str, ...]) -> None:
     if secret_file and not flags["trusted-ca-file"]:
         flags.warnings.append(_NEEDS_TOKENS)
     for warning in flags.warnings:
-        click.echo(f"metastore etcd: {warning}", err=True)
+        echo(f"metastore etcd: {warning}", err=True)
     ctx.exit(process.run(with_secret_file(ctx, settings)))
 
 

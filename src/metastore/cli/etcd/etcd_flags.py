@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 import click
 
-from metastore.base.trusted_paths import read_bytes
+from metastore.base.trusted_paths import read_text
 
 # Flags that have an effect, with etcd's defaults. A default is "" if it depends on another flag.
 USED: Mapping[str, str] = {
@@ -309,7 +309,9 @@ def _take_file(flags: EtcdFlags, path: Path) -> None:
             "--config-file requires `pip install metastore-raft[etcd]`"
         ) from None
     try:
-        document = yaml.safe_load(read_bytes(path).decode())
+        document = yaml.safe_load(read_text(path))
+    except RecursionError:
+        raise click.UsageError(f"--config-file {path} is nested too deeply") from None
     except (OSError, ValueError, yaml.YAMLError) as error:
         text = " ".join(str(error).split())
         raise click.UsageError(f"--config-file {path} cannot be read: {text}") from None

@@ -21,6 +21,7 @@ from metastore.cli.local import folders, processes, status
 from metastore.cli.local import layout as layouts
 from metastore.cli.local.layout import NODES_MAX, ClusterLayout, LayoutFailed, NodeLayout
 from metastore.cli.options import TrustedPath
+from metastore.cli.streams import echo, echo_table
 from metastore.cli.terminal.interrupts import stop_signals
 from metastore.client.connections.client_keys import ClientSecurity, read_security
 from metastore.transport.errors import SecretFileInvalid
@@ -133,7 +134,7 @@ class Launcher:
         for node_id in [n for n, child in ended.items() if child.returncode == REMOVED]:
             del ended[node_id]
             self.layout = layouts.update(self.directory, {}, removed_id=node_id)
-            click.echo(f"Skipping node {node_id}, which was removed from the cluster")
+            echo(f"Skipping node {node_id}, which was removed from the cluster")
         if ended:
             raise LaunchFailed(_logs(ended))
 
@@ -152,8 +153,8 @@ class Launcher:
             for node_id, child in self._take_ended().items():
                 last_exit_code = child.returncode
                 ending = "was stopped" if last_exit_code == 0 else child.describe()
-                click.echo(f"\nnode {node_id} {ending}")
-                click.echo(f"To restart it: {start_command(self.directory, node_id)}\n")
+                echo(f"\nnode {node_id} {ending}")
+                echo(f"To restart it: {start_command(self.directory, node_id)}\n")
             if not self.children and not any(map(processes.is_running, self._recorded())):
                 break
             time.sleep(_POLL_SECONDS)
@@ -310,23 +311,24 @@ def _launch(session: Launcher, *, keep: bool, detach: bool) -> None:
     is_detached = must_delete = False
     try:
         count = len(session.layout.nodes)
-        click.echo(f"Starting {count} {'node' if count == 1 else 'nodes'} in {directory} ...")
+        echo(f"Starting {count} {'node' if count == 1 else 'nodes'} in {directory} ...")
         session.start(session.layout.nodes)
         table = session.wait_until_served()
         is_detached = detach
-        click.echo(f"\n{table}\n\n{_next_steps(directory, session.layout)}")
+        echo_table(f"\n{table}\n")
+        echo(_next_steps(directory, session.layout))
         if detach:
-            click.echo(f"\nRestart a killed node: {start_command(directory, 'NODE_ID')}")
+            echo(f"\nRestart a killed node: {start_command(directory, 'NODE_ID')}")
             quoted = shlex.quote(str(directory))
-            click.echo(f"Stop the cluster: {executable()} local --data-dir {quoted} --stop")
+            echo(f"Stop the cluster: {executable()} local --data-dir {quoted} --stop")
             return
         data = "keeps the data" if keep else "deletes the data; use --data-dir DIR to keep it"
-        click.echo(f"\nCtrl-C stops everything and {data}.")
+        echo(f"\nCtrl-C stops everything and {data}.")
         session.watch()
-        click.echo(f"All nodes have stopped; the files are kept in {directory}")
+        echo(f"All nodes have stopped; the files are kept in {directory}")
     except Interrupted:
         is_detached, must_delete = False, not keep
-        click.echo("\nStopping ...")
+        echo("\nStopping ...")
     except LaunchFailed as failure:
         fail(f"{failure}\nThe files are kept in {directory}")
     finally:
@@ -341,14 +343,12 @@ def _launch(session: Launcher, *, keep: bool, detach: bool) -> None:
 def _stop_detached(directory: Path, layout: ClusterLayout) -> None:
     running = [node for node in layout.nodes if processes.is_running(node)]
     _report_killed(processes.stop(running))
-    click.echo(
-        f"Stopped {len(running)} of {len(layout.nodes)} nodes; the files are kept in {directory}"
-    )
+    echo(f"Stopped {len(running)} of {len(layout.nodes)} nodes; the files are kept in {directory}")
 
 
 def _report_killed(node_ids: Sequence[int]) -> None:
     for node_id in node_ids:
-        click.echo(f"node {node_id} did not stop on SIGTERM and was killed", err=True)
+        echo(f"node {node_id} did not stop on SIGTERM and was killed", err=True)
 
 
 def _start_one(session: Launcher, node_id: int) -> None:
@@ -359,7 +359,8 @@ def _start_one(session: Launcher, node_id: int) -> None:
         fail(f"node {node_id} is already running (pid {node.pid})")
     session.start([node])
     table = session.wait_until_served()
-    click.echo(f"\n{table}\n\n{_next_steps(session.directory, session.layout)}")
+    echo_table(f"\n{table}\n")
+    echo(_next_steps(session.directory, session.layout))
 
 
 def _next_steps(directory: Path, layout: ClusterLayout) -> str:

@@ -14,7 +14,8 @@ from pathlib import Path
 
 from metastore.base import file_locks
 from metastore.base.atomic_files import atomic_write
-from metastore.base.trusted_paths import open_path, read_bytes
+from metastore.base.trusted_paths import open_path, read_text
+from metastore.base.user_text import shortened
 from metastore.transport.addresses import NodeAddress, parse_node_address
 from metastore.transport.free_ports import HOST, PORTS_PER_NODE, bind_error_or_none
 
@@ -137,14 +138,16 @@ def read(directory: Path) -> ClusterLayout | None:
     """
     path = directory / "cluster.json"
     try:
-        document = json.loads(read_bytes(path))
+        document = json.loads(read_text(path))
         nodes = [NodeLayout(**node) for node in document["nodes"]]
         secret_file = document.get("secret_file", "")
         return ClusterLayout(document["cluster_id"], document["engine"], nodes, secret_file)
     except FileNotFoundError:
         return None
-    except (OSError, ValueError, TypeError, KeyError) as error:
-        raise LayoutFailed(f"{path} is not a valid local cluster file: {error!r}") from None
+    except (OSError, ValueError, TypeError, KeyError, RecursionError) as error:
+        raise LayoutFailed(
+            f"{path} is not a valid local cluster file: {shortened(repr(error))}"
+        ) from None
 
 
 def write(directory: Path, layout: ClusterLayout) -> None:

@@ -10,6 +10,7 @@ from metastore.cli.exit_codes import ExitCode, fail
 from metastore.cli.folder import refuse_folder
 from metastore.cli.options import global_options
 from metastore.cli.privileges import as_owner_of_folder
+from metastore.cli.streams import echo
 from metastore.cli.terminal.outputs import InputPath
 from metastore.cli.terminal.printing import (
     TABLE,
@@ -86,7 +87,7 @@ def _show(data_dir: Path, selection: Selection, output: str) -> None:
                     write_item({"kind": kind, **fields}, output)
                     continue
                 for line in lines_of(kind, fields):
-                    click.echo(line)
+                    echo(line)
     except BrokenPipeError:
         raise
     except (*OPEN_ERRORS, *DATA_ERRORS) as error:
@@ -127,7 +128,7 @@ def _verify(path: Path, cluster_id: str | None, node_id: int | None, output: str
             for verdict, part, message in findings:
                 found.add(verdict)
                 if output == TABLE:
-                    click.echo(f"{verdict.value:10} {part}: {message}")
+                    echo(f"{verdict.value:10} {part}: {message}")
                 else:
                     fields = {"verdict": verdict.value, "part": part, "message": message}
                     write_item(fields, output)

@@ -12,6 +12,7 @@ from metastore.cli.offline.audit import record_action
 from metastore.cli.options import TrustedPath, global_options
 from metastore.cli.privileges import as_owner_of_data_directory
 from metastore.cli.stop import as_owner_of_stopped_folder
+from metastore.cli.streams import echo
 from metastore.cli.terminal.printing import progress_bar
 from metastore.offline import liveness
 from metastore.offline.directory import DATA_ERRORS, OPEN_ERRORS
@@ -72,7 +73,7 @@ def recover(ctx: click.Context, data_dir: Path, node_id: int, force: bool, yes: 
         except (*DATA_ERRORS, RecoveryRefused) as error:
             fail(f"nothing was changed: {error}")
         record_action(inside, "recover")
-        click.echo(
+        echo(
             f"{data_dir}: node {node_id} is the only member, {done.key_count} keys, revision "
             f"{done.revision}; the previous contents are in {data_dir / done.kept.name}"
         )
@@ -93,7 +94,7 @@ def _as_owner(folder: Path | None, data_dir: Path) -> Iterator[Path]:
 def _confirm_plan(plan: RecoveryPlan, *, force: bool, yes: bool) -> None:
     """Prints the plan, and asks whether to carry it out. Raises RecoveryRefused."""
     for sentence in plan.sentences():
-        click.echo(sentence)
+        echo(sentence)
     running = _running_members(plan)
     if running and not force:
         raise RecoveryRefused(
@@ -109,7 +110,7 @@ def _running_members(plan: RecoveryPlan) -> list[int]:
     cluster may still run."""
     replies = liveness.ask(plan.others, plan.identity.cluster_id, liveness.TIMEOUT_S)
     for node_id, address, sign in replies:
-        click.echo(f"node {node_id} ({address}) {sign.value}")
+        echo(f"node {node_id} ({address}) {sign.value}")
     return liveness.still_running(replies, len(plan.before.voter_ids))
 
 

@@ -1,6 +1,7 @@
 """`metastore restore` creates a member of a new cluster from a backup."""
 
 import os
+import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -16,6 +17,7 @@ from metastore.cli.offline.audit import record_action
 from metastore.cli.offline.restore_target import RestoreTarget, find_target
 from metastore.cli.options import TrustedPath, global_options
 from metastore.cli.privileges import as_owner_with_backup
+from metastore.cli.streams import echo
 from metastore.cli.terminal.outputs import InputPath
 from metastore.cli.terminal.printing import progress_bar
 from metastore.node.settings.schema import parse_cluster_id
@@ -182,8 +184,8 @@ def restore(
             remember(paths.folder, cluster_id=member.cluster_id)
     node = f"node {member.node_id} of cluster '{member.cluster_id}'"
     contents = f"engine {target.engine}, {result.key_count} keys, revision {result.revision}"
-    click.echo(f"{member.data_dir}: {node}, {contents}; {_how_to_start(folder, target)}")
-    click.echo(_members_line([one.node_id for one in initial_members]))
+    echo(f"{member.data_dir}: {node}, {contents}; {_how_to_start(folder, target)}")
+    echo(_members_line([one.node_id for one in initial_members]))
     # A folder creates its own secret, and a store with tokens does not start without one.
     needs_secret = folder or (result.has_tokens and not target.is_insecure)
     if not (target.has_secret or needs_secret):
@@ -246,7 +248,7 @@ def _how_to_start(folder: Path | None, target: RestoreTarget) -> str:
     if member.etcd_name is None:
         return f"start it with --cluster-id {member.cluster_id} --engine {target.engine}"
     engine = "" if target.engine == "memory" else f"METASTORE_ENGINE={target.engine} "
-    command = f"{engine}metastore etcd --name {member.etcd_name}"
+    command = f"{engine}metastore etcd --name {shlex.quote(member.etcd_name)}"
     return f"start it with `{command}` and the same --initial-cluster"
 
 

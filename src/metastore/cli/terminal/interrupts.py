@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from metastore.base.stalled_output import RETRY_S, STANDARD_OUTPUT, is_writable
-from metastore.cli.terminal.printing import write_line_now
+from metastore.cli.streams import write_line_now
 from metastore.client.recipes.contender import Contender
 
 POLL_INTERVAL_S_MAX = 1.0  # maximum interval between two checks of a lease

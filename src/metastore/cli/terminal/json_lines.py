@@ -13,9 +13,25 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
+import msgspec
+
+from metastore.base.user_text import shortened
+
 FIELDS = ("key", "key_base64", "value", "value_base64")
 # `get -o json` also prints these fields. `load` stores none, because they belong to the store.
 FACTS = ("version", "create_revision", "mod_revision", "lease")
+LINE_BYTES_MAX = 64 << 20  # a value of 10 MiB, in which each byte can need six characters
+
+_FORM = 'an object such as {"key": "a", "value": "1"}'
+# Millions of small objects would need gigabytes. This decoder stops at the first one.
+_UNCHECKED_CHARACTERS_MAX = 64 << 10
+_check_flat = msgspec.json.Decoder(
+    msgspec.defstruct(
+        "Line",
+        [(name, str | int | None, None) for name in (*FIELDS, *FACTS)],
+        forbid_unknown_fields=True,
+    )
+).decode
 
 
 class BadLine(ValueError):
@@ -45,21 +61,41 @@ def encode_fields(fields: Mapping[str, Any]) -> bytes:
 
 def decode_line(line: bytes) -> tuple[bytes, bytes, int]:
     """Returns (key, value, lease ID or 0). Raises BadLine if the line is invalid."""
-    try:
-        fields = json.loads(line, object_pairs_hook=_unique_fields)
-    except BadLine:
-        raise
-    except (ValueError, RecursionError) as error:
-        raise BadLine(f"not JSON: {error}") from None
-    if not isinstance(fields, dict):
-        raise BadLine('expected an object such as {"key": "a", "value": "1"}')
+    fields = _parse_object(line)
     unknown = sorted(set(fields) - {*FIELDS, *FACTS})
     if unknown:
-        raise BadLine(f"unknown field {unknown[0]!r}; the fields are {', '.join(FIELDS)}")
+        name = shortened(unknown[0])
+        raise BadLine(f"unknown field {name!r}; the fields are {', '.join(FIELDS)}")
     key = _decode_field(fields, "key")
     if not key:
         raise BadLine("the key is empty")
     return key, _decode_field(fields, "value"), _decode_lease(fields)
+
+
+def _parse_object(line: bytes) -> dict[str, Any]:
+    if len(line) > LINE_BYTES_MAX:
+        raise BadLine(f"longer than {LINE_BYTES_MAX >> 20} MiB; expected {_FORM} on each line")
+    try:
+        text = line.decode("utf-8-sig").lstrip()
+    except UnicodeDecodeError as error:
+        raise BadLine(f"not UTF-8 at byte {error.start + 1}; save the file as UTF-8") from None
+    if text.startswith("["):
+        raise BadLine(f"expected {_FORM} on each line, not an array; convert it with jq -c '.[]'")
+    try:
+        if len(text) > _UNCHECKED_CHARACTERS_MAX:
+            _check_flat(text)
+        fields = json.loads(text, object_pairs_hook=_unique_fields)
+    except BadLine:
+        raise
+    except RecursionError:
+        raise BadLine(f"nested too deeply; expected {_FORM}") from None
+    except msgspec.ValidationError as error:
+        raise BadLine(f"expected {_FORM}: {shortened(str(error))}") from None
+    except (ValueError, msgspec.DecodeError) as error:
+        raise BadLine(f"not JSON: {error}; expected {_FORM} on each line") from None
+    if not isinstance(fields, dict):
+        raise BadLine(f"expected {_FORM}")
+    return fields
 
 
 def encode_field(name: str, data: bytes) -> dict[str, str]:
@@ -75,7 +111,9 @@ def _decode_field(fields: dict[str, Any], name: str) -> bytes:
         raise BadLine(f"expected exactly one of {name} and {coded_name}")
     text = fields.get(name, fields.get(coded_name))
     if not isinstance(text, str):
-        raise BadLine(f"{name} is not a string; write numbers in quotes")
+        is_nested = isinstance(text, dict | list)
+        advice = "encode its JSON as a string" if is_nested else "write it in quotes"
+        raise BadLine(f"{name} is not a string; {advice}")
     try:
         if name in fields:
             return text.encode()

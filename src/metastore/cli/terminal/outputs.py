@@ -21,6 +21,7 @@ from metastore.base.private_files import temporary_folder
 from metastore.base.standard_streams import is_output_closed
 from metastore.base.trusted_paths import open_path
 from metastore.cli.options import TrustedPath
+from metastore.cli.streams import echo
 
 STANDARD_OUTPUT = Path("-")
 _COPY_BYTES = 1 << 20
@@ -100,7 +101,7 @@ def report(target: Path, text: str) -> None:
     """Prints a line about `target`. The line goes to the standard error if the data goes to the
     standard output."""
     is_output = target == STANDARD_OUTPUT
-    click.echo(f"{'standard output' if is_output else target}: {text}", err=is_output)
+    echo(f"{'standard output' if is_output else target}: {text}", err=is_output)
 
 
 def _is_stream(target: Path) -> bool:

@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from metastore.base.user_text import printable, shortened
+from metastore.cli.streams import echo, write_line, write_line_now
 from metastore.cli.terminal.json_lines import encode_field, encode_fields, pair_fields
 from metastore.client.arguments import prefix_range
 from metastore.client.results import (
@@ -26,6 +28,7 @@ from metastore.client.results import (
     RangeResult,
 )
 from metastore.client.watch import Event
+from metastore.transport.encryption.tokens import without_secrets
 
 if TYPE_CHECKING:
     from rich.progress import Progress
@@ -66,20 +69,21 @@ def write_document(document: Any, output: str, *, is_error: bool = False) -> Non
     if output == YAML:
         # YAML has no types for enums and bytes, so that both formats contain the values of JSON.
         text = _to_yaml(json.loads(text))
-    click.echo(text, err=is_error)
+    echo(text, err=is_error)
 
 
 def write_result(output: str, document: Any, lines: Iterable[bytes]) -> None:
     """Prints the document as JSON or YAML, or else the human-readable lines."""
     if output == TABLE:
-        sys.stdout.buffer.writelines(line + b"\n" for line in lines)
+        for line in lines:
+            write_line(line)
     else:
         write_document(document, output)
 
 
 def write_item(fields: Mapping[str, Any], output: str = JSON) -> None:
     """Prints one of several results at once: a line of JSON, or an element of a YAML list."""
-    click.echo(encode_fields(fields) if output == JSON else _to_yaml([dict(fields)]))
+    write_line_now(encode_fields(fields) if output == JSON else _to_yaml([dict(fields)]).encode())
 
 
 def _to_yaml(value: Any) -> str:
@@ -117,7 +121,8 @@ def lease_id(text: str) -> int:
         number = -1
     if not 0 <= number < 1 << 63:
         raise click.BadParameter(
-            f"{text!r} is not a lease ID; IDs are hexadecimal, as printed by `lease grant`"
+            f"{shortened(without_secrets(text))!r} is not a lease ID; IDs are hexadecimal, as "
+            "printed by `lease grant`"
         )
     return number
 
@@ -206,15 +211,6 @@ def event_fields(event: Event) -> dict[str, Any]:
     return fields
 
 
-def write_line(line: bytes) -> None:
-    sys.stdout.buffer.write(line + b"\n")
-
-
-def write_line_now(line: bytes) -> None:
-    write_line(line)
-    sys.stdout.buffer.flush()
-
-
 class ProgressBar:
     """Shows the progress of a command. Without a terminal, `progress` is None."""
 
@@ -291,8 +287,3 @@ def table_text(table: "Table", width: int | None = None) -> str:
     with console.capture() as captured:
         console.print(table)
     return captured.get().removesuffix("\n")
-
-
-def printable(text: str) -> str:
-    """Escapes control characters, so that another user's text cannot control the terminal."""
-    return "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)

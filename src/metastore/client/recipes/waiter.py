@@ -43,9 +43,9 @@ def naming_permission(permission: str, prefix: bytes) -> Iterator[None]:
     try:
         yield
     except PermissionDenied as error:
-        shown = prefix.decode(errors="backslashreplace")
+        shown = prefix.decode(errors="backslashreplace").replace("'", "'\\''")  # for a shell
         raise PermissionDenied(
-            f"{error}; the token needs --{permission} {shown!r}, or a shorter prefix"
+            f"{error}; the token needs --{permission} '{shown}', or a shorter prefix"
         ) from None
 
 

@@ -273,3 +273,17 @@ def test_a_time_to_live_can_be_a_timedelta(metastore_store: Client) -> None:
         assert metastore_store.once("once", lambda: None, ttl_s=minute)
         items = [item for item in metastore_store.range("", prefix=True) if item.lease]
         assert {metastore_store.time_to_live(item.lease).granted_ttl_s for item in items} == {60}
+
+
+@pytest.mark.parametrize("lease", [2**63, 2**64, -(2**63) - 1])
+def test_a_lease_id_must_have_64_bits(lease: int) -> None:
+    with pytest.raises(InvalidRequest, match="lease must be an integer"):
+        ops.put("a", "1", lease=lease)
+
+
+def test_transactions_can_be_nested_only_as_deep_as_a_node_accepts() -> None:
+    nested = ops.txn([])
+    for _ in range(15):
+        nested = ops.txn([], [], [ops.get("a"), nested])
+    with pytest.raises(InvalidRequest, match="more than 16 deep"):
+        ops.txn([], [nested])

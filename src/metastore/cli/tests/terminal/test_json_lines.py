@@ -29,7 +29,7 @@ def test_text_stays_readable_and_other_bytes_become_base64() -> None:
     [
         ("", "not JSON"),
         ("{", "not JSON"),
-        ("[" * 100_000, "not JSON"),
+        ("[" * 100_000, "not an array"),
         ("[1]", "expected an object"),
         ('{"key": "a"}', "one of value and value_base64"),
         ('{"value": "a"}', "one of key and key_base64"),
@@ -51,7 +51,7 @@ def test_a_line_without_a_valid_pair_is_refused_with_the_reason(line: str, words
 
 
 def test_a_line_that_is_not_utf_8_is_refused() -> None:
-    with pytest.raises(BadLine, match="not JSON"):
+    with pytest.raises(BadLine, match="not UTF-8"):
         decode_line(b'{"key": "\xff", "value": "1"}')
 
 

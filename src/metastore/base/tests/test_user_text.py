@@ -1,0 +1,50 @@
+"""The text of users cannot break a log line or control a terminal."""
+
+import io
+import logging
+
+import pytest
+
+from metastore.base import log_lines
+from metastore.base.user_text import LAYOUT, printable, shortened
+from metastore.client.log import SafeLogger
+
+HOSTILE = "a\x1b[31m\nERROR b\r\x9b\u2028"
+ESCAPED = r"a\x1b[31m\nERROR b\r\x9b\u2028"
+
+
+def test_only_characters_that_are_not_printable_are_escaped() -> None:
+    assert printable(HOSTILE + "\udcff") == ESCAPED + r"\udcff"
+    assert printable("größe 日本 \\n\n\t", LAYOUT) == "größe 日本 \\n\n\t"
+
+
+def test_a_long_text_keeps_its_beginning_and_its_end() -> None:
+    assert shortened("abcd", 4) == "abcd"
+    assert shortened("abcde", 4) == "ab…de"
+
+
+def test_a_record_of_the_client_has_one_line_and_its_traceback_keeps_its_lines(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    try:
+        raise ValueError("100 % \x1b[2J")
+    except ValueError:
+        SafeLogger("metastore.jobs").exception("failed: %s name=%r", HOSTILE + "%s", "\n")
+    first, *trace = logging.Formatter().format(caplog.records[0]).split("\n")
+    assert first == rf"failed: {ESCAPED}%s name='\n'"
+    assert trace[0] == "Traceback (most recent call last):"
+    assert trace[-1] == r"ValueError: 100 % \x1b[2J"
+
+
+def test_a_harmless_record_keeps_its_arguments(caplog: pytest.LogCaptureFixture) -> None:
+    SafeLogger("metastore.jobs").error("failed: name=%r", "a\n")
+    assert (caplog.records[0].msg, caplog.records[0].args) == ("failed: name=%r", ("a\n",))
+
+
+def test_a_line_of_a_node_is_escaped() -> None:
+    logger, handler = logging.Logger("part"), logging.StreamHandler(stream := io.StringIO())
+    handler.setFormatter(log_lines._Formatter(is_json=False, has_colors=False))
+    logger.addHandler(handler)
+    logger.error("refused %s", HOSTILE, exc_info=ValueError("x\n\x1b"))
+    first, *trace = stream.getvalue().splitlines()
+    assert (ESCAPED in first, trace) == (True, ["ValueError: x", r"\x1b"])
