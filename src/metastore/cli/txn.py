@@ -6,6 +6,7 @@ parsers raise click.UsageError with a description of the valid forms.
 
 import io
 import os
+from codecs import BOM_UTF8
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import islice
@@ -205,7 +206,8 @@ def txn(
             [parse_operation(text) for text in otherwise],
         )
     else:
-        transaction = parse_lines(read_request().decode("utf-8-sig", errors="surrogateescape"))
+        # The words become the exact bytes again with `os.fsencode`, in any locale.
+        transaction = parse_lines(os.fsdecode(read_request().removeprefix(BOM_UTF8)))
     if not (transaction.then or transaction.otherwise):
         ctx.fail("the transaction is empty; specify --then or --else")
     with open_client(ctx) as client:
