@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -363,33 +364,49 @@ def test_tasks_wait_at_the_ceiling_and_finish_above_the_quota(project: Project) 
 
 
 JOB_IN_ASGI = """
-import metastore, pathlib, time
+import metastore, os, pathlib, threading, time
 
 store = metastore.open("~/shop-store")
 
 @store.every(0.05, ttl_s=600)
 def report(tick):
     pathlib.Path("reporting").touch()
-    tick.stop.wait()
+    threading.Event.wait(tick.stop)  # not a look at it, which would mean giving up
     time.sleep(0.1)
     store.put("report", "finished")
 """
+NOTE_STARTUP = """
+async def application(scope, receive, send, inner=application):
+    async def note(reply):
+        await send(reply)
+        pathlib.Path(f"up-{os.getpid()}").touch()
+
+    await inner(scope, receive, note)
+"""
+
+UVICORN = f"uvicorn shop.asgi:application --port 0 --timeout-worker-healthcheck {WAIT_S}"
+HYPERCORN = "hypercorn shop.asgi:application --bind 127.0.0.1:0"
 
 
-@pytest.mark.parametrize("workers", [1, 2])
-def test_a_task_and_a_job_finish_after_sigterm_under_uvicorn(
-    project: Project, programs: Programs, workers: int
+@pytest.mark.parametrize(
+    ("command", "workers", "receiver"),
+    [(UVICORN, 1, "main"), (UVICORN, 2, "main"), (HYPERCORN, 2, "main"), (HYPERCORN, 1, "worker")],
+    ids=["uvicorn", "uvicorn with 2 workers", "hypercorn with 2 workers", "hypercorn's worker"],
+)
+def test_a_task_and_a_job_finish_after_sigterm_under_an_asgi_server(
+    project: Project, programs: Programs, command: str, workers: int, receiver: str
 ) -> None:
     source = project.root / "shop/asgi.py"
     code = source.read_text().replace("(application)", "(application, close=[store])")
-    source.write_text(JOB_IN_ASGI + code)
-    options = f"--port 0 --workers {workers} --timeout-worker-healthcheck {WAIT_S}"
-    server = project.start(f"-m uvicorn shop.asgi:application {options}")
+    source.write_text(JOB_IN_ASGI + code + NOTE_STARTUP)
+    server = project.start(f"-m {command} --workers {workers}")
     result_id = project.shell("print(wait_for.enqueue('end').id)").split()[0]
     store = programs.open("shop-store")
     project.started_by(1)
     eventually("the job runs", (project.root / "reporting").exists, WAIT_S)
-    server.terminate()
+    eventually("all workers serve", lambda: len(list(project.root.glob("up-*"))) == workers, WAIT_S)
+    worker = store.job("report").info().leader.pid
+    os.kill(server.pid if receiver == "main" else worker, signal.SIGTERM)
     eventually("the job finishes while the task runs", lambda: store.get("report"), WAIT_S)
     eventually("the consumers stop", lambda: not store.activity().queues[0].consumers, WAIT_S)
     (project.root / "end").touch()

@@ -255,6 +255,44 @@ def test_a_development_server_runs_the_job_in_its_child_with_the_edited_code(
     assert "Traceback" not in shop.output()
 
 
+@pytest.mark.parametrize(
+    ("server", "ending"),
+    [
+        ("app.py", "import uvicorn; uvicorn.run('app:app', port=0, reload=True)"),
+        ("-m hypercorn app:app --bind 127.0.0.1:0 --reload", "pass"),
+    ],
+    ids=["uvicorn.run", "hypercorn"],
+)
+def test_the_reloader_of_an_asgi_server_leaves_jobs_and_leaderships_to_its_child(
+    shop: Shop, server: str, ending: str
+) -> None:
+    shop.append("app.py", ASGI_APP.format(ending=ending))
+    reloader = shop.start(server, has_job=False)
+
+    def is_left_to_child() -> bool:
+        workers = {shop.store.get_text(key, str(reloader)) for key in ("feeder", "reporter")}
+        return str(reloader) not in workers and reloader not in shop.candidates()
+
+    eventually("only the child works", is_left_to_child, WAIT_S)
+
+
+ASGI_APP = """
+import os, fastapi, metastore
+
+app, store = fastapi.FastAPI(), metastore.open("shop-store")
+
+@store.every(0.05, ttl_s=600)
+def report():
+    store.put("reporter", str(os.getpid()))
+
+def feed(leadership):
+    while not leadership.lost.wait(0.05):
+        store.put("feeder", str(os.getpid()))
+
+store.lead_in_background("feed", feed, ttl_s=600)
+if __name__ == "__main__":
+    {ending}
+"""
 LEADER = """
 def feed(leadership):
     while not leadership.lost.wait(0.05):

@@ -1,8 +1,8 @@
 """Detects processes that must not run jobs: the masters of servers, reloaders and pool workers.
 
-servers.py calls this module, which imports only libraries that the application has
-already loaded. An `os.register_at_fork` hook would not work, because it also runs in the children
-of a process pool, and before a gevent worker has patched the standard library.
+servers.py calls this module, which imports only libraries that the application has already loaded,
+and uvicorn beside Starlette. An `os.register_at_fork` hook would not work, because it also runs in
+the children of a process pool, and before a gevent worker has patched the standard library.
 
 A development server's reloader imports the application once, and would keep running that old code
 after each edit.
@@ -10,6 +10,7 @@ after each edit.
 
 import functools
 import os
+import pkgutil
 import sys
 import traceback
 from collections.abc import Callable
@@ -21,6 +22,13 @@ Hook = Callable[[], None]
 
 # These are suffixes of module names, because joblib has its own copy of loky.
 _POOL_MODULES = ("multiprocessing.pool", "concurrent.futures.process", "loky.process_executor")
+# The libraries that suggest a server, and a function that only its reloader calls. FastAPI
+# applications often import uvicorn only in their last lines.
+_RELOADER_STARTS = (
+    (["werkzeug"], "werkzeug._reloader:ReloaderLoop", "restart_with_reloader"),
+    (["uvicorn", "starlette"], "uvicorn.supervisors.basereload:BaseReload", "startup"),
+    (["hypercorn.run"], "hypercorn.run:", "files_to_watch"),
+)
 
 
 def call_in_workers(start: Hook) -> bool:
@@ -124,8 +132,12 @@ def _process_attribute(name: str) -> object:
 
 
 def is_reloader() -> bool:
-    """Returns whether the reloader of `runserver` or of `flask run` is loading the application
-    now."""
+    """Returns whether the reloader of `runserver`, `flask run` or hypercorn is loading the
+    application now."""
+    if "hypercorn.run" in sys.modules:  # its workers are spawned, so they lack this frame
+        for frame, _ in traceback.walk_stack(sys._getframe()):
+            if frame.f_code is sys.modules["hypercorn.run"].run.__code__:
+                return bool(frame.f_locals["config"].use_reloader)
     if "flask.cli" in sys.modules:
         context = import_module("click").get_current_context(silent=True)
         if context is not None and context.command is sys.modules["flask.cli"].run_command:
@@ -143,23 +155,25 @@ def is_django_reloader() -> bool:
 
 
 def call_before_reloading(stop: Hook) -> None:
-    """Calls `stop` if this process becomes a reloader, as in Flask's `app.run(debug=True)`."""
-    if "werkzeug" in sys.modules:
-        # This patches internals that may change, because Werkzeug has no public hook.
-        with suppress(ImportError, AttributeError):
-            _patch_werkzeug(stop)
+    """Calls `stop` if this process becomes a reloader, as in Flask's `app.run(debug=True)` or
+    `uvicorn.run(reload=True)`."""
+    for libraries, owner, function in _RELOADER_STARTS:
+        if any(library in sys.modules for library in libraries):
+            _call_before(owner, function, stop)
 
 
 @functools.cache  # patch only once, however many jobs there are
-def _patch_werkzeug(stop: Hook) -> None:
-    loop = import_module("werkzeug._reloader").ReloaderLoop
-    restart = loop.restart_with_reloader
+def _call_before(owner_name: str, name: str, stop: Hook) -> None:
+    # This patches internals that may change, because none of the servers has a public hook.
+    with suppress(ImportError, AttributeError):
+        owner = pkgutil.resolve_name(owner_name)
+        start = getattr(owner, name)
 
-    def stop_and_restart(self: object) -> object:
-        stop()
-        return restart(self)
+        def stop_and_start(*arguments: object) -> object:
+            stop()
+            return start(*arguments)
 
-    loop.restart_with_reloader = stop_and_restart
+        setattr(owner, name, stop_and_start)
 
 
 def run_contexts(*, is_in_caller: bool = False) -> list[Any]:
