@@ -12,8 +12,9 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
-from integration.jobs.job_runs import WAIT_S, Runs, wait_for_waiters
+from integration.jobs.job_runs import WAIT_S, Runs, job_of, wait_for_waiters
 from integration.support.hung_locks import hang_lock
+from integration.support.opened_folders import Programs
 from integration.support.tenants import add_token, url_of
 from metastore import Client, ops
 from metastore.activity.jobs import Record
@@ -176,3 +177,28 @@ def test_a_token_sees_the_locks_and_the_jobs_below_its_prefix() -> None:
                 assert (refused.exit_code, "you can read" in refused.output) == (1, True)
                 shown = CliRunner().invoke(cli, [command, option, "shop/"], env=environment).output
                 assert [line.split()[0] for line in shown.splitlines()[1:]] == [name]
+
+
+def test_two_functions_with_one_name_are_reported_while_both_are_declared(
+    first: Client, programs: Programs, node: LocalCluster, capfd: pytest.CaptureFixture[str]
+) -> None:
+    def start(module: str) -> None:
+        code = f"import metastore\nmetastore.Client({node.endpoints[0]!r}).every(3600, cleanup)"
+        path = programs.root / f"{module.replace('.', '/')}.py"
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(f"def cleanup(): ...\n{code}")
+        processes.append(programs.start(f"{setup}; import {module}; sys.stdin.read()"))
+        eventually("it is a candidate", lambda: len(job_of(first).waiters) + 1 == len(processes))
+
+    setup, processes = "import logging, sys; logging.basicConfig()", []
+    start("web")
+    start("shop.web")  # can be the same file
+    assert first.activity().findings == ()
+    start("billing")
+    (finding,) = first.activity().findings
+    assert finding.rule == "job_name_conflict"
+    assert "runs 'web:cleanup', and never 'billing:cleanup'" in finding.text
+    assert first.job("cleanup").info().declared_functions == ("web:cleanup", "billing:cleanup")
+    eventually("it logs", lambda: "ERROR:metastore.jobs:job 'cleanup'" in capfd.readouterr().err)
+    processes[-1].communicate()
+    eventually("the finding clears", lambda: not first.activity().findings)

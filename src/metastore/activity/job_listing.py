@@ -16,6 +16,7 @@ from metastore.activity.jobs import (
     RECENT,
     Record,
     Run,
+    is_same_function,
     recent_runs_prefix,
 )
 from metastore.activity.names import decode_name, encode_name
@@ -38,6 +39,7 @@ ONCE_KEYS_MAX = 1000  # maximum keys read per namespace, because finished `once`
 PARTICIPANTS_MAX = 1000  # maximum number of processes that are listed for one job
 HOST_CHARACTERS_MAX = 255
 RECENT_KEYS_MAX = 100
+FUNCTIONS_MAX, FUNCTION_BYTES_MAX = 10, 500  # for `JobInfo.declared_functions`
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +84,8 @@ class JobInfo:
         waiters: The processes that would take over the job, in order.
         last_tick: The last tick of the schedule that has begun, or None.
         consecutive_failures: The number of failed runs since the last success.
+        declared_functions: The functions that the job's processes declare under its name, the
+            leader's first. If there are several, only the first one runs.
         runs: The last 20 runs of an `every` job, newest first. Set only by `Job.info`.
         failures: The last 5 failed runs, with tracebacks. Set only by `Job.info`.
     """
@@ -105,6 +109,7 @@ class JobInfo:
     consecutive_failures: int
     runs: tuple[RunInfo, ...] = ()
     failures: tuple[RunInfo, ...] = ()
+    declared_functions: tuple[str, ...] = ()
 
 
 async def read_jobs(
@@ -156,7 +161,7 @@ async def read_named_jobs(
 
 def participants_range(key: bytes) -> Range:
     """Returns the range that contains the participant keys of the job with this key."""
-    return first_keys(key + b"/0", key + b"/g", PARTICIPANTS_MAX, keys_only=True)
+    return first_keys(key + b"/0", key + b"/g", PARTICIPANTS_MAX)
 
 
 async def with_recent_runs(
@@ -233,7 +238,18 @@ def _info(
         runs_count=record.runs_count,
         failures_count=record.failures_count,
         consecutive_failures=record.consecutive_failures,
+        declared_functions=_declared_functions(participants),
     )
+
+
+def _declared_functions(participants: Sequence[Item]) -> tuple[str, ...]:
+    found: list[str] = []
+    for value in dict.fromkeys(one.value[-FUNCTION_BYTES_MAX:] for one in participants):
+        origin = value.decode(errors="replace")
+        is_new = origin and not any(is_same_function(origin, one) for one in found)
+        if is_new and len(found) < FUNCTIONS_MAX:
+            found.append(origin)
+    return tuple(found)
 
 
 def _state(record: Record, *, is_running: bool, has_process: bool) -> JobState:

@@ -1,7 +1,8 @@
 """The keys and the record of a job. The code that runs jobs is in client/jobs/.
 
     _jobs/every/<name>, _jobs/once/<name>      the Record
-    the same key, then /<participant>          one for each process (see participants.py)
+    the same key, then /<participant>          one for each process (see participants.py); for
+                                               `every`, its value is the process's `Record.function`
     _jobs/recent/every/<name>/#runs/<n>        the recent Runs, without tracebacks
     _jobs/recent/<kind>/<name>/#failures/<n>   the recent failed Runs, with tracebacks
 
@@ -123,6 +124,13 @@ class Record(Stored, frozen=True, kw_only=True):
         return replace(
             record, consecutive_failures=self.consecutive_failures + (run.outcome == FAILED)
         )
+
+
+def is_same_function(origin: str, other: str) -> bool:
+    """Compares two values of `Record.function`. One file can be `shop.app` in one process, and
+    `app` in another."""
+    shorter, longer = sorted((f".{origin}", f".{other}"), key=len)
+    return longer.endswith(shorter)
 
 
 def parse_json(value: bytes) -> Any:

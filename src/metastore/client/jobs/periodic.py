@@ -4,6 +4,7 @@ The job's record contains the last and the next tick, so a new leader continues 
 one stopped. Ticks follow the leader's system clock.
 """
 
+import logging
 import math
 import os
 from collections.abc import Callable
@@ -68,7 +69,7 @@ class Scheduler(Dispatcher):
         self.schedule = schedule
         self.settings = (schedule.text, at_most_once, self.time_limit_s, self.ttl_s, self.loop)
         self._at_most_once = at_most_once
-        # Other functions with this job's name that a warning has already reported.
+        # Other functions with this job's name that have been logged already.
         self._other_origins: set[str] = set()
         self._logged_tick_ms = 0  # avoids repeating the clock warning for the same tick
         self._repeat: tuple[Run, float] | None = None  # an interrupted run, and when to retry it
@@ -107,17 +108,17 @@ class Scheduler(Dispatcher):
 
     async def _meet_leader(self, key: bytes) -> None:
         for item in await self.backend.range(key, b""):
-            self._compare_origin(item.value.decode(errors="replace"))
+            self._compare_origin(item.value.decode(errors="replace"), logging.ERROR)
         self.idleness.mark_standing_by()
 
-    def _compare_origin(self, origin: str) -> None:
+    def _compare_origin(self, origin: str, level: int) -> None:
         if origin and not self.function.has_origin(origin) and origin not in self._other_origins:
             self._other_origins.add(origin)
             text = (
                 "job %r is %s in this process but %s in another, and only one of them will run; "
                 'unless the function was moved, pass a unique name="…" for one of them'
             )
-            LOG.warning(text, self.name, self.function.origin, origin)
+            LOG.log(level, text, self.name, self.function.origin, origin)
 
     async def _lead(self, election: Election, leased: LeasedKey) -> None:
         """Runs ticks until this process must stop leading."""
@@ -152,7 +153,7 @@ class Scheduler(Dispatcher):
         self._repeat = self._repeat if interrupted else None
         if record.writer != leased.revision:
             await self._update(leased, partial(self._taken_over, leased, now_ms))
-            self._compare_origin(record.function)
+            self._compare_origin(record.function, logging.WARNING)  # its process may be gone
         elif record.resumed_ms:
             await self._store_next_tick(leased, record, now_ms)
         elif record.current is not None:

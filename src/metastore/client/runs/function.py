@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import PurePath
 
+from metastore.activity.jobs import is_same_function
 from metastore.client.errors import ClientMisused, InvalidRequest
 
 if sys.version_info >= (3, 14):
@@ -76,10 +77,8 @@ class Function:
         return name
 
     def has_origin(self, origin: str) -> bool:
-        """Returns whether another process means this function. One file can be `shop.app` there,
-        and `app` here."""
-        shorter, longer = sorted((f".{self.origin}", f".{origin}"), key=len)
-        return longer.endswith(shorter)
+        """Returns whether another process means this function."""
+        return is_same_function(self.origin, origin)
 
     def replaces(self, old: "Function") -> bool:
         """Returns whether this is a new definition of `old`, as in a notebook or after a reload.

@@ -18,6 +18,7 @@ const PROBLEMS = {
   job_overdue: ["overdue", "warn"],
   job_waiting_for_clock: ["waiting for clock", "warn"],
   job_failing: ["failing", "bad"],
+  job_name_conflict: ["name conflict", "warn"],
 };
 
 export function jobRow(job, { title, href, isOpen }) {
