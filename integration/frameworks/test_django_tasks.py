@@ -391,7 +391,7 @@ HYPERCORN = "hypercorn shop.asgi:application --bind 127.0.0.1:0"
 @pytest.mark.parametrize(
     ("command", "workers", "receiver"),
     [(UVICORN, 1, "main"), (UVICORN, 2, "main"), (HYPERCORN, 2, "main"), (HYPERCORN, 1, "worker")],
-    ids=["uvicorn", "uvicorn with 2 workers", "hypercorn with 2 workers", "hypercorn's worker"],
+    ids=["uvicorn", "uvicorn with 2 workers", "hypercorn with 2 workers", "hypercorn_worker"],
 )
 def test_a_task_and_a_job_finish_after_sigterm_under_an_asgi_server(
     project: Project, programs: Programs, command: str, workers: int, receiver: str
