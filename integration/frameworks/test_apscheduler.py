@@ -188,6 +188,27 @@ def test_nothing_is_repeated_beside_a_leader_that_does_not_list_its_jobs(
     assert process.ran == ["new"]
 
 
+def test_a_name_without_a_fingerprint_covers_its_run_also_after_later_runs(
+    start: Start, store: Client
+) -> None:
+    first, second = start(), start()
+    times = [datetime(2020, 1, 1, microsecond=number, tzinfo=UTC) for number in range(4)]
+
+    def offer(process: Process, number: int) -> None:
+        process.add_job(process.note, "date", [number], run_date=times[number])
+        eventually("it has run or was skipped", lambda: not process.scheduler.get_jobs())
+
+    offer(first, 0)
+    (name,) = store.get_json("apscheduler/#last-runs")
+    store.put("apscheduler/#last-runs", json={name: times[1].isoformat()})  # an earlier release
+    offer(first, 3)
+    for number in range(4):
+        offer(second, number)
+    first.finish()
+    second.finish()
+    assert (sorted(first.ran), second.ran) == ([0, 3], [2])
+
+
 def test_a_shutdown_during_the_write_loses_no_run(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:

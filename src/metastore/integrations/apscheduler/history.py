@@ -1,7 +1,7 @@
 """The runs that have started, in any process. A process records each run before starting it.
 
     #last-runs           the last run of each job, or its planned first run; see ../last_runs.py
-    #one-offs/<second>   the fingerprints of the one-off jobs of that second, and of their names
+    #one-offs/<second>   the one-off jobs of that second; see Second
     #receipts/<process>  identifies the last write of a process
 
 Every write changes `#last-runs`, so comparing its revision guards all three.
@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
+import msgspec
 from apscheduler.job import Job
 
 from metastore.activity.reports import LAST_RUNS
@@ -33,6 +34,18 @@ def second_of(job: Job) -> int:
     return int(job.next_run_time.timestamp())
 
 
+class Second(msgspec.Struct):
+    """The one-off jobs that have run for one second. Times are Unix times.
+
+    Jobs without an ID share a name in `#last-runs`. Its time covers all earlier jobs of that name,
+    unless it was recorded together with a fingerprint. An earlier release records none.
+    """
+
+    fingerprints: set[str] = msgspec.field(default_factory=set)
+    # By the digest of a name: its time after the last fingerprint, and the time that it covers.
+    names: dict[str, tuple[float, float]] = msgspec.field(default_factory=dict)
+
+
 class History:
     """The history at one revision, with the seconds of the given one-off jobs."""
 
@@ -44,22 +57,23 @@ class History:
         seconds = list({second_of(job) for job in one_offs})
         reads = [ops.get(_key_of(second)) for second in seconds]
         results: list[Any] = store.batch(reads) if reads else []
-        self._digests: dict[int, set[str]] = {
-            second: result.items[0].json(set[str]) if result.items else set()
+        self._seconds: dict[int, Second] = {
+            second: result.items[0].json(Second) if result.items else Second()
             for second, result in zip(seconds, results, strict=True)
         }
 
     def has_fingerprint(self, job: Job) -> bool:
-        return fingerprint_of(job) in self._digests[second_of(job)]
+        return fingerprint_of(job) in self._seconds[second_of(job)].fingerprints
 
     def has_name(self, job: Job, since: datetime) -> bool:
         """Returns whether the name of a one-off job shows a run at or after `since`."""
-        name = name_of(job)
-        # Jobs without an ID share a name. It decides only if no fingerprints stand behind it,
-        # because they have expired, or because an earlier release has recorded the run.
-        if not has_id(job) and digest(name) in self._digests[second_of(job)]:
-            return False
-        return name in self.times and self.times[name].timestamp() >= since.timestamp()
+        return self._covered_by_name(job) >= since.timestamp()
+
+    def _covered_by_name(self, job: Job) -> float:
+        if (last := self.times.get(name := name_of(job))) is None:
+            return 0.0
+        recorded, covered = self._seconds[second_of(job)].names.get(digest(name), (None, 0.0))
+        return covered if last.timestamp() == recorded else last.timestamp()
 
     def record(
         self,
@@ -78,14 +92,18 @@ class History:
             LeaseLost: The permit is outdated.
             Unavailable, OutcomeUnknown: The cluster was unreachable for `patience_s` seconds.
         """
-        for job in one_offs:
-            self._digests[second_of(job)] |= {fingerprint_of(job), digest(name_of(job))}
+        # All are computed first, because jobs can share a name.
+        for job, covered in [(job, self._covered_by_name(job)) for job in one_offs]:
+            ran, name = self._seconds[second_of(job)], name_of(job)
+            ran.fingerprints.add(fingerprint_of(job))
+            if not has_id(job):
+                ran.names[digest(name)] = times[name].timestamp(), covered
         receipt_key, receipt = b"#receipts/" + permit.candidate.value, secrets.token_bytes(8)
         writes = [
             put_times(LAST_RUNS, without_oldest_unknown(times, is_known)),
             ops.put(receipt_key, receipt, lease=permit.candidate.lease),
             *(
-                ops.put(_key_of(second), json=sorted(self._digests[second]), ttl_s=FINGERPRINTS_S)
+                ops.put(_key_of(second), json=self._seconds[second], ttl_s=FINGERPRINTS_S)
                 for second in {second_of(job) for job in one_offs}
             ),
         ]

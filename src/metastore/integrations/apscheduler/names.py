@@ -4,6 +4,7 @@ import base64
 import hashlib
 import json
 import re
+from functools import lru_cache
 from typing import Any
 
 from apscheduler.job import Job
@@ -35,8 +36,13 @@ def first_run_of(job: Job) -> str:
     return f"{name_of(job)}{FIRST}{job.trigger}{zone}"
 
 
+@lru_cache(maxsize=1 << 14)  # each round of the scheduler needs the digests of all names
 def digest(text: str) -> str:
     """Returns 11 characters, so that one value can list many jobs."""
+    return _hashed(text)
+
+
+def _hashed(text: str) -> str:
     hashed = hashlib.blake2b(text.encode(errors="surrogatepass"), digest_size=8)
     return base64.b64encode(hashed.digest()).decode().rstrip("=")
 
@@ -46,12 +52,12 @@ def fingerprint_of(job: Job) -> str:
     the fraction of the second."""
     time = job.next_run_time.timestamp()
     if has_id(job):
-        return digest(json.dumps([job.id, time]))
+        return _hashed(json.dumps([job.id, time]))
     # The module is left out, because it differs between a script and its import.
     function = get_callable_name(job.func)
     arguments = [_json_or_none(one) for one in job.args]
     keywords = {name: _json_or_none(one) for name, one in job.kwargs.items()}
-    return digest(json.dumps([job.name, function, time, arguments, keywords], sort_keys=True))
+    return _hashed(json.dumps([job.name, function, time, arguments, keywords], sort_keys=True))
 
 
 def has_plain_arguments(job: Job) -> bool:
