@@ -274,6 +274,7 @@ def test_the_reloader_of_an_asgi_server_leaves_jobs_and_leaderships_to_its_child
         return str(reloader) not in workers and reloader not in shop.candidates()
 
     eventually("only the child works", is_left_to_child, WAIT_S)
+    assert ("the reloader stops its jobs" in shop.output()) == (server == "app.py")
 
 
 ASGI_APP = """

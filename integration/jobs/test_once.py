@@ -2,7 +2,9 @@
 
 import asyncio
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
@@ -15,9 +17,10 @@ from integration.jobs.job_runs import (
     wait_for_waiters,
 )
 from integration.simulator.simulated import SimulatedCluster
-from metastore import Client, RequestRefused, Tick, TimedOut, aio
+from metastore import Client, ClientClosed, RequestRefused, Tick, TimedOut, aio
 from metastore.client.coroutine_runner import run
 from metastore.client.jobs.once import Once
+from metastore.client.runs import shutdown
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -243,3 +246,82 @@ def test_a_once_that_close_has_stopped_before_its_function_still_begins(first: C
     once = Once(first, "job", wait_for_stop, 10, None)
     once.stop()
     assert run(once.ensure())
+
+
+def test_a_once_inside_a_run_gets_no_stop_so_that_the_run_can_finish(
+    first: Client, second: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    def migrate(tick: Tick) -> None:
+        has_begun.set()
+        eventually("close waits", lambda: "for runs to finish" in caplog.text)
+        tick.check()
+
+    has_begun = threading.Event()
+    first.queue("q").put("")
+    first.queue("q").consume(lambda _: first.once("job", migrate))
+    assert has_begun.wait(WAIT_S)
+    first.close()
+    assert (second.queue("q").count(), job_of(second).state) == (0, "done")
+
+
+@pytest.mark.parametrize("max_attempts", [1, 2])
+def test_a_shutdown_that_cancels_the_wait_of_a_once_cancels_the_run_around_it(
+    first: Client, second: Client, monkeypatch: pytest.MonkeyPatch, max_attempts: int
+) -> None:
+    def consume(_: object) -> None:
+        with suppress(asyncio.CancelledError, Exception):
+            first.once("job", first.lock("ledger").acquire)
+        time.sleep(0.05)  # ends after its `once`
+
+    monkeypatch.setattr(shutdown, "UNWIND_S", WAIT_S)
+    second.lock("ledger").acquire()
+    queue = second.queue("q")
+    queue.put("")
+    first.queue("q", ttl_s=600, max_attempts=max_attempts).consume(consume)
+    eventually("the function waits", lambda: len(second.range("_locks/", prefix=True)) == 2)
+    first.close(0)
+    if max_attempts == 1:
+        assert len(queue.dead_letters()) == 1
+    else:
+        assert [one.attempts for one in queue.messages("ready")] == [0]
+
+
+@pytest.mark.parametrize("style", ["threads", "asyncio"])
+def test_the_caller_of_a_once_whose_wait_a_shutdown_has_cancelled_gets_client_closed(
+    node: LocalCluster, second: Client, style: str
+) -> None:
+    def is_waiting() -> bool:
+        return len(second.range("_locks/", prefix=True)) == 2
+
+    async def acquire() -> None:
+        await client.lock("ledger").acquire()
+
+    async def main() -> None:
+        call = asyncio.to_thread if style == "threads" else lambda method, *rest: method(*rest)
+        function = client.lock("ledger").acquire if style == "threads" else acquire
+        calling = asyncio.ensure_future(call(client.once, "job", function))
+        await asyncio.to_thread(eventually, "the function waits", is_waiting)
+        await call(client.close, 0)
+        with pytest.raises(ClientClosed):
+            await calling
+
+    second.lock("ledger").acquire()
+    client = (node.client if style == "threads" else node.aio_client)(timeout_s=WAIT_S)
+    asyncio.run(main())
+
+
+def test_a_close_inside_once_still_waits_for_the_other_runs(first: Client, second: Client) -> None:
+    def close() -> None:
+        first.close()  # as by a signal handler, which could now end the process
+        assert second.queue("q").count() == 0
+
+    def consume(message: object) -> None:
+        has_begun.set()
+        wait_for_stop(message)
+        time.sleep(0.05)
+
+    has_begun = threading.Event()
+    first.queue("q").put("")
+    first.queue("q").consume(consume)
+    assert has_begun.wait(WAIT_S)
+    assert first.once("job", close)

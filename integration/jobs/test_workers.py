@@ -137,6 +137,27 @@ def work(_):
     assert worker.wait(WAIT_S) == 0
 
 
+def test_a_tick_whose_child_the_signal_has_ended_first_is_interrupted(programs: Programs) -> None:
+    code = """
+from metastore.client.jobs import periodic
+periodic.SIGNAL_LAG_S = 600
+
+def convert():
+    while not metastore.client.runs.signals.is_catching():
+        time.sleep(0.01)
+    threading.Timer(0.1, os.kill, (os.getpid(), signal.SIGTERM)).start()
+    raise ChildProcessError("terminated")
+
+store = metastore.open("data")
+store.every("@yearly", convert)
+store.job("convert").run_now()
+store.run_until_stopped()
+"""
+    store = programs.open()
+    assert programs.start(HEAD + code).wait(WAIT_S) == 0
+    assert job_of(store).last_run.outcome == "interrupted"
+
+
 def test_one_signal_stops_each_client_that_waits_for_it(programs: Programs) -> None:
     code = """
 async def main():

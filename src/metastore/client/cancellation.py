@@ -6,7 +6,7 @@ module only ends its wait for a lock, a permit, a message or the like. The rules
 * Only a wait in progress ends, so cleanup code can begin a new one.
 * Such a wait ends with CancelledError, even if it has met an error or won in the meantime.
 * A wait belongs only to the innermost run. A `once` job inside a consumer's call has its own lease,
-  and can finish even if that call cannot.
+  and can finish even if that call cannot. Only a shutdown cancels both together.
 * Only the run's own thread is interrupted. Other threads may be shielded, or meant to outlive it.
 * A run that was cancelled has not succeeded, even if its function ignores that and returns.
 """
@@ -54,6 +54,7 @@ class Cancellable:
     def __init__(self, leased: LeasedKey) -> None:
         self.leased = leased
         self.thread_id: int | None = None
+        self.enclosing: tuple[Cancellable, ...] = ()  # the runs in which this one has begun
         self.cancel_scope: CancelScope | None = None  # the wait that `abandon` would end
         self.task: asyncio.Task[Any] | None = None  # the coroutine's task, until it is cancelled
         self.task_scope: TaskCancelScope | None = None  # the wait that this task is in
@@ -85,8 +86,8 @@ class Cancellable:
 
     def enter(self) -> None:
         """Makes this the innermost run of the current thread or task."""
-        self.thread_id = threading.get_ident()
-        CALLING.set((*CALLING.get(), self))
+        self.thread_id, self.enclosing = threading.get_ident(), CALLING.get()
+        CALLING.set((*self.enclosing, self))
 
     def abandon(self) -> None:
         """Ends the wait of the run's thread, if there is one. Never blocks."""
@@ -173,6 +174,14 @@ def check_not_cancelled() -> None:
     """Raises WaitCancelled if the function of the current run has ignored its cancellation."""
     if (run := _innermost_run()) and run.state is RunState.CANCELLED:
         raise run.cancellation()
+
+
+def cancel_own_run() -> None:
+    """Cancels the current run and raises WaitCancelled, if this is the run's own thread or task."""
+    run = _run_of_this_thread()
+    if run is not None and (run.task is None or _is_current(run.task)):
+        run.abandon()
+        _cancel_unless_it_can_finish(run)
 
 
 def _cancel_unless_it_can_finish(run: Cancellable) -> None:

@@ -14,7 +14,15 @@ from msgspec.structs import replace
 
 from metastore.activity.jobs import FAILED, INTERRUPTED, OK, ONCE, Record, Run
 from metastore.client.arguments import to_name, to_timeout
-from metastore.client.errors import LeaseLost, MetastoreError, OutcomeUnknown, TimedOut, Unavailable
+from metastore.client.cancellation import RunState, cancel_own_run
+from metastore.client.errors import (
+    ClientClosed,
+    LeaseLost,
+    MetastoreError,
+    OutcomeUnknown,
+    TimedOut,
+    Unavailable,
+)
 from metastore.client.jobs.record import Election, StoredRecord, result_of
 from metastore.client.jobs.schedule import to_datetime
 from metastore.client.jobs.tick import make_tick
@@ -30,7 +38,7 @@ from metastore.client.runs.dispatcher import LOG, RETRY_S
 from metastore.client.runs.execution import run_here, start_call
 from metastore.client.runs.function import Function
 from metastore.client.runs.owner import RunOwner
-from metastore.client.runs.shutdown import end_runs_before_executors
+from metastore.client.runs.shutdown import end_runs_before_executors, owners_of
 from metastore.client.runs.threads import Threads
 
 T = TypeVar("T")
@@ -40,6 +48,8 @@ class Once(RunOwner):
     """One call of `once` of the threaded client. All of it happens in the calling thread.
 
     A shutdown sees it only while it leads, because a caller that waits has no run to finish.
+    Inside another run of its client, it is a part of that run's work: it gets no `stop` of its own,
+    so that the outer run can finish, and the cancellation of its wait cancels the outer run, too.
     """
 
     def __init__(
@@ -99,16 +109,19 @@ class Once(RunOwner):
         return self._thread is threading.current_thread() or super().is_calling_here
 
     def stop(self) -> None:
-        """Lets a function that has not begun still begin, because its caller may be another run
-        that is finishing."""
+        """Lets a function that has not begun still begin, because the client is still open."""
         self._is_stopped = True
         for call in self.calls:
-            if call.has_begun:
+            if call.has_begun and not self._is_nested(call):
                 call.interrupt()
+
+    def _is_nested(self, call: Call) -> bool:
+        others = (one for owner in owners_of([self.renewer]) for one in owner.calls)
+        return any(one in call.enclosing and not one.is_done for one in others)
 
     def _make_tick(self, run: Run, token: int, call: Call, stop: object) -> object:
         if self._is_stopped:  # read after `has_begun` is set; `stop` does it in the other order
-            call.interrupt()
+            self.stop()
         return make_tick(to_datetime(run.tick_ms), token, run.attempt, call, stop)
 
     # The steps of `ensure`
@@ -185,6 +198,11 @@ class Once(RunOwner):
             if call.has_begun and result.outcome == FAILED:  # the caller gets only its cancellation
                 LOG.error("job failed: name=%r", self._name, exc_info=failure)
             raise cancellation
+        if self._is_stopped and call.state is RunState.CANCELLED and not is_replaced:
+            # A shutdown has cancelled the function's wait, but nobody has cancelled the caller.
+            if self._is_nested(call):
+                cancel_own_run()
+            raise ClientClosed("the client was closed while the function was waiting") from failure
         if failure is not None and not is_replaced:
             raise failure
 

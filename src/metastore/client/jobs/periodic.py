@@ -24,6 +24,7 @@ from metastore.client.jobs.schedule import Schedule, to_datetime, to_schedule
 from metastore.client.jobs.tick import make_tick
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.recipes.backend import Backend, HasBackend, wall_ms
+from metastore.client.runs import signals
 from metastore.client.runs.calls import Call
 from metastore.client.runs.dispatcher import LOG, RETRY_S, Dispatcher
 from metastore.client.runs.function import Function
@@ -36,6 +37,7 @@ ATTEMPTS_MIN = 3  # an interrupted tick gets this many attempts, even if the nex
 # that outlives the delay makes an attempt, so the doubling keeps any deployment below this number.
 ATTEMPTS_MAX = 10
 REPEAT_DELAY_S = 1.0  # delay before the second attempt; doubles for each further attempt
+SIGNAL_LAG_S = 0.25  # a run can notice the effects of a signal before the main thread handles it
 PAUSE_S_MAX = 10.0  # longest sleep before the system clock is checked again
 AHEAD_MS_LOGGED = 1000
 # A run is very late if it delays the next tick or takes an hour, unless that is usual for its job.
@@ -267,8 +269,7 @@ class Scheduler(Dispatcher):
                     await self._store_end(leased, give_back, None)
                 elif (result := result_of(run, call, failure)).outcome == INTERRUPTED:
                     await self._store_interruption(leased, result)
-                elif self.is_stopped and call.has_failed_after_stop and call not in self._timed_out:
-                    # The stop may have caused the error, for example by closing connections.
+                elif failure is not None and await self._may_be_broken_by_stop(call):
                     await self._store_interruption(leased, result, failure)
                 else:
                     await self._store_result(leased, result, failure)
@@ -276,6 +277,15 @@ class Scheduler(Dispatcher):
             self.is_busy = False
             leased.protects_work = election.call is not None  # a call can outlast `close`
             leased.unprotect()
+
+    async def _may_be_broken_by_stop(self, call: Call) -> bool:
+        """Returns whether a stop may have caused the call's error, for example by closing its
+        connections, or by a signal that has also ended its child process."""
+        if call in self._timed_out:
+            return False
+        if signals.is_catching() and not signals.has_caught():
+            await self.rest(SIGNAL_LAG_S)
+        return signals.has_caught() or (self.is_stopped and bool(call.has_failed_after_stop))
 
     def _late_after_ms(self, record: Record, now_ms: int) -> int:
         if self.time_limit_s != math.inf:

@@ -176,6 +176,12 @@ def _call_before(owner_name: str, name: str, stop: Hook) -> None:
         setattr(owner, name, stop_and_start)
 
 
+def reruns_main_block() -> bool:
+    """Returns False in uvicorn's reloader, whose child skips `if __name__ == "__main__":`."""
+    frames = traceback.walk_stack(sys._getframe())
+    return all(frame.f_globals.get("__name__") != "uvicorn.main" for frame, _ in frames)
+
+
 def run_contexts(*, is_in_caller: bool = False) -> list[Any]:
     """Returns what the frameworks of this process need around each run."""
     if "django.db" not in sys.modules:

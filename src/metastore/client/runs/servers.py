@@ -27,7 +27,11 @@ SKIPPED_WARNING = (
 )
 REIMPORTED_WARNING = (
     "multiprocessing has imported jobs or consumers again, so they also run in this child process; "
-    'declare them under `if __name__ == "__main__":`, or in the startup hook of your server'
+    'declare them in the startup hook of your server, or else under `if __name__ == "__main__":`'
+)
+LEFT_TO_CHILD_WARNING = (
+    "the reloader stops its jobs, consumers and leaders, and its child does not run those under "
+    '`if __name__ == "__main__":`; declare them in the lifespan handler'
 )
 
 
@@ -145,6 +149,9 @@ def _warn_once(text: str, dispatcher: Dispatcher) -> None:
 
 
 def _stop_without_waiting() -> None:
+    names = [one.name for one in dispatchers()] + [one._campaign._name for one in list(LEADERS)]
+    if names and not frameworks.reruns_main_block():
+        LOG.warning("%s: names=%r", LEFT_TO_CHILD_WARNING, names)
     for one in dispatchers():
         one.stop()
     for leader in list(LEADERS):

@@ -1,18 +1,20 @@
 """What a stop does. A client takes these steps when it is closed, or its process exits normally.
 
-A *run* is one call of the function of `every`, `once` or `consume`. First, in `end_runs`, the
-client is still usable:
+A *run* is one call of the function of `every`, `once` or `consume`, and its *owner* is that job or
+consumer. First, in `end_runs`, the client is still usable:
 
 1. Take no new work, set `stop` for each run, and wait up to FINISH_S until the results are stored.
    A run that gives up is repeated by another process; calls.py says what counts as giving up.
-2. Cancel the runs that are only waiting, for example for a lock, so that they hand their work back.
+2. Cancel the runs that are only waiting, for example for a lock, also in a thread. Give them
+   UNWIND_S to hand their work back.
 3. Warn about the other runs. They keep their message, their job and their locks.
 
 Then, in `release_clients`, the client counts as closed:
 
 4. Tell the functions of `lead` to stop, and wait for them up to the client's timeout.
-5. Release all that is not in use. The rest is left to expire with its lease, and is reported as
-   lost, which cancels the coroutines of the remaining runs. A thread cannot be cancelled.
+5. Release all locks, messages and other keys, except those that a `with` block, a run or another
+   thread still holds. These are left to expire, and are reported as lost, which cancels the
+   coroutines of the remaining runs. A thread that is working cannot be cancelled.
 6. Close the connections.
 7. Give those coroutines CLEANUP_S for their `finally` blocks.
 
@@ -36,6 +38,7 @@ from typing import NamedTuple, TypeAlias
 
 from metastore.base import clock
 from metastore.client.callbacks import noop
+from metastore.client.cancellation import Cancellable
 from metastore.client.connections.environment import Sleep
 from metastore.client.coroutine_runner import run
 from metastore.client.leases import renewer as renewers
@@ -44,15 +47,15 @@ from metastore.client.leases.closing import IsInUse, in_use_at_exit, in_use_exce
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.runs.calls import Call
-from metastore.client.runs.dispatcher import LOG
+from metastore.client.runs.dispatcher import LOG, dispatchers
 from metastore.client.runs.owner import RunOwner, run_owners
 from metastore.client.runs.threads import Threads
 
 # The time for a run to end when its client or its application ends. gunicorn and Kubernetes kill a
-# process after 30 s, and it has other things to do before.
+# process after 30 s, and the other steps take up to 9 s with the client's default timeout.
 FINISH_S = 20.0
-UNWIND_S = 1.0  # the extra time for runs that are then cancelled to store their results
-CLEANUP_S = 1.0  # the time for the coroutines that are cancelled last to end
+UNWIND_S = 1.0  # the time for the runs that step 2 cancels to store their results
+CLEANUP_S = 1.0  # the time for the coroutines that step 5 cancels to end
 QUIET_S = 0.5  # log a warning if a shutdown waits this long for runs to finish
 POLL_INTERVAL_S = 0.005  # how often to check whether a stopping run has finished
 
@@ -121,13 +124,16 @@ async def _cancel_waiting_runs(owners: list[RunOwner], sleep: Sleep) -> None:
     although a thread that it has started may still be working."""
     deadline = clock.now() + UNWIND_S
     ending: set[RunOwner] = set()  # those that can be expected to store their results soon
+    cancelled: set[Cancellable] = set()  # a cancelled `once` also ends the runs around it
     while clock.now() < deadline:
         for owner in owners:
             waiting = [call for call in owner.calls if call.is_waiting and not call.is_abandoned]
             for call in waiting:
+                cancelled.update((call, *call.enclosing))
                 call.abandon()
+        for owner in owners:
             # After a second Ctrl-C, `asyncio.run` has cancelled the calls already.
-            if waiting or not owner.is_calling:
+            if cancelled.intersection(owner.calls) or not owner.is_calling:
                 ending.add(owner)
         if not any(owner.is_busy for owner in ending):
             break
@@ -212,12 +218,11 @@ def owners_of(clients: Collection[LeaseRenewer]) -> list[RunOwner]:
     return [one for one in run_owners() if one.renewer in clients]
 
 
-def must_close_later(renewer: LeaseRenewer) -> bool:
-    """Returns whether `close` must move to another thread. It cannot wait for runs in one of these
-    runs or in a signal handler that has interrupted the client, and it must keep the lock order."""
-    own = owners_of([renewer])
-    is_in_run = any(one.is_calling_here for one in own)
-    return is_in_run or (bool(own) and renewer.is_interrupted()) or renewer.holds_inner_lock()
+def must_close_later(renewer: LeaseRenewer, owners: list[RunOwner]) -> bool:
+    """Returns whether this frame cannot wait for these owners, because it is one of their runs, or
+    a signal handler that holds a lock which they need (docs/internals/client-threads.md)."""
+    is_in_run = any(one.is_calling_here for one in owners)
+    return is_in_run or (bool(owners) and renewer.is_interrupted()) or renewer.holds_inner_lock()
 
 
 def close_threaded(renewer: LeaseRenewer, timeout_s: float | None) -> None:
@@ -228,9 +233,15 @@ def close_threaded(renewer: LeaseRenewer, timeout_s: float | None) -> None:
         await _wait_for(released, limit_s)
         disconnect()
 
-    if must_close_later(renewer):
+    def own_dispatchers() -> list[RunOwner]:
+        return [one for one in dispatchers() if one.renewer is renewer]
+
+    if must_close_later(renewer, owners_of([renewer])):
         later = partial(Context().run, close_threaded, renewer, timeout_s)
         threading.Thread(target=later, name="metastore-close", daemon=True).start()
+        # A signal handler may end the process next. Inside `once`, it can wait for the other runs.
+        if not must_close_later(renewer, own_dispatchers()):
+            run(finish_runs(own_dispatchers, timeout_s, sleep_in_thread))
     elif renewer.is_interrupted() or _is_leading(renewer, thread):
         # Steps 4 and 5 need this frame to return, so the renewer's thread takes step 6, too, and
         # nothing waits for step 7.
@@ -258,7 +269,8 @@ def _shut_down_at_exit() -> None:
 
 def _end_runs_at_exit() -> None:
     def daemons() -> list[RunOwner]:
-        return [one for one in run_owners() if one.is_daemon]  # Python waits for any other `once`
+        # Python itself waits for a `once` whose caller is not a daemon thread.
+        return [one for one in run_owners() if one.is_daemon]
 
     with suppress(KeyboardInterrupt):  # Ctrl-C ends the wait without printing a traceback
         run(end_runs(daemons, None, sleep_in_thread))
@@ -266,7 +278,7 @@ def _end_runs_at_exit() -> None:
 
 @functools.cache
 def end_runs_before_executors() -> None:
-    """Makes the exit take steps 1 to 3 earlier, too.
+    """Makes the exit take steps 1 to 3 earlier, too. Each owner calls this before its first run.
 
     Python shuts its executors down before `atexit`, but a run may need one. Only a private hook
     comes earlier. Without it, such a run is interrupted, and repeated by the next process."""

@@ -25,6 +25,7 @@ _DEFAULTS: dict[int, Any] = {
 # Several tasks can listen at once, for example one for each client.
 _listeners: dict[int, list[Listener]] = {number: [] for number in _DEFAULTS}
 _replaced: dict[int, Any] = {}  # the handlers to restore after the last listener
+_received: set[int] = set()  # the signals that their current listeners have got
 _forking = threading.local()
 
 
@@ -69,6 +70,8 @@ def catching(number: int, listener: Listener) -> Iterator[None]:
                 signal.signal(number, _replaced[number])
     finally:
         listeners.remove(listener)
+        if not listeners:
+            _received.discard(number)
 
 
 @contextmanager
@@ -83,7 +86,17 @@ def without_loop_handlers(loop: object) -> Iterator[None]:
         callbacks.update(suspended | callbacks)
 
 
+def is_catching() -> bool:
+    return any(_listeners.values())
+
+
+def has_caught() -> bool:
+    """Returns whether a signal has arrived, even if its listeners have not stopped anything yet."""
+    return bool(_received)
+
+
 def _notify(number: int, _frame: object) -> None:
+    _received.add(number)
     for listener in list(_listeners[number]):
         listener()
 
@@ -101,6 +114,7 @@ def _register_fork_hooks() -> None:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
 
     def reset_and_unblock() -> None:
+        _received.clear()
         for number, default in _DEFAULTS.items():
             _listeners[number] = []
             if signal.getsignal(number) is _notify:
