@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import runpy
+import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -20,7 +21,8 @@ from limits.storage import storage_from_string
 from msgspec.structs import replace
 from slowapi import Limiter
 
-from metastore import RequestRefused, SettingsInvalid, Unavailable
+from metastore import OutcomeUnknown, RequestRefused, SettingsInvalid, Unavailable
+from metastore.integrations import counter_budget
 from metastore.integrations import limits as adapter
 from metastore.integrations.counter_budget import counters_that_fit
 from metastore.testing import LocalCluster
@@ -145,6 +147,43 @@ def test_the_default_counts_the_memory_of_a_counter_if_the_quota_does() -> None:
     assert 185 <= counters_that_fit(with_quota(quota_bytes=store.used_bytes * 4 // 3), b"") <= 200
     for quota_bytes in (0, 2 << 30):
         assert counters_that_fit(with_quota(quota_bytes=quota_bytes), b"") == 250_000
+
+
+@pytest.mark.parametrize("scheme", ["metastore://", "async+metastore://"])
+def test_reading_the_quota_does_not_prolong_a_hit_in_an_outage(
+    scheme: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def ended(call: Any) -> Any:
+        return await call if inspect.isawaitable(call) else call
+
+    async def main(cluster: LocalCluster) -> None:
+        storage: Any = storage_from_string(scheme, secret_url=cluster.endpoints[0], timeout_s=3)
+        await ended(storage.incr("ann", 60))
+        cluster.pause(1)
+        began_s = time.monotonic()
+        with pytest.raises((Unavailable, OutcomeUnknown)):
+            await ended(storage.incr("ann", 60))
+        assert time.monotonic() - began_s < 4.4
+        cluster.resume(1)
+        await ended(storage.client.close())
+
+    monkeypatch.setattr(counter_budget, "REFRESH_S", 0)
+    with LocalCluster(1, settings={"sync": "never"}) as cluster:
+        asyncio.run(main(cluster))
+
+
+def test_a_hit_does_not_wait_for_the_threads_of_the_application(options: dict[str, Any]) -> None:
+    async def main() -> None:
+        loop, is_done = asyncio.get_running_loop(), threading.Event()
+        loop.set_default_executor(ThreadPoolExecutor(1))
+        storage = adapter.AsyncMetastoreStorage(**options)
+        async with storage.client:
+            busy = loop.run_in_executor(None, is_done.wait, WAIT_S)
+            await storage.incr("ann", 60)
+            is_done.set()
+            assert await busy
+
+    asyncio.run(main())
 
 
 def test_expired_counters_do_not_keep_a_store_full() -> None:

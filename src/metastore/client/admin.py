@@ -112,14 +112,17 @@ class BaseAdmin(ProcessBound):
                 replies = await ask()
         return {node_id: decode_status(node_id, reply) for node_id, reply in replies.items()}
 
-    async def _store_status_or_none(self) -> StoreStatus | None:
+    async def _store_status_or_none(self, limit_s: float) -> StoreStatus | None:
         """Asks only one node, so that no stopped member delays the call. It prefers the leader,
-        whose quota applies. Returns None if that node does not reply, or is still starting."""
-        await self._known_nodes(None)
-        discovery = self._backend.discovery
+        whose quota applies. Returns None if that node does not reply in time, or is starting."""
+        discovery, deadline = self._backend.discovery, self._backend.now() + limit_s
+        try:
+            await self._known_nodes(limit_s)
+        except Unavailable:
+            return None
         leading = discovery.status_sockets(discovery.leader_id)
         addresses = sorted(discovery.status_sockets(None), key=lambda one: one not in leading)
-        replies = await self._backend.ask_statuses(addresses[:1], self._limit(None))
+        replies = await self._backend.ask_statuses(addresses[:1], deadline - self._backend.now())
         for status in without_errors(parse_statuses(replies)).values():
             if status.store.quota_source:
                 return status.store

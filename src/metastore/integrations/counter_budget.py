@@ -17,6 +17,7 @@ QUOTA_SHARE = 3 / 4  # below the 80% at which the store reports that it is almos
 COUNTER_BYTES = 280
 REFRESH_S = 300.0  # a restart or a new leader can change the quota
 RETRY_S_MIN = 1.0
+TIMEOUT_SHARE = 1 / 2  # the part of a hit's timeout that may pass while it waits for the status
 
 
 def counters_that_fit(store: StoreStatus, namespace: bytes) -> int:
@@ -41,12 +42,15 @@ class CounterBudget:
     def is_outdated(self) -> bool:
         return clock.now() >= self._due_s
 
-    async def refresh(self, admin: BaseAdmin) -> None:
-        """Reads the quota. Meanwhile, and if the node does not send its status,
-        hits use the previous value. Raises the errors of a hit if no node was ever reached."""
+    async def refresh(self, admin: BaseAdmin) -> float:
+        """Reads the quota within the timeout of a hit, and returns the seconds that remain for the
+        hit. Meanwhile, and if the node does not send its status, hits use the previous value."""
+        began_s, timeout_s = clock.now(), admin._limit(None)
+        status_s = TIMEOUT_SHARE * timeout_s
         # The backoff keeps an unreachable status port from delaying many hits.
-        self._due_s = clock.now() + self._retry_s
+        self._due_s = began_s + self._retry_s
         self._retry_s = min(2 * self._retry_s, REFRESH_S)
-        if (store := await admin._store_status_or_none()) is not None:
+        if (store := await admin._store_status_or_none(status_s)) is not None:
             self.counters_max = counters_that_fit(store, self._namespace)
             self._due_s, self._retry_s = clock.now() + REFRESH_S, RETRY_S_MIN
+        return timeout_s - min(status_s, clock.now() - began_s)

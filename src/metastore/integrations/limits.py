@@ -157,11 +157,11 @@ class MetastoreStorage(storage.Storage, storage.SlidingWindowCounterSupport):
 
     def _hit(self, key: str, expiry: int, amount: int, limit: int | None = None) -> HitResult:
         """With the amount 0, only reads the counter."""
-        if self._requests.budget.is_outdated:
-            run(self._requests.budget.refresh(self.client.admin))
+        budget = self._requests.budget
+        left_s = run(budget.refresh(self.client.admin)) if budget.is_outdated else None
         operation = self._requests.hit(key, expiry, amount, limit)
         try:
-            return _only(self._store.batch([operation]))
+            return _only(self._store.batch([operation], timeout_s=left_s))
         except BatchError as error:
             cause = error.failures[0].error
         if isinstance(cause, RequestRefused):
@@ -248,11 +248,11 @@ class AsyncMetastoreStorage(aio_storage.Storage, aio_storage.SlidingWindowCounte
         return deleted
 
     async def _hit(self, key: str, expiry: int, amount: int, limit: int | None = None) -> HitResult:
-        if self._requests.budget.is_outdated:
-            await self._requests.budget.refresh(self.client.admin)
+        budget = self._requests.budget
+        left_s = await budget.refresh(self.client.admin) if budget.is_outdated else None
         operation = self._requests.hit(key, expiry, amount, limit)
         try:
-            return _only(await self._store.batch([operation]))
+            return _only(await self._store.batch([operation], timeout_s=left_s))
         except BatchError as error:
             cause = error.failures[0].error
         if isinstance(cause, RequestRefused):
