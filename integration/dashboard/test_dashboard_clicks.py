@@ -183,6 +183,44 @@ def test_the_focus_moves_to_the_next_message_but_not_to_its_button(
     api.expect(page.locator(".message:focus")).to_contain_text("text 1")
 
 
+def test_an_enter_key_that_is_held_down_presses_a_button_once(
+    client: Client, url: str, open_page: Open
+) -> None:
+    client.queue("mails").put("text")
+    page = open_page(url, "jobs")
+    sent = actions_of(page)
+    api.expect(button(page, "mails", "Pause")).to_be_enabled()
+    button(page, "mails", "Pause").focus()
+    page.keyboard.down("Enter")
+    api.expect(button(page, "mails", "Resume")).to_be_enabled()
+    page.keyboard.down("Enter")  # the keyboard repeats it
+    page.keyboard.up("Enter")
+    assert button(page, "mails", "Resume").is_enabled()
+    assert sent == ["pause"]
+
+
+def test_the_focus_stays_at_a_key_that_is_saved_or_deleted(
+    client: Client, url: str, open_page: Open
+) -> None:
+    def press(name: str) -> None:
+        target = page.get_by_role("button", name=name, exact=True)
+        api.expect(target).to_be_enabled()
+        target.press("Enter")
+
+    client.put("shared", "first")
+    page = open_page(url, "keys?key=shared")
+    focused = page.locator("#key:focus-within")
+    press("Edit")
+    client.put("shared", "second")
+    press("Save")
+    api.expect(focused).to_contain_text("Nothing was saved")
+    press("Replace this value")
+    api.expect(focused).to_contain_text("Revision")
+    press("Delete")
+    press("Delete the key")
+    api.expect(focused).to_contain_text("does not exist")
+
+
 def test_a_confirmed_change_cannot_be_cancelled_while_it_is_pending(
     client: Client, url: str, open_page: Open
 ) -> None:

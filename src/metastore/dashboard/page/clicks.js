@@ -4,6 +4,7 @@
 // * An action ignores clicks while it is pending, and for a moment after it has appeared, moved or
 //   changed its meaning, because nobody can have seen that and reacted yet.
 // * The second click of a double click presses no button, whichever is there by then.
+// * An Enter key that is held down presses a button or submits a form only once.
 
 import { reportIgnoredClick } from "./outcome.js";
 
@@ -84,6 +85,12 @@ function ignoreUnintended(event) {
   if (event.detail < 2 && button.matches(ACTIONS) && !button.ariaBusy) reportIgnoredClick();
 }
 
+function ignoreRepeatedEnter(event) {
+  if (event.repeat && event.key === "Enter" && !event.target.matches("textarea"))
+    event.preventDefault();
+}
+
+addEventListener("keydown", ignoreRepeatedEnter);
 addEventListener("click", ignoreUnintended, { capture: true });
 for (const type of ["pointermove", "pointerdown"])
   addEventListener(type, ({ clientX: x, clientY: y }) => (pointer = { x, y }));

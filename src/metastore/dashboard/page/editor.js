@@ -45,7 +45,7 @@ export class Editor {
     this.#cancel = plain("Cancel", () => end());
     this.element = el(
       "form",
-      { class: "editor", onsubmit: (event) => this.#submit(event) },
+      { class: "editor", tabindex: -1, onsubmit: (event) => this.#submit(event) },
       !item && el("label", {}, "Key", this.#key),
       this.#value.elements,
       this.#error,
@@ -84,6 +84,7 @@ export class Editor {
       );
     }
     clearOutcome();
+    this.element.focus({ preventScroll: true }); // a disabled control would lose the focus
     this.#setPending(true);
     try {
       const key = keyText(keyBase64(this.#key.value)); // as the lists spell it

@@ -62,7 +62,9 @@ export class KeyDetails {
 
   #replace(...children) {
     this.#frame = null;
+    const hadFocus = $("key").contains(document.activeElement);
     $("key").replaceChildren(...children);
+    if (hadFocus) $("key").focus({ preventScroll: true });
   }
 
   #create(prefix) {
