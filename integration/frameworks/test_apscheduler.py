@@ -5,6 +5,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Any
 
 import pytest
@@ -16,11 +17,13 @@ from metastore.integrations.apscheduler import LeaderJobStore
 from metastore.integrations.apscheduler.assignment import Permit
 from metastore.integrations.apscheduler.history import History
 from metastore.integrations.apscheduler.job_store import HEAD_START
+from metastore.integrations.apscheduler.names import name_of
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
 WAIT_S = 30
 OFTEN = {"trigger": "interval", "seconds": 0.05}
+LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 ELECTION = "apscheduler/_elections/leader/"
 
 
@@ -222,7 +225,7 @@ def test_a_shutdown_during_the_write_loses_no_run(
 
     monkeypatch.setattr(History, "record", record_during_shutdown)
     for number in range(3):
-        process.add_job(process.note, "date", [number], run_date=datetime(2020, 1, 1, tzinfo=UTC))
+        process.add_job(process.note, "date", [number], run_date=LONG_AGO)
     process.scheduler.resume()
     eventually("all have run", lambda: len(process.ran) == 3)
     stopping.join(WAIT_S)
@@ -250,6 +253,33 @@ def test_a_run_is_recorded_only_with_a_current_history_and_permit(store: Client,
         record_run(History(store, []), permit)
 
 
+def test_a_write_during_the_read_does_not_make_a_job_look_like_a_repeat(
+    start: Start, store: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    process, permit, perform = start(paused=True), permit_in(store), Client._perform
+    waiting, *others = (
+        process.add_job(process.note, "date", run_date=LONG_AGO.replace(microsecond=number))
+        for number in range(3)
+    )
+
+    def record_another() -> None:
+        job = others.pop(0)
+        times = {name_of(job): job.next_run_time}
+        assert History(store, [job]).record(times, [job], lambda _: True, permit, WAIT_S)
+
+    def record_after_request(*arguments: Any, **options: Any) -> object:
+        monkeypatch.undo()
+        reply = perform(store, *arguments, **options)
+        record_another()
+        return reply
+
+    record_another()
+    monkeypatch.setattr(store, "_perform", record_after_request)
+    history = History(store, [waiting])
+    assert not others
+    assert not history.has_name(waiting, LONG_AGO)
+
+
 def test_a_run_whose_reply_was_lost_counts_as_recorded(
     store: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -261,6 +291,7 @@ def test_a_run_whose_reply_was_lost_counts_as_recorded(
             raise OutcomeUnknown("the reply was lost")
         return reply
 
+    history = History(store, [])
     monkeypatch.setattr(Client, "txn", lose_first_reply)
-    assert record_run(History(store, []), permit)
+    assert record_run(history, permit)
     assert replies.qsize() == 2

@@ -51,15 +51,15 @@ class History:
 
     def __init__(self, store: Client, one_offs: Iterable[Job]) -> None:
         self._store = store
-        found = store.get(LAST_RUNS)
-        self._revision = found.mod_revision if found else 0
-        self.times = read_times(found)
         seconds = list({second_of(job) for job in one_offs})
-        reads = [ops.get(_key_of(second)) for second in seconds]
-        results: list[Any] = store.batch(reads) if reads else []
+        # A write between two reads would make a name cover jobs that have not run.
+        done: Any = store.txn([], [ops.get(key) for key in (LAST_RUNS, *map(_key_of, seconds))])
+        last_runs, *found = (one.items[0] if one.items else None for one in done.results)
+        self._revision = last_runs.mod_revision if last_runs else 0
+        self.times = read_times(last_runs)
         self._seconds: dict[int, Second] = {
-            second: result.items[0].json(Second) if result.items else Second()
-            for second, result in zip(seconds, results, strict=True)
+            second: item.json(Second) if item else Second()
+            for second, item in zip(seconds, found, strict=True)
         }
 
     def has_fingerprint(self, job: Job) -> bool:
