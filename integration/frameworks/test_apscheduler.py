@@ -133,6 +133,28 @@ def test_a_job_moves_only_after_its_run_has_ended(start: Start, trigger: dict[st
     assert False not in second.ran
 
 
+@pytest.mark.parametrize("paused", ["job", "scheduler", "job from the start"])
+def test_a_pause_keeps_the_time_that_the_application_sets(start: Start, paused: str) -> None:
+    hourly = {"trigger": "interval", "hours": 1, "id": "job"}
+    earlier = start()
+    earlier.add_job(earlier.note, next_run_time=datetime.now(UTC), **hourly)
+    eventually("it has run", lambda: earlier.ran)
+    earlier.scheduler.shutdown()
+    process = start()
+    options = {"next_run_time": None} if paused == "job from the start" else {}
+    job = process.add_job(process.note, **hourly, **options)
+    process.add_job(process.note, id="other", **OFTEN)
+    process.wait_for_runs()
+    if paused == "scheduler":
+        process.scheduler.pause()
+    else:
+        job.pause()
+        process.wait_for_runs()
+    job.modify(args=["now"], next_run_time=datetime.now(UTC))
+    process.scheduler.resume()
+    eventually("it has run", lambda: "now" in process.ran)
+
+
 def test_different_one_off_jobs_all_run_and_equal_ones_run_once(start: Start) -> None:
     processes, due = [start(), start(), start()], datetime.now(UTC) + timedelta(seconds=0.3)
     for number, process in enumerate(processes):

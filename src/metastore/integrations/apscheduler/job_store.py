@@ -73,8 +73,10 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         self._leader: Leader | None = None
         self._leading: LastRuns | None = None
         self._one_offs = OneOffs()
-        # By job ID: the stored last run that the job's schedule takes into account.
+        # By job ID: the time up to which the job's schedule takes the stored runs into account.
+        # Only a later run moves the job, so a time that the application has set is kept.
         self._restored: dict[str, datetime | None] = {}
+        self._up_to_date: set[str] = set()  # the IDs that nobody else can have run since the read
         self._recorded: dict[str, datetime] = {}  # by name: the last run that this process recorded
         self._times: dict[str, datetime] = {}  # the stored times at the last read or write
         # The jobs between `get_due_jobs` and the executor, and those that may still be running.
@@ -116,6 +118,7 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         super().remove_job(job_id)
         self._one_offs.forget(job_id)
         self._restored.pop(job_id, None)
+        self._up_to_date.discard(job_id)
         self._wake_scheduler()  # so that another process can take the job
 
     def remove_all_jobs(self) -> None:
@@ -137,9 +140,9 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
                 if permit and (job.id not in names or names[job.id] in permit.jobs)
             ]
         allowed = self._starting
-        self._restored = {
-            job.id: self._restored[job.id] for job in allowed if job.id in self._restored
-        }
+        self._up_to_date &= {job.id for job in allowed}
+        if permit and permit.is_leader:  # a resumed job must not catch up
+            self._restored |= {job.id: now for job in self.get_all_jobs() if not job.next_run_time}
         due: list[Job] = []
         try:
             if permit is not None:
@@ -228,7 +231,7 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         seconds = sorted({second_of(job) for job in one_offs})[:SECONDS_MAX]
         one_offs = [job for job in one_offs if second_of(job) <= seconds[-1]]
         if not one_offs and all(
-            job.id in self._restored and not _is_due(job, now, permit) for job in recurring
+            job.id in self._up_to_date and not _is_due(job, now, permit) for job in recurring
         ):
             return []
         history = History(self._keys, one_offs)
@@ -254,7 +257,8 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         self._one_offs.note_runs(one_offs)
         self._recorded = {name: time for name, time in self._recorded.items() if name in times}
         self._recorded |= {name_of(job): times[name_of(job)] for job in due}
-        self._restored = {job.id: times.get(name_of(job)) for job in recurring}
+        self._restored |= {job.id: times.get(name_of(job)) for job in recurring}
+        self._up_to_date = {job.id for job in recurring}
         self._times = times
         return sorted(due + one_offs, key=lambda job: job.next_run_time.timestamp())
 
@@ -265,7 +269,7 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         first_runs: dict[str, datetime] = {}
         for job in jobs:
             last = times.get(name := name_of(job))
-            if job.id in self._restored and self._restored[job.id] == last:
+            if job.id in self._restored and not _is_later(last, self._restored[job.id]):
                 continue
             if last is None:
                 first_runs |= self._plan_first_run(job, times, now)
@@ -310,6 +314,10 @@ def _needs_assignment(job: Job, now: datetime, permit: Permit | None) -> bool:
     """A one-off job needs it only for `max_instances`, which counts the runs of one ID. It asks
     when it is due, because a process can have thousands that are not."""
     return not is_one_off(job) or (has_id(job) and _is_due(job, now, permit))
+
+
+def _is_later(run: datetime | None, than: datetime | None) -> bool:
+    return run is not None and (than is None or run.timestamp() > than.timestamp())
 
 
 def _due_at(job: Job, permit: Permit | None) -> datetime:
