@@ -5,7 +5,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
-from functools import partial
+from functools import partial, update_wrapper
 from typing import Any
 
 import pytest
@@ -169,6 +169,34 @@ def test_different_one_off_jobs_all_run_and_equal_ones_run_once(start: Start) ->
         process.finish()
     ran = sorted(str(what) for process in processes for what in process.ran)
     assert ran == ["0", "1", "2", *["bare"] * 3, "common", "id", *["late"] * 3]
+
+
+def test_one_off_jobs_differ_in_their_module_and_in_what_a_partial_holds(start: Start) -> None:
+    ran: list[tuple[str, int]] = []
+
+    def remind_in(module: str) -> Callable[..., None]:
+        def remind(number: int = 0) -> None:
+            ran.append((module, number))
+
+        remind.__module__ = module
+        return remind
+
+    orders, users = remind_in("orders.tasks"), remind_in("users.tasks")
+    named = [update_wrapper(partial(orders, number=number), orders) for number in (3, 4)]
+    first, second = start(), start()
+    for process, functions in (
+        (first, [orders, partial(orders, 1), named[0]]),
+        (second, [users, partial(users, 1), partial(orders, 2), named[1]]),
+        (second, [remind_in("shop.orders.tasks"), partial(orders, 1)]),  # these are repeats
+        (first, [users, partial(orders, 1)]),  # and these
+    ):
+        for function in functions:
+            process.add_job(function, "date", run_date=LONG_AGO)
+        eventually("no job is left", lambda process=process: not process.scheduler.get_jobs())
+    first.finish()
+    second.finish()
+    of_orders = [("orders.tasks", number) for number in range(5)]
+    assert sorted(ran) == [*of_orders, ("users.tasks", 0), ("users.tasks", 1)]
 
 
 def test_objects_as_arguments_differ_within_a_process_but_not_between_processes(

@@ -54,7 +54,7 @@ class Function:
             _check_takes_message(function)
         self._takes_argument = takes_message or _takes_tick(function)
         self._check_result = check_result
-        self.origin = _origin_of(self._inner)
+        self.origin = origin_of(self._inner)
 
     def __call__(self, argument: object) -> object:
         return self.given(argument) if self._takes_argument else self.given()
@@ -109,7 +109,7 @@ def _file_of(function: object) -> str:
     return os.path.realpath(getattr(getattr(function, "__code__", None), "co_filename", ""))
 
 
-def _origin_of(function: object) -> str:
+def origin_of(function: object) -> str:
     """Returns "module:qualified name"."""
     named = function if hasattr(function, "__qualname__") else type(function)
     module = getattr(named, "__module__", None) or ""

@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 from apscheduler.job import Job
 
+from metastore.activity.jobs import is_same_function
 from metastore.activity.reports import LAST_RUNS
 from metastore.client import ops
 from metastore.client.client import Client
@@ -41,7 +42,7 @@ class Second(msgspec.Struct):
     unless it was recorded together with a fingerprint. An earlier release records none.
     """
 
-    fingerprints: set[str] = msgspec.field(default_factory=set)
+    fingerprints: dict[str, set[str]] = msgspec.field(default_factory=dict)  # digests by origin
     # By the digest of a name: its time after the last fingerprint, and the time that it covers.
     names: dict[str, tuple[float, float]] = msgspec.field(default_factory=dict)
 
@@ -63,7 +64,11 @@ class History:
         }
 
     def has_fingerprint(self, job: Job) -> bool:
-        return fingerprint_of(job) in self._seconds[second_of(job)].fingerprints
+        own = fingerprint_of(job)
+        return any(
+            own.digest in digests and is_same_function(own.origin, origin)
+            for origin, digests in self._seconds[second_of(job)].fingerprints.items()
+        )
 
     def has_name(self, job: Job, since: datetime) -> bool:
         """Returns whether the name of a one-off job shows a run at or after `since`."""
@@ -95,7 +100,8 @@ class History:
         # All are computed first, because jobs can share a name.
         for job, covered in [(job, self._covered_by_name(job)) for job in one_offs]:
             ran, name = self._seconds[second_of(job)], name_of(job)
-            ran.fingerprints.add(fingerprint_of(job))
+            fingerprint = fingerprint_of(job)
+            ran.fingerprints.setdefault(fingerprint.origin, set()).add(fingerprint.digest)
             if not has_id(job):
                 ran.names[digest(name)] = times[name].timestamp(), covered
         receipt_key, receipt = b"#receipts/" + permit.candidate.value, secrets.token_bytes(8)

@@ -4,13 +4,15 @@ import base64
 import hashlib
 import json
 import re
-from functools import lru_cache
-from typing import Any
+from functools import lru_cache, partial
+from typing import Any, NamedTuple
 
 from apscheduler.job import Job
 from apscheduler.triggers.cron import CronTrigger
 from apscheduler.triggers.date import DateTrigger
 from apscheduler.util import get_callable_name
+
+from metastore.client.runs.function import origin_of
 
 _RANDOM_ID = re.compile("[0-9a-f]{32}")  # matches the IDs that APScheduler generates
 FIRST = " #first "
@@ -47,22 +49,37 @@ def _hashed(text: str) -> str:
     return base64.b64encode(hashed.digest()).decode().rstrip("=")
 
 
-def fingerprint_of(job: Job) -> str:
-    """Returns a digest that equal one-off jobs share. Their name has neither their arguments nor
-    the fraction of the second."""
+class Fingerprint(NamedTuple):
+    """What equal one-off jobs share. Their name has neither their arguments nor the fraction of
+    the second."""
+
+    origin: str  # not part of the digest, because processes can differ in the name of a module
+    digest: str
+
+
+def call_of(job: Job) -> "partial[Any]":
+    """Returns the innermost function with all its arguments."""
+    call = partial(job.func, *job.args, **job.kwargs)
+    while isinstance(inner := call.func, partial):
+        call = partial(inner.func, *inner.args, *call.args, **(inner.keywords | call.keywords))
+    return call
+
+
+def fingerprint_of(job: Job) -> Fingerprint:
     time = job.next_run_time.timestamp()
     if has_id(job):
-        return _hashed(json.dumps([job.id, time]))
-    # The module is left out, because it differs between a script and its import.
-    function = get_callable_name(job.func)
-    arguments = [_json_or_none(one) for one in job.args]
-    keywords = {name: _json_or_none(one) for name, one in job.kwargs.items()}
-    return _hashed(json.dumps([job.name, function, time, arguments, keywords], sort_keys=True))
+        return Fingerprint("", _hashed(json.dumps([job.id, time])))
+    call = call_of(job)
+    arguments = [_json_or_none(one) for one in call.args]
+    keywords = {name: _json_or_none(one) for name, one in call.keywords.items()}
+    parts = [job.name, get_callable_name(call.func), time, arguments, keywords]
+    return Fingerprint(origin_of(call.func), _hashed(json.dumps(parts, sort_keys=True)))
 
 
 def has_plain_arguments(job: Job) -> bool:
     """Returns whether the fingerprint covers all arguments."""
-    return all(_json_or_none(one) for one in (*job.args, *job.kwargs.values()))
+    call = call_of(job)
+    return all(_json_or_none(one) for one in (*call.args, *call.keywords.values()))
 
 
 def _json_or_none(argument: Any) -> str | None:

@@ -15,6 +15,8 @@ from apscheduler.job import Job
 from metastore.client.log import LOG
 from metastore.integrations.apscheduler.history import History
 from metastore.integrations.apscheduler.names import (
+    Fingerprint,
+    call_of,
     fingerprint_of,
     has_id,
     has_plain_arguments,
@@ -33,7 +35,7 @@ class OneOffs:
 
     def __init__(self) -> None:
         self._planned: dict[str, tuple[datetime, datetime]] = {}  # by ID: for when, and since when
-        self._ran: dict[str, _Functions] = {}
+        self._ran: dict[Fingerprint, _Functions] = {}
 
     def note(self, job: Job) -> None:
         """Notes that a job was added or changed."""
@@ -49,7 +51,7 @@ class OneOffs:
         """Returns the jobs to run, and the jobs that repeat another."""
         new: list[Job] = []
         repeats: list[Job] = []
-        seen: set[tuple[str, int]] = set()
+        seen: set[tuple[Fingerprint, int]] = set()
         for job in jobs:
             call = fingerprint_of(job), id(_callee_of(job))
             is_twin = call in seen and has_plain_arguments(job)
@@ -83,4 +85,5 @@ class OneOffs:
 
 def _callee_of(job: Job) -> object:
     """Each access creates a new bound method, so its object stands for it."""
-    return getattr(job.func, "__self__", job.func)
+    function = call_of(job).func
+    return getattr(function, "__self__", function)
