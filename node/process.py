@@ -22,7 +22,7 @@ from typing import Any
 from metastore.base import log_lines, system
 from metastore.base.service_manager import WATCHDOG_SHARE, ServiceManager
 from metastore.base.stalled_output import drop_stalled_errors
-from metastore.base.user_text import LAYOUT, printable
+from metastore.base.user_text import LAYOUT, without_controls
 from metastore.node import logs, opening
 from metastore.node.address_check import AddressCheck
 from metastore.node.exit_codes import NodeExitCode, describe
@@ -258,5 +258,5 @@ class StopSignals:
 
 def _write(text: str) -> None:
     with suppress(OSError, ValueError):  # a closed stderr must not change the exit code
-        sys.stderr.write(printable(text, LAYOUT))
+        sys.stderr.write(without_controls(text, LAYOUT))
         sys.stderr.flush()

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from typing import Any, TextIO
 
 from metastore.base.stalled_output import write_some
-from metastore.base.user_text import LAYOUT, printable
+from metastore.base.user_text import LAYOUT, without_controls
 
 LINE_BYTES_MAX = 4096  # PIPE_BUF on Linux, so that each line is written atomically
 LEVELS = ("debug", "info", "warning", "error")
@@ -97,8 +97,8 @@ class _Formatter(logging.Formatter):
             shown = f"\x1b[{_COLORS.get(level, 31)}m{shown}\x1b[0m"
         event = fields.pop("event")
         pairs = " ".join(f"{name}={_shown(value)}" for name, value in sorted(fields.items()))
-        line = f"{time} [{shown}] {printable(f'{event:30} {pairs}')}".rstrip()
-        return "\n".join([line, *(printable(one, LAYOUT) for one in trace.values())])
+        line = f"{time} [{shown}] {without_controls(f'{event:30} {pairs}')}".rstrip()
+        return "\n".join([line, *(without_controls(one, LAYOUT) for one in trace.values())])
 
 
 def _shown(value: object) -> str:

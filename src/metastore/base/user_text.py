@@ -5,17 +5,26 @@ import re
 from contextlib import suppress
 
 LAYOUT = "\n\t"
-_NOT_PLAIN = re.compile(r"[^ -~]")
+# Also line separators, overrides of the direction of writing, and surrogates.
+_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 
 
-def printable(text: str, keep: str = "") -> str:
-    """Escapes all characters that are not printable, as `repr` does, except those in `keep`."""
+def printable(text: str) -> str:
+    """Escapes all characters that are not printable, as `repr` does, so that names which differ
+    also look different."""
+    return "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)
+
+
+def without_controls(text: str, keep: str = "") -> str:
+    """Escapes the control characters, except those in `keep`. JSON stays valid, because those that
+    it may contain get its own kind of escape."""
 
     def escape(found: re.Match[str]) -> str:
-        one = found[0]
-        return one if one.isprintable() or one in keep else repr(one)[1:-1]
+        if (one := found[0]) in keep:
+            return one
+        return repr(one)[1:-1] if one < " " else f"\\u{ord(one):04x}"
 
-    return text if text.isprintable() else _NOT_PLAIN.sub(escape, text)
+    return _CONTROL.sub(escape, text)
 
 
 def shortened(text: str, characters_max: int = 200) -> str:
@@ -37,10 +46,10 @@ def escape_record(record: logging.LogRecord) -> bool:
     from its traceback. A record that needs no change keeps its arguments, by which error trackers
     group."""
     with suppress(Exception):  # the handler reports a record that cannot be formatted
-        if not (message := record.getMessage()).isprintable():
-            record.msg, record.args = printable(message), ()
+        if _CONTROL.search(message := record.getMessage()):
+            record.msg, record.args = without_controls(message), ()
         if record.exc_info:
             trace = logging.Formatter().formatException(record.exc_info)
-            if (escaped := printable(trace, LAYOUT)) != trace:
+            if (escaped := without_controls(trace, LAYOUT)) != trace:
                 record.exc_text = escaped  # formatters use this instead of `exc_info`
     return True

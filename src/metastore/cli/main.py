@@ -21,7 +21,7 @@ from click.shell_completion import CompletionItem
 from metastore import __version__
 from metastore.base.private_files import make_new_files_private
 from metastore.base.standard_streams import buffer_output, open_missing_streams
-from metastore.base.user_text import LAYOUT, printable
+from metastore.base.user_text import LAYOUT, without_controls
 from metastore.cli.exit_codes import ExitCode, exit_code_of, warn, with_short_lines
 from metastore.cli.folder import folder_hint, use_folder
 from metastore.cli.options import GlobalOptions, TrustedPath, given_globals, warn_of_unused_globals
@@ -185,7 +185,7 @@ class LazyGroup(click.Group):
 def _fit_to_show(error: click.UsageError) -> click.UsageError:
     """Click prints the error, which can quote a secret, a huge word or an escape sequence."""
     message = error.format_message()
-    shown = printable(with_short_lines(without_secrets(message)), LAYOUT)
+    shown = without_controls(with_short_lines(without_secrets(message)), LAYOUT)
     return error if shown == message else click.UsageError(shown, error.ctx)
 
 

@@ -5,7 +5,7 @@ import sys
 
 import click
 
-from metastore.base.user_text import LAYOUT, printable
+from metastore.base.user_text import LAYOUT, without_controls
 from metastore.transport.limits import REQUEST_BYTES_MAX
 
 
@@ -13,7 +13,7 @@ def echo(text: str = "", *, err: bool = False) -> None:
     """Prints a line at once, on the standard error if `err` is set."""
     is_terminal = (sys.stderr if err else sys.stdout).isatty()
     # Without `color`, click would remove escape sequences from the text for a pipe.
-    click.echo(printable(text, LAYOUT) if is_terminal else text, err=err, color=True)  # noqa: TID251
+    click.echo(without_controls(text, LAYOUT) if is_terminal else text, err=err, color=True)  # noqa: TID251
 
 
 def echo_table(text: str) -> None:
@@ -23,7 +23,7 @@ def echo_table(text: str) -> None:
 
 def write_bytes(data: bytes) -> None:
     if sys.stdout.isatty():
-        data = printable(data.decode(errors="backslashreplace"), LAYOUT).encode()
+        data = without_controls(data.decode(errors="backslashreplace"), LAYOUT).encode()
     sys.stdout.buffer.write(data)
 
 

@@ -6,16 +6,20 @@ import logging
 import pytest
 
 from metastore.base import log_lines
-from metastore.base.user_text import LAYOUT, printable, shortened
+from metastore.base.user_text import LAYOUT, printable, shortened, without_controls
 from metastore.client.log import SafeLogger
 
 HOSTILE = "a\x1b[31m\nERROR b\r\x9b\u2028"
-ESCAPED = r"a\x1b[31m\nERROR b\r\x9b\u2028"
+ESCAPED = r"a\x1b[31m\nERROR b\r\u009b\u2028"
 
 
-def test_only_characters_that_are_not_printable_are_escaped() -> None:
-    assert printable(HOSTILE + "\udcff") == ESCAPED + r"\udcff"
-    assert printable("größe 日本 \\n\n\t", LAYOUT) == "größe 日本 \\n\n\t"
+def test_only_control_characters_are_escaped() -> None:
+    assert without_controls(HOSTILE + "\udcff") == ESCAPED + r"\udcff"
+    assert without_controls("größe\xa0日本 \\n\n\t", LAYOUT) == "größe\xa0日本 \\n\n\t"
+
+
+def test_a_name_also_shows_its_invisible_characters() -> None:
+    assert printable("größe\xa0\n") == r"größe\xa0\n"
 
 
 def test_a_long_text_keeps_its_beginning_and_its_end() -> None:

@@ -147,7 +147,21 @@ def test_only_a_terminal_gets_control_characters_escaped(
     monkeypatch.setattr(sys, "stdout", Terminal(shown := io.BytesIO()))
     cli(command.split(" "), standalone_mode=False)
     assert "\x9b" in piped
-    assert shown.getvalue().decode() == piped.replace("\x9b", r"\x9b").replace("\x1b", r"\x1b")
+    assert shown.getvalue().decode() == piped.replace("\x9b", r"\u009b").replace("\x1b", r"\x1b")
+
+
+def test_a_terminal_gets_ordinary_text_unchanged_and_valid_json(
+    run: Run, cluster: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    use_real_state(cluster)
+    ordinary, controls = "10\xa0€ 山田\u3000太郎 👩\u200d💻", "\x1b\x7f\x9b\u202e"
+    run("put", "k", ordinary + controls)
+    monkeypatch.setattr(sys, "stdout", Terminal(shown := io.BytesIO()))
+    cli(["get", "k", "-o", "json"], standalone_mode=False)
+    text = shown.getvalue().decode()
+    assert json.loads(text)["value"] == ordinary + controls
+    assert ordinary in text
+    assert set(text).isdisjoint(controls)
 
 
 def test_a_suggested_command_can_be_pasted(run: Run) -> None:
