@@ -43,8 +43,11 @@ def escaping_logger(name: str) -> logging.Logger:
 
 def escape_record(record: logging.LogRecord) -> bool:
     """A logging filter that keeps a message on one line, and removes escape sequences from it and
-    from its traceback. A record that needs no change keeps its arguments, by which error trackers
-    group."""
+    from its traceback. The record keeps its template if it can, because error trackers group by
+    the template."""
+    with suppress(Exception):  # an argument's `repr` can fail
+        if _CONTROL.search(record.getMessage()) and isinstance(record.args, tuple):
+            record.args = tuple(map(_escaped_argument, record.args))
     with suppress(Exception):  # the handler reports a record that cannot be formatted
         if _CONTROL.search(message := record.getMessage()):
             record.msg, record.args = without_controls(message), ()
@@ -53,3 +56,20 @@ def escape_record(record: logging.LogRecord) -> bool:
             if (escaped := without_controls(trace, LAYOUT)) != trace:
                 record.exc_text = escaped  # formatters use this instead of `exc_info`
     return True
+
+
+def _escaped_argument(argument: object) -> object:
+    if not _CONTROL.search(f"{argument!s}{argument!r}"):
+        return argument
+    escaped = _Escaped(without_controls(str(argument)))
+    escaped.quoted = without_controls(repr(argument))
+    return escaped
+
+
+class _Escaped(str):
+    """Replaces an argument of a record, for both `%s` and `%r`."""
+
+    quoted: str
+
+    def __repr__(self) -> str:
+        return self.quoted

@@ -45,6 +45,21 @@ def test_a_harmless_record_keeps_its_arguments(caplog: pytest.LogCaptureFixture)
     assert (caplog.records[0].msg, caplog.records[0].args) == ("failed: name=%r", ("a\n",))
 
 
+def test_an_escaped_record_keeps_the_template_by_which_error_trackers_group(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    template, error = "failed: queue=%r attempt=%d error=%s name=%r", ValueError("a\nb")
+    SafeLogger("metastore.jobs").error(template, "mails", 2, error, "c\n")
+    (record,) = caplog.records
+    assert (record.msg, record.args) == (template, ("mails", 2, r"a\nb", r"c\n"))
+    assert record.getMessage() == r"failed: queue='mails' attempt=2 error=a\nb name='c\n'"
+
+
+def test_a_template_is_escaped_too(caplog: pytest.LogCaptureFixture) -> None:
+    SafeLogger("metastore.jobs").error("a\n%s", "%s")
+    assert caplog.messages == [r"a\n%s"]
+
+
 def test_a_line_of_a_node_is_escaped() -> None:
     logger, handler = logging.Logger("part"), logging.StreamHandler(stream := io.StringIO())
     handler.setFormatter(log_lines._Formatter(is_json=False, has_colors=False))
