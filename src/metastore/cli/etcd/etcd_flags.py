@@ -225,6 +225,7 @@ _SECTIONS: Mapping[str, Mapping[str, str]] = {
     },
 }
 _EMPTY: tuple[object, ...] = (None, "", [])
+_BRACKETS_MAX = 32  # how deeply a configuration file can nest them
 _EXPONENT = re.compile(r"[0-9]+(\.[0-9]*)?[eE]\+?[0-9]+")  # PyYAML parses 8e9 as a string
 
 
@@ -308,8 +309,16 @@ def _take_file(flags: EtcdFlags, path: Path) -> None:
         raise click.UsageError(
             "--config-file requires `pip install metastore-raft[etcd]`"
         ) from None
+
+    class ShallowLoader(yaml.SafeLoader):
+        def fetch_more_tokens(self) -> None:
+            # The time for each token grows with the number of open brackets.
+            if self.flow_level > _BRACKETS_MAX:
+                raise RecursionError
+            super().fetch_more_tokens()
+
     try:
-        document = yaml.safe_load(read_text(path))
+        document = yaml.load(read_text(path), ShallowLoader)
     except RecursionError:
         raise click.UsageError(f"--config-file {path} is nested too deeply") from None
     except (OSError, ValueError, yaml.YAMLError) as error:

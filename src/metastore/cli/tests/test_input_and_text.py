@@ -50,6 +50,8 @@ def test_a_huge_input_is_refused_after_reading_its_beginning(
         ("serve --config", f"{'x' * DEEP} = 1", "a known setting"),
         ("etcd --config-file", None, "larger than 256 KiB"),
         ("etcd --config-file", "[" * DEEP, "nested too deeply"),
+        ("etcd --config-file", "[" * 33, "nested too deeply"),
+        ("etcd --config-file", "- " * DEEP, "nested too deeply"),
         ("load", '{"key": ' + "[" * DEEP, "expected an object"),
         ("load", '{"key": ' + "[" * 60_000, "expected an object"),
         ("load", json.dumps({"x" * DEEP: 1}), "unknown field"),
