@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from metastore import InvalidRequest
+from metastore import ClientMisused, InvalidRequest
 from metastore.client.runs.function import Function
 
 SOURCE = "def send_reports(): ..."
@@ -121,12 +121,9 @@ def test_a_wrapper_of_a_consumer_supplies_arguments_unless_it_only_forwards_them
         Function(wrap(lambda *arguments: None), takes_message=True)
 
 
-def test_an_unstarted_generator_causes_one_warning(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_returned_generator_is_a_failure_unless_it_has_started() -> None:
     function, started = imported_as("app"), (row for row in "ab")
     next(started)
     function.check_result(started)
-    assert not caplog.messages
-    for _ in range(2):
+    with pytest.raises(ClientMisused, match="app:send_reports has returned a generator"):
         function.check_result(row for row in "ab")
-    (warning,) = caplog.messages
-    assert "app:send_reports" in warning
