@@ -1,6 +1,7 @@
 """`once` with a real node. Each client stands for one process."""
 
 import asyncio
+import contextvars
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -308,6 +309,51 @@ def test_the_caller_of_a_once_whose_wait_a_shutdown_has_cancelled_gets_client_cl
     second.lock("ledger").acquire()
     client = (node.client if style == "threads" else node.aio_client)(timeout_s=WAIT_S)
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("work", ["waits", "checks"])
+def test_a_run_cannot_succeed_after_a_shutdown_has_ended_its_once_in_another_thread(
+    first: Client, second: Client, monkeypatch: pytest.MonkeyPatch, work: str
+) -> None:
+    def migrate(tick: Tick) -> None:
+        has_begun.set()
+        if work == "waits":
+            first.lock("ledger").acquire()
+        wait_for_stop(tick)
+        tick.check()
+
+    async def consume(_: object) -> None:
+        await asyncio.gather(asyncio.to_thread(first.once, "job", migrate), return_exceptions=True)
+
+    monkeypatch.setattr(shutdown, "UNWIND_S", WAIT_S)
+    has_begun, queue = threading.Event(), second.queue("q")
+    second.lock("ledger").acquire()
+    queue.put("")
+    first.queue("q", ttl_s=600).consume(consume)
+    assert has_begun.wait(WAIT_S)
+    if work == "waits":
+        eventually("the function waits", lambda: len(second.range("_locks/", prefix=True)) == 2)
+    first.close(0)
+    assert [one.attempts for one in queue.messages("ready")] == [0]
+
+
+def test_a_once_that_outlives_the_run_around_it_gets_its_stop(first: Client) -> None:
+    def consume(message: object) -> None:
+        calls.append(pool.submit(contextvars.copy_context().run, first.once, "job", migrate))
+        wait_for_stop(message)
+        time.sleep(0.05)  # the shutdown sees both runs
+
+    def migrate(tick: Tick) -> None:
+        has_begun.set()
+        assert wait_for_stop(tick)
+
+    has_begun, calls = threading.Event(), []
+    with ThreadPoolExecutor() as pool:
+        first.queue("q").put("")
+        first.queue("q").consume(consume)
+        assert has_begun.wait(WAIT_S)
+        first.close(2 * WAIT_S)
+        assert calls[0].result()
 
 
 def test_a_close_inside_once_still_waits_for_the_other_runs(first: Client, second: Client) -> None:

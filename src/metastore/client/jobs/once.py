@@ -48,8 +48,8 @@ class Once(RunOwner):
     """One call of `once` of the threaded client. All of it happens in the calling thread.
 
     A shutdown sees it only while it leads, because a caller that waits has no run to finish.
-    Inside another run of its client, it is a part of that run's work: it gets no `stop` of its own,
-    so that the outer run can finish, and the cancellation of its wait cancels the outer run, too.
+    Inside another run of its client, it is a part of that run's work. It gets `stop` only when that
+    run has ended or has no time left, and if it then gives up or is cancelled, so does that run.
     """
 
     def __init__(
@@ -112,12 +112,15 @@ class Once(RunOwner):
         """Lets a function that has not begun still begin, because the client is still open."""
         self._is_stopped = True
         for call in self.calls:
-            if call.has_begun and not self._is_nested(call):
+            if call.has_begun and not (call.stop.is_requested or self._outer_calls(call)):
                 call.interrupt()
 
-    def _is_nested(self, call: Call) -> bool:
+    def repeat_stop(self) -> None:
+        self.stop()  # the outer run may have ended
+
+    def _outer_calls(self, call: Call) -> list[Call]:
         others = (one for owner in owners_of([self.renewer]) for one in owner.calls)
-        return any(one in call.enclosing and not one.is_done for one in others)
+        return [one for one in others if one in call.enclosing and not one.is_done]
 
     def _make_tick(self, run: Run, token: int, call: Call, stop: object) -> object:
         if self._is_stopped:  # read after `has_begun` is set; `stop` does it in the other order
@@ -198,13 +201,20 @@ class Once(RunOwner):
             if call.has_begun and result.outcome == FAILED:  # the caller gets only its cancellation
                 LOG.error("job failed: name=%r", self._name, exc_info=failure)
             raise cancellation
-        if self._is_stopped and call.state is RunState.CANCELLED and not is_replaced:
-            # A shutdown has cancelled the function's wait, but nobody has cancelled the caller.
-            if self._is_nested(call):
-                cancel_own_run()
-            raise ClientClosed("the client was closed while the function was waiting") from failure
+        if failure is not None and not is_replaced and self._is_stopped and call.stop.is_requested:
+            self._pass_stop_on(call, failure)
         if failure is not None and not is_replaced:
             raise failure
+
+    def _pass_stop_on(self, call: Call, failure: BaseException) -> None:
+        """Tells the caller that a shutdown has ended the function."""
+        outer_calls = self._outer_calls(call)
+        for outer in outer_calls:
+            outer.stop.was_seen = True  # so that it has given up, even if it swallows the failure
+        if call.state is RunState.CANCELLED and outer_calls:
+            cancel_own_run()
+        elif call.state is RunState.CANCELLED:  # in a wait; nobody has cancelled the caller
+            raise ClientClosed("the client was closed while the function was waiting") from failure
 
     async def _claim(self, leased: LeasedKey) -> Run | None:
         """Returns the run that may begin, or None if the job is done."""

@@ -40,6 +40,9 @@ class RunOwner(ABC):
     def stop(self) -> None:
         """Asks the calls to end. Does not wait."""
 
+    def repeat_stop(self) -> None:  # noqa: B027
+        """Called at each poll of a shutdown, for an owner whose `stop` has left a call out."""
+
     def declare(self) -> None:
         _OWNERS[self] = None
 

@@ -5,8 +5,8 @@ consumer. First, in `end_runs`, the client is still usable:
 
 1. Take no new work, set `stop` for each run, and wait up to FINISH_S until the results are stored.
    A run that gives up is repeated by another process; calls.py says what counts as giving up.
-2. Cancel the runs that are only waiting, for example for a lock, also in a thread. Give them
-   UNWIND_S to hand their work back.
+2. Cancel the runs that are only waiting, for example for a lock, also in a thread. Set `stop` for a
+   `once` inside another run, which step 1 has left out. They get UNWIND_S to hand the work back.
 3. Warn about the other runs. They keep their message, their job and their locks.
 
 Then, in `release_clients`, the client counts as closed:
@@ -112,6 +112,8 @@ async def finish_runs(find: FindOwners, timeout_s: float | None, sleep: Sleep) -
                 LOG.warning(text, limit_s, [one.name for one in busy])
             await sleep(POLL_INTERVAL_S)
             stop_new_owners()
+            for one in busy:
+                one.repeat_stop()
     finally:
         for one in busy:  # if Ctrl-C ended the wait, do not wait for these runs again
             one.awaited_until = -math.inf
@@ -124,16 +126,20 @@ async def _cancel_waiting_runs(owners: list[RunOwner], sleep: Sleep) -> None:
     although a thread that it has started may still be working."""
     deadline = clock.now() + UNWIND_S
     ending: set[RunOwner] = set()  # those that can be expected to store their results soon
-    cancelled: set[Cancellable] = set()  # a cancelled `once` also ends the runs around it
+    told: set[Cancellable] = set()  # by this step; a `once` also ends the runs around it
     while clock.now() < deadline:
         for owner in owners:
             waiting = [call for call in owner.calls if call.is_waiting and not call.is_abandoned]
             for call in waiting:
-                cancelled.update((call, *call.enclosing))
+                told.update((call, *call.enclosing))
                 call.abandon()
+            for call in owner.calls:
+                if call.has_begun and not (call.is_done or call.stop.is_requested):
+                    told.update((call, *call.enclosing))
+                    call.interrupt()
         for owner in owners:
             # After a second Ctrl-C, `asyncio.run` has cancelled the calls already.
-            if cancelled.intersection(owner.calls) or not owner.is_calling:
+            if told.intersection(owner.calls) or not owner.is_calling:
                 ending.add(owner)
         if not any(owner.is_busy for owner in ending):
             break
