@@ -3,11 +3,14 @@
     store, durable_log       what a node calls; contract.py has the values and errors of the calls
     state                    applies the entries of the log to the state of the cluster
     mvcc                     the semantics of keys, with reading/ and validation.py
+    writable_keys            the interface of mvcc.py for the modules that it imports
     meter                    the budget of a request, and the slices in which it is carried out
     costs                    estimates of the time to replay the log and to load a snapshot
     transactions             transactions and atomic operations
     queues                   the claims of messages; queue_search.py finds the free ones
+    queue_tags               messages with a group (queue_groups.py) or a name (queue_names.py)
     rate_limits              the counters of rate limits
+    expiry_index             finds the counters and the names that have expired
     leases, sessions, auth/  the other parts of the state, with alarms.py and timeline.py
     lease_operations         grants, renews, revokes and expires leases
     leased_keys              the keys of each lease, in memory or in a database

@@ -6,6 +6,7 @@ lease/ID                       leases.py
 leased/ID KEY                  leased_keys.py
 scalars                        revisions, sizes, alarms, quarantined replicas and the timeline
 session/ID  reply/ID SEQUENCE  sessions.py
+tags                           exists once a queue has had a group or a unique name
 """
 
 from collections.abc import Iterable, Iterator
@@ -26,6 +27,8 @@ MetaRow: TypeAlias = tuple[bytes, bytes]
 
 SORTED_AT_ONCE = 2_000  # items per sort call; a sort holds the GIL and blocks other threads
 SCALARS_ROW = b"scalars"
+# Release 0.1 would leave groups stuck. It does not know this row, and so refuses to load the state.
+TAGS_ROW = b"tags"
 
 
 class Scalars(NamedTuple):

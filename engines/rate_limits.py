@@ -1,32 +1,26 @@
 """The Hit operation, which counts hits against a rate limit using the leader's clock.
 
     <prefix><name>            a counter: "start_ms window_ms expires_ms previous current"
-    <prefix>~<time><name>     an index key; the counter may have expired from this time on
-    <prefix>~                 the summary of the index: "entries first_ms latest_ms offset_ms"
 
-A hit on an existing counter writes only that counter. Each hit also visits a few index keys that
-are due, and either deletes their counters or, if a counter is still in use, moves its index key. As
-a result, counters need no leases and no request has to delete many keys. A malformed value is
-treated as missing.
-
-Times in the index are the leader's time plus `offset_ms`. When the leader's clock jumps backwards,
-the offset grows by the same amount, so that index keys still become due on schedule.
+A hit on an existing counter writes only that counter. Each hit also visits a few keys of the expiry
+index (expiry_index.py), and either deletes their counters or, if a counter is still in use, moves
+its index key. A malformed value is treated as missing.
 """
 
 import re
 from typing import NamedTuple
 
+from metastore.engines.expiry_index import ExpiryIndex
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import KEY, VALUE, KeyValue, Sliced
+from metastore.engines.writable_keys import WritableKeys
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.failures import Reason
-from metastore.transport.protocol.operations import HIT_INDEX, Hit, Put, prefix_end
+from metastore.transport.protocol.operations import EXPIRY_INDEX, Hit, Put
 from metastore.transport.protocol.results import HitOk, Result
 
 CROWDED_SHARE = 0.8  # the node warns when this fraction of `counters_max` is in use
 _COUNTER = re.compile(rb"(\d{1,16}) ([1-9]\d{0,15}) (\d{1,16}) (\d{1,19}) (\d{1,19})")
-_SUMMARY = re.compile(rb"(\d{1,18}) (\d{1,16}) (\d{1,16}) (\d{1,15})")
-_ENTRY = re.compile(rb"(\d{16})([^~].{0,%d})" % (rules.HIT_NAME_BYTES_MAX - 1), re.DOTALL)
 
 
 class Counter(NamedTuple):
@@ -52,21 +46,14 @@ class Counter(NamedTuple):
         return max(0, self.start_ms + self.window_ms - now_ms)
 
 
-class Summary(NamedTuple):
-    entries: int
-    first_ms: int  # no index key is due before this time, so searches start here
-    latest_ms: int  # when the summary last changed (the leader's time plus `offset_ms`)
-    offset_ms: int
-
-
 def hit(keys: KeySpace, operation: Hit) -> Sliced[Result]:
     """Raises BudgetExceeded, and writes nothing in this case."""
     prefix, name, amount = operation.prefix, operation.name, operation.amount
-    if not prefix or not name or name.startswith(HIT_INDEX):
+    if not prefix or not name or name.startswith(EXPIRY_INDEX):
         return Reason.NO_LIMIT_NAME.failure
     keys.meter.check()
     now_ms, revision = keys.now_ms, keys.revision + 1
-    index = Index(keys, prefix, revision)
+    index = CounterIndex(keys, prefix, revision)
     stored = _counter_or_none(keys.metered.get(prefix + name))
     counter, window_ms = stored.at(now_ms) if stored else None, operation.window_ms
     if amount and stored and counter and counter.start_ms > stored.start_ms:
@@ -86,16 +73,16 @@ def hit(keys: KeySpace, operation: Hit) -> Sliced[Result]:
         if stored is None:
             if index.is_full(operation.counters_max):
                 # The due entries must move on even if every hit is refused.
-                yield from index.delete_expired()
+                yield from index.delete_expired(rules.VISITS_MAX)
                 index.save()
-                index.report(operation.counters_max)
+                index.report(keys.crowded_counters, operation.counters_max)
                 return Reason.TOO_MANY_COUNTERS.failure
             index.add(name, counter.expires_ms)
     if is_counted or (amount and stored and counter.start_ms < stored.start_ms):
         _put_counter(keys, prefix + name, counter, revision)
-    yield from index.delete_expired()
+    yield from index.delete_expired(rules.VISITS_MAX)
     index.save()
-    index.report(operation.counters_max)
+    index.report(keys.crowded_counters, operation.counters_max)
     left_ms = counter.left_ms(now_ms) if counter.previous or counter.current else 0
     return HitOk(keys.revision, is_allowed, counter.current, counter.previous, left_ms)
 
@@ -104,27 +91,13 @@ def most_crowded(keys: KeySpace) -> tuple[int, ...]:
     """Returns the number of counters and its maximum for the prefix that is closest to its maximum,
     or () if none is close. Forgets the prefixes whose keys were deleted."""
     crowded = keys.crowded_counters
-    for prefix in [one for one in crowded if keys.records.get(one + HIT_INDEX) is None]:
+    for prefix in [one for one in crowded if keys.records.get(one + EXPIRY_INDEX) is None]:
         del crowded[prefix]
     return max(crowded.values(), key=lambda one: one[0] / one[1]) if crowded else ()
 
 
-class Index:
+class CounterIndex(ExpiryIndex):
     """The counters of one prefix in the order of their expiry, during one hit."""
-
-    def __init__(self, keys: KeySpace, prefix: bytes, revision: int) -> None:
-        self._keys = keys
-        self._prefix = prefix
-        self._key = prefix + HIT_INDEX
-        self._revision = revision
-        record = keys.metered.get(self._key)
-        found = _SUMMARY.fullmatch(record[VALUE]) if record else None
-        self._stored = (
-            Summary(*map(int, found.groups())) if found else Summary(0, rules.NEVER_MS, 0, 0)
-        )
-        self._entries, self._first_ms, latest_ms, offset_ms = self._stored
-        self._offset_ms = min(max(offset_ms, latest_ms - keys.now_ms), rules.TIME_MS_MAX)
-        self._now_ms = keys.now_ms + self._offset_ms
 
     def is_full(self, counters_max: int) -> bool:
         """Returns whether a new counter must be refused. At the maximum, a hit may add a counter
@@ -132,43 +105,14 @@ class Index:
         """
         if self._entries < counters_max:
             return False
-        if self._first_ms > self._now_ms:
+        if self._first_ms > self.now_ms:
             return True
         keys = self._keys
-        start, end = (b"%s%016d" % (self._key, ms) for ms in (self._first_ms, self._now_ms + 1))
+        start, end = (b"%s%016d" % (self._key, ms) for ms in (self._first_ms, self.now_ms + 1))
         due = keys.metered.select(start, end, rules.VISITS_MAX)
         names = (one[KEY][len(start) :] for one in due)
         counters = (_counter_or_none(keys.metered.get(self._prefix + name)) for name in names)
         return bool(due) and all(one and one.expires_ms > keys.now_ms for one in counters)
-
-    def add(self, name: bytes, expires_ms: int) -> None:
-        """Adds an index key. `expires_ms` is a future time on the leader's clock."""
-        due_ms = expires_ms + self._offset_ms
-        key = b"%s%016d%s" % (self._key, due_ms, name)
-        # The index key can already exist if a client deleted an earlier counter with this name.
-        if self._keys.metered.get(key) is None:
-            self._keys.put_at(Put(key, b"", 0, 0), self._revision)
-            self._entries += 1
-            self._first_ms = min(self._first_ms, due_ms)
-
-    def delete_expired(self) -> Sliced[None]:
-        keys = self._keys
-        if self._first_ms > self._now_ms:
-            return
-        start, end = b"%s%016d" % (self._key, self._first_ms), prefix_end(self._key)
-        for visits in range(rules.VISITS_MAX + 1):
-            if not (page := keys.metered.select(start, end, 1)):
-                self._entries, self._first_ms = 0, rules.NEVER_MS
-                return
-            start = page[0][KEY]
-            if entry := _ENTRY.fullmatch(start, len(self._key)):
-                self._first_ms = int(entry[1])
-            if visits == rules.VISITS_MAX or self._first_ms > self._now_ms:
-                return
-            yield from keys.delete_at(page, self._revision)
-            self._entries = max(0, self._entries - 1)
-            if entry:
-                yield from self._visit(entry[2])
 
     def _visit(self, name: bytes) -> Sliced[None]:
         """Deletes the counter of a due entry, or gives it a new entry if it is still in use."""
@@ -183,21 +127,14 @@ class Index:
             _put_counter(keys, record[KEY], counter, self._revision)
         self.add(name, counter.expires_ms)
 
-    def report(self, counters_max: int) -> None:
+    def report(self, crowded: dict[bytes, tuple[int, int]], counters_max: int) -> None:
         if self._entries >= CROWDED_SHARE * counters_max > 0:
-            self._keys.crowded_counters[self._prefix] = self._entries, counters_max
+            crowded[self._prefix] = self._entries, counters_max
         else:
-            self._keys.crowded_counters.pop(self._prefix, None)
-
-    def save(self) -> None:
-        stored = self._stored
-        summary = Summary(self._entries, self._first_ms, stored.latest_ms, self._offset_ms)
-        if summary != stored:
-            value = b"%d %d %d %d" % summary._replace(latest_ms=self._now_ms)
-            self._keys.put_at(Put(self._key, value, 0, 0), self._revision)
+            crowded.pop(self._prefix, None)
 
 
-def _put_counter(keys: KeySpace, key: bytes, counter: Counter, revision: int) -> None:
+def _put_counter(keys: WritableKeys, key: bytes, counter: Counter, revision: int) -> None:
     keys.put_at(Put(key, b"%d %d %d %d %d" % counter, 0, 0), revision)
 
 

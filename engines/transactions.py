@@ -8,7 +8,8 @@ Used by mvcc.py. A transaction is executed in three steps, as in etcd:
 3. Check that every operation on the selected branches can be applied, and that their reads fit
    the budget of the request. A branch that is not selected costs nothing.
 
-After these steps, no write can fail.
+After these steps, no write can fail. Messages with a group or a unique name get their further keys
+after the transaction's own revision (queue_tags.py).
 
 The *atomic operations* ExtendedPut, Add and Enqueue read and write in one step. Without them, a
 client would have to retry a transaction until no other client writes between its read and its
@@ -18,19 +19,19 @@ write.
 import re
 from collections.abc import Callable, Iterator, Sequence
 from operator import eq, gt, lt, ne
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from msgspec import structs
 
 from metastore.engines.leases import Leases
 from metastore.engines.meter import OPERATION_PACE, Meter
+from metastore.engines.queue_tags import Arrivals
 from metastore.engines.reading.local import LocalRecords
 from metastore.engines.reading.metered import MeteredRecords
 from metastore.engines.reading.preview import Preview
 from metastore.engines.reading.range_counts import OldCounts
 from metastore.engines.reading.ranges import read_range
-from metastore.engines.reading.replicated import ReplicatedRecords
-from metastore.engines.records import CREATE, LEASE, MOD, VALUE, VERSION, Records, Sliced
+from metastore.engines.records import CREATE, LEASE, MOD, VALUE, VERSION, Sliced
 from metastore.engines.validation import (
     COMPACTED_AWAY,
     IGNORES,
@@ -45,6 +46,7 @@ from metastore.engines.validation import (
     txn_refusal,
     writes_twice,
 )
+from metastore.engines.writable_keys import WritableKeys
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.operations import (
     Add,
@@ -59,18 +61,18 @@ from metastore.transport.protocol.operations import (
     Operation,
     Put,
     Range,
+    TaggedEnqueue,
     Txn,
 )
 from metastore.transport.protocol.queue_keys import BODIES, DELAYS, join_value, ready_key, timed_key
 from metastore.transport.protocol.results import (
     AddOk,
-    DeleteOk,
     ExtendedPutOk,
     Failure,
-    PutOk,
     RangeOk,
     Result,
     StoreOk,
+    TaggedEnqueueOk,
     TxnOk,
 )
 from metastore.transport.protocol.schema import put
@@ -114,8 +116,9 @@ class OperationRefused(Exception):
 class Resolver:
     """Resolves the operations of one transaction. Must be created before its first write."""
 
-    def __init__(self, keys: "TxnKeys") -> None:
+    def __init__(self, keys: WritableKeys) -> None:
         self.is_used = False
+        self.arrivals: Arrivals | None = None
         self._keys = keys
         self._records = keys.metered
         self._number = (keys.revision + 1) * rules.KEYS_PER_REVISION
@@ -129,8 +132,11 @@ class Resolver:
             case Add():
                 write, number = self._add(operation.key, operation.amount)
                 return Resolved((write,), AddOk(_NO_REVISION, number))
+            case TaggedEnqueue():
+                return self._enqueue_tagged(operation)
             case Enqueue():
-                return self._enqueue(operation)
+                key, puts = self._enqueue(operation)
+                return Resolved(puts, ExtendedPutOk(_NO_REVISION, None, key))
 
     def _put(self, operation: ExtendedPut) -> Resolved:
         key, flags = operation.key, operation.flags
@@ -164,7 +170,8 @@ class Resolver:
         lease = 0 if record is None else record[LEASE]
         return put(key, b"%d" % number, lease=lease), number
 
-    def _enqueue(self, operation: Enqueue) -> Resolved:
+    def _enqueue(self, operation: Enqueue) -> tuple[bytes, list[Put]]:
+        """Returns the key of the body, and the puts, of which the first stores the body."""
         queue, now_ms = operation.queue, self._keys.now_ms
         key = self._next_key(queue + BODIES)
         message_id = key.removeprefix(queue + BODIES)
@@ -174,27 +181,23 @@ class Resolver:
         puts = [Put(key, operation.value, 0, 0), Put(queue + index_key, join_value(0, b""), 0, 0)]
         if due_ms > now_ms:
             puts.append(Put(queue + DELAYS + message_id, index_key, 0, 0))
-        return Resolved(puts, ExtendedPutOk(_NO_REVISION, None, key))
+        return key, puts
+
+    def _enqueue_tagged(self, operation: TaggedEnqueue) -> Resolved:
+        arrivals = self.arrivals = self.arrivals or Arrivals(self._keys)
+        bodies = operation.queue + BODIES
+        if earlier_id := arrivals.is_duplicate_of(operation):
+            arrivals.add(operation, None)
+            return Resolved((), TaggedEnqueueOk(_NO_REVISION, bodies + earlier_id, True))
+        key, puts = self._enqueue(operation)
+        arrivals.add(operation, key.removeprefix(bodies))
+        if operation.group:  # the group decides whether the message gets an index key
+            del puts[1:]
+        return Resolved(puts, TaggedEnqueueOk(_NO_REVISION, key, False))
 
 
 PlainOperation: TypeAlias = Put | DeleteRange | Range
 _Step: TypeAlias = "PlainOperation | Resolved | _Branch"
-
-
-class TxnKeys(Protocol):
-    """The part of the key space that a transaction uses; see KeySpace in mvcc.py."""
-
-    records: Records
-    metered: ReplicatedRecords
-    range_count: int
-    revision: int
-    put_count: int
-    compacted_revision: int
-    now_ms: int
-    caller: str | None
-
-    def put_at(self, operation: Put, revision: int) -> PutOk: ...
-    def delete_range_at(self, operation: DeleteRange, revision: int) -> Sliced[DeleteOk]: ...
 
 
 class _Branch(NamedTuple):
@@ -205,7 +208,7 @@ class _Branch(NamedTuple):
 
 
 def execute(
-    keys: TxnKeys, leases: Leases, operation: Txn, records: MeteredRecords
+    keys: WritableKeys, leases: Leases, operation: Txn, records: MeteredRecords
 ) -> Sliced[Result]:
     """Executes a Txn operation, which reads from `records`, and returns its result. Returns an
     error result if any check fails, and raises BudgetExceeded if the transaction reads or compares
@@ -213,7 +216,9 @@ def execute(
     return txn_refusal(operation) or (yield from _execute(keys, leases, operation, records))
 
 
-def execute_atomic(keys: TxnKeys, leases: Leases, operation: AtomicOperation) -> Sliced[Result]:
+def execute_atomic(
+    keys: WritableKeys, leases: Leases, operation: AtomicOperation
+) -> Sliced[Result]:
     """Executes the operation as a transaction of one step."""
     alone = Txn((), (operation,), ())
     result = atomic_refusal(operation) or (yield from _execute(keys, leases, alone, keys.metered))
@@ -226,7 +231,7 @@ def previous_range(operation: DeleteRange) -> Range:
 
 
 def _execute(
-    keys: TxnKeys, leases: Leases, operation: Txn, records: MeteredRecords
+    keys: WritableKeys, leases: Leases, operation: Txn, records: MeteredRecords
 ) -> Sliced[TxnOk | Failure]:
     resolver = Resolver(keys)
     try:
@@ -245,7 +250,10 @@ def _execute(
     if any(one.has_read_cost for one in operations):
         ranges = yield from _read_ahead(keys, records, operations)
     results = yield from _run(keys, leases, plan, records, iter(ranges), keys.revision + 1)
-    return TxnOk(records.revision, plan.succeeded, results)
+    result = TxnOk(records.revision, plan.succeeded, results)
+    if resolver.arrivals is not None:
+        yield from resolver.arrivals.place()
+    return result
 
 
 def _plan(records: MeteredRecords, resolver: Resolver, operation: Txn) -> Sliced[_Branch]:
@@ -322,7 +330,7 @@ def _range_problem(operations: Sequence[Operation], compacted: int, newest: int)
 
 
 def _read_ahead(
-    keys: TxnKeys, records: MeteredRecords, operations: Sequence[PlainOperation]
+    keys: WritableKeys, records: MeteredRecords, operations: Sequence[PlainOperation]
 ) -> Sliced[list[RangeOk | Meter]]:
     """Charges everything that the operations will return or copy. Raises BudgetExceeded.
 
@@ -354,7 +362,7 @@ def _read_ahead(
 
 
 def _run(
-    keys: TxnKeys,
+    keys: WritableKeys,
     leases: Leases,
     plan: _Branch,
     records: MeteredRecords,

@@ -66,6 +66,7 @@ from metastore.transport.protocol.operations import (
     SessionTrim,
     Settle,
     SharedLeaseGrant,
+    TaggedEnqueue,
     Unquarantine,
 )
 from metastore.transport.protocol.queue_keys import BODIES, ready_key
@@ -270,6 +271,7 @@ def _of_queues_and_counters(rng: random.Random, lease: int) -> Operation:
             schema.txn([], [Enqueue(queue, b"", delay_ms, 0, rng.randint(0, 1), 0)] * 4),
             Claim(queue, rng.randint(1, 12), lease, rng.choice((None, 30))),
             Settle(queue, index_key, lease, 1 << 62, rng.choice(list(Ending)), delay_ms, b""),
+            TaggedEnqueue(queue, b"", 0, 0, 0, 0, b"g", rng.choice((b"", b"n")), delay_ms),
             Cancel(queue, message_id),
             Hit(b"l/", b"%d" % rng.randint(0, 3), 1, 9_000, rng.choice((None, 2)), 3, 0),
             Add(b"n", 1, 0),

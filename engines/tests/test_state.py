@@ -104,7 +104,16 @@ def test_rows_are_sorted_by_name() -> None:
             names = [name for name, _ in machine.state.meta_rows()]
             assert names == sorted(set(names))
             kinds |= {name.split(b"/")[0] for name in names}
-    assert kinds == {b"auth", b"cursor", b"lease", b"leased", b"reply", b"scalars", b"session"}
+    assert kinds == {
+        b"auth",
+        b"cursor",
+        b"lease",
+        b"leased",
+        b"reply",
+        b"scalars",
+        b"session",
+        b"tags",
+    }
 
 
 @pytest.mark.parametrize("seed", range(6))

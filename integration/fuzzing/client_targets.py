@@ -75,11 +75,13 @@ from metastore.transport.protocol.operations import (
     ListAlarms,
     ListLeases,
     Operation,
+    Requeue,
     SessionClose,
     SessionHeader,
     SessionOpen,
     Settle,
     SharedLeaseGrant,
+    TaggedEnqueue,
 )
 from metastore.transport.protocol.queue_keys import ready_key
 from metastore.transport.protocol.results import DeleteOk, GrantOk, PutOk, RangeOk, TxnOk
@@ -139,6 +141,8 @@ _RECIPE_OPERATIONS: tuple[Operation, ...] = (
     Enqueue(b"q/", b"body", 0, 0, 0, 0),
     Claim(b"q/", 1, 7, 5),
     Settle(b"q/", ready_key(_MESSAGE_ID, _NOW_MS), 7, 1 << 62, Ending.RETRY, 1_000, b"note"),
+    TaggedEnqueue(b"q/", b"body", 0, 0, 0, 0, b"group", b"name", 1_000),
+    Requeue(b"q/", _MESSAGE_ID),
     Cancel(b"q/", _MESSAGE_ID),
     Hit(b"l/", b"a", 1, 1_000, 5, 100, 0),
     Add(b"n", 1, 0),

@@ -35,7 +35,9 @@ from metastore.transport.protocol.operations import (
     LeaseGrant,
     LeaseRevoke,
     Operation,
+    Requeue,
     Settle,
+    TaggedEnqueue,
 )
 from metastore.transport.protocol.queue_keys import BODIES, RANK_DIGITS, TAKEN
 from metastore.transport.protocol.rules import PRIORITY_MAX, PRIORITY_MIN, TIME_MS_MAX
@@ -130,7 +132,7 @@ class Forger:
         elif kind < 11:
             delay_ms = rng.choice((0, 0, duration_ms))
             for priority in rng.choices(PRIORITIES, k=rng.choice((1, 1, 12))):
-                yield Enqueue(queue, b"body", delay_ms, 0, priority, 0)
+                yield self._enqueue(queue, delay_ms, priority, duration_ms)
         elif kind < 14:
             yield Claim(
                 queue, rng.choice((0, 1, 3, 250)), lease, rng.choice((None, None, 1, 5, 10_000))
@@ -146,7 +148,7 @@ class Forger:
             yield rng.choice((Add(key, rng.choice((1, -(1 << 63))), 0), sequential))
         elif kind >= 22 and (bodies := [key for key, _ in items if BODIES in key]):
             prefix, _, message_id = rng.choice(bodies).rpartition(BODIES)
-            yield Cancel(prefix, message_id[: rules.SEQUENCE_DIGITS])
+            yield rng.choice((Cancel, Cancel, Requeue))(prefix, message_id[: rules.SEQUENCE_DIGITS])
         elif kind >= 20:
             revision = rng.choice((0, store.revision, max(1, store.revision - rng.randrange(20))))
             flags = {"count_only": rng.random() < 0.5, "no_count": rng.random() < 0.3}
@@ -157,6 +159,14 @@ class Forger:
             yield Compact(max(1, store.revision - rng.randrange(20)), rng.random() < 0.5)
         else:
             yield from (LeaseRevoke(LEASE), LeaseGrant(LEASE, 60))
+
+    def _enqueue(self, queue: bytes, delay_ms: int, priority: int, window_ms: int) -> Operation:
+        rng = self.rng
+        group, name = rng.choice((b"", *NAMES)), rng.choice((b"", b"", b"", *NAMES))
+        if rng.random() < 0.4:
+            return Enqueue(queue, b"body", delay_ms, 0, priority, 0)
+        delay_ms, window_ms = 0 if group else delay_ms, rng.choice((0, window_ms))
+        return TaggedEnqueue(queue, b"body", delay_ms, 0, priority, 0, group, name, window_ms)
 
 
 def play_round(seed: str, folder: Path) -> None:

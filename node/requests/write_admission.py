@@ -26,6 +26,7 @@ from metastore.transport.protocol.operations import (
     LeaseKeepAlive,
     Operation,
     Put,
+    TaggedEnqueue,
     Txn,
     with_nested,
 )
@@ -39,7 +40,8 @@ PENDING_REQUESTS_MAX = 32
 # next writes wait for a turn, so that the size of the history is checked again.
 COPIED_BYTES_PER_TURN_MAX = 16 << 20
 
-_PUTS = frozenset({Put, ExtendedPut, Add, Enqueue, Hit})  # the operations that store a value
+# The operations that store a value.
+_PUTS = frozenset({Put, ExtendedPut, Add, Enqueue, TaggedEnqueue, Hit})
 
 
 class Decision(Enum):

@@ -4,6 +4,8 @@ operations, results           the operations on keys, leases and sessions, and t
 failures                      the reasons for which an operation is refused, and their messages
 auth_ops, member_ops          the operations on users and roles, and on members
 queue_keys                    the keys that the operations on queues read and write
+group_keys                    the further keys of messages with a group or a unique name
+expiry_summary                the summary of an expiry index
 administration                which operations leave a log line, and what it shows
 schema                        encodes and decodes requests and results, and refuses malformed ones
 versions                      the cluster version that each operation needs

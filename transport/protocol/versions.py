@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from metastore.transport.protocol.operations import Operation, with_nested
 
-CLUSTER_VERSION_MAX = 1  # the highest version that this release supports
+CLUSTER_VERSION_MAX = 2  # the highest version that this release supports
 
 
 def version_needed(operations: Sequence[Operation]) -> int:

@@ -75,11 +75,13 @@ from metastore.transport.protocol.operations import (
     Operation,
     Put,
     Range,
+    Requeue,
     SessionClose,
     SessionHeader,
     SessionOpen,
     Settle,
     SharedLeaseGrant,
+    TaggedEnqueue,
     Txn,
     Unquarantine,
 )
@@ -146,6 +148,10 @@ DENIED_TO_U: dict[str, Operation] = {
     "add to what may not be read": Add(b"w", 1, 0),
     "add to what may not be written": Add(b"a", 1, 0),
     "enqueue where only reading is allowed": Enqueue(b"a", b"", 0, 0, 0, 0),
+    "tagged enqueue where only reading is allowed": TaggedEnqueue(
+        b"a", b"", 0, 0, 0, 0, b"g", b"", 0
+    ),
+    "requeue where only reading is allowed": Requeue(b"a", b"0" * 20),
     "cancel where only reading is allowed": Cancel(b"a", b"0" * 20),
     "claim other keys": Claim(b"z", 1, 0, None),
     "hit what may not be written": Hit(b"a", b"n", 0, 1000, None, 10, 0),

@@ -60,10 +60,12 @@ from metastore.transport.protocol.operations import (
     Operation,
     Put,
     Range,
+    Requeue,
     SessionClose,
     SessionHeader,
     SessionOpen,
     Settle,
+    TaggedEnqueue,
     Txn,
     Unquarantine,
 )
@@ -362,6 +364,10 @@ def _of_keys(operation: Operation, shown: Formatter) -> str:
             return f"add {amount} to {shown(key)}"
         case Enqueue(queue=queue, value=value):
             options = {name: getattr(operation, name) for name in ("delay_ms", "at_ms", "priority")}
+            if isinstance(operation, TaggedEnqueue):
+                tags = {"group": operation.group, "unique": operation.unique}
+                options |= {name: shown(tag) for name, tag in tags.items() if tag}
+                options["unique_ms"] = operation.unique_ms
             given = "".join(f", {name}={number}" for name, number in options.items() if number)
             return f"add the message {shown(value)} to {shown(queue)}{given}"
         case Claim(queue=queue, count=count, lease=lease, limit=limit):
@@ -369,6 +375,8 @@ def _of_keys(operation: Operation, shown: Formatter) -> str:
             return f"claim at most {count} messages of {shown(queue)} under lease {lease:x}{bound}"
         case Cancel(queue=queue, message_id=message_id):
             return f"cancel the message {shown(message_id)} of {shown(queue)}"
+        case Requeue(queue=queue, message_id=message_id):
+            return f"requeue the dead letter {shown(message_id)} of {shown(queue)}"
         case Settle(queue=queue, index_key=index_key, ending=ending):
             return f"settle the message at {shown(queue + index_key)}: {ending.name.lower()}"
         case Hit(prefix=prefix, name=name, amount=amount):

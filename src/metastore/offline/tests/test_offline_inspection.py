@@ -53,8 +53,10 @@ from metastore.transport.protocol.operations import (
     LeaseRevoke,
     Operation,
     QuarantineChange,
+    Requeue,
     SessionClose,
     SessionHeader,
+    TaggedEnqueue,
     Unquarantine,
 )
 
@@ -244,6 +246,11 @@ class AppendText(Operation, frozen=True):
         (PermissionCheck(2, b"a", b"\0"), "auth: permission check write all keys from 'a'"),
         (SessionClose(17), "close session 11"),
         (Enqueue(b"q", b"v", 5, 0, 7, 0), "add the message 'v' to 'q', delay_ms=5, priority=7"),
+        (
+            TaggedEnqueue(b"q", b"v", 0, 0, 0, 0, b"g", b"n", 5),
+            "add the message 'v' to 'q', group='g', unique='n', unique_ms=5",
+        ),
+        (Requeue(b"q", b"1"), "requeue the dead letter '1' of 'q'"),
         (AppendText(b"k", 3), "append text key='k' count=3"),
     ],
 )
