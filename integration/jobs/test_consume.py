@@ -230,6 +230,42 @@ def test_a_success_after_a_lost_lease_prevents_further_attempts(
     assert (len(calls.messages), queue.count()) == (1, 0)
 
 
+def test_a_success_after_a_lost_lease_ends_the_wait_of_its_group(
+    first: Client, second: Client
+) -> None:
+    calls, queue = Calls(), second.queue("q", retry_delay_s=3600)
+    for text in ("slow", "next"):
+        queue.put(text, group="ann")
+    with first.queue("q").consume(calls):
+        calls.wait_for(1)
+        second.admin.revoke(taken(second)[0].lease)
+        queue.take(WAIT_S).fail()
+        calls.gate.set()
+        calls.wait_for(2)
+    assert [(one.text, one.group) for one in calls.messages] == [("slow", "ann"), ("next", "ann")]
+
+
+def test_coroutines_get_the_messages_of_a_group_in_order_and_no_duplicate(
+    node: LocalCluster,
+) -> None:
+    async def main() -> list[str]:
+        seen: asyncio.Queue[str] = asyncio.Queue()
+
+        async def work(message: aio.ConsumedMessage) -> None:
+            if message.text == "a" and message.attempts == 1:
+                raise ConnectionError
+            seen.put_nowait(message.text)
+
+        async with aio.Client(node.endpoints) as client:
+            queue = client.queue("q", retry_delay_s=0.05)
+            for text in "abac":
+                await queue.put(text, group="ann", unique=text, unique_for_s=60)
+            async with queue.consume(work, concurrency=4):
+                return [await asyncio.wait_for(seen.get(), WAIT_S) for _ in range(3)]
+
+    assert asyncio.run(main()) == ["a", "b", "c"]
+
+
 def test_a_consumer_repeats_a_late_success_that_meets_an_outage(
     first: Client, second: Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -9,6 +9,7 @@ reports        the expiring keys in which a process reports repeated failures or
 locks          the keys of locks, semaphores, elections and barriers, and who holds them
 search         finds the namespaces that have jobs, queues or locks
 job_listing    reads the jobs of a namespace
+groups         reads the groups of a queue, and how long its oldest blocked message has waited
 messages       reads the messages of a queue, with their claims and workers
 backlog        finds how long the oldest ready message of a queue has waited
 queue_listing  reads the queues of a namespace

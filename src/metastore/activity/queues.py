@@ -25,6 +25,7 @@ import msgspec
 from msgspec.structs import replace
 
 from metastore.activity.jobs import Stored, parse_json
+from metastore.transport.protocol.group_keys import BLOCKED
 from metastore.transport.protocol.operations import prefix_end
 from metastore.transport.protocol.queue_keys import (
     DEAD,
@@ -164,12 +165,13 @@ class Counts(NamedTuple):
     delayed: int  # messages that are not due yet, including those that wait for a retry
     taken: int
     dead: int
+    blocked: int  # behind the first message of their group
 
     @classmethod
     def of(cls, counts: Sequence[int]) -> Self:
         """`counts` has the number of keys in each range of `counted_ranges`."""
-        ready, due, timed, delayed, taken, dead = counts
-        return cls(max(0, ready + due + timed - delayed - taken), delayed, taken, dead)
+        ready, due, timed, delayed, taken, dead, blocked = counts
+        return cls(max(0, ready + due + timed - delayed - taken), delayed, taken, dead, blocked)
 
 
 def queue_prefix(namespace: bytes, name: bytes) -> bytes:
@@ -186,10 +188,9 @@ def split_key(key: bytes) -> tuple[bytes, bytes, bytes] | None:
 def counted_ranges(prefix: bytes, now_ms: int) -> list[tuple[bytes, bytes]]:
     """Returns the ranges for `Counts.of`. The fourth ends like the third, so that RocksDB derives
     its count from a cached one (engines/reading/range_counts.py)."""
-    ready, due, timed, taken, dead = (
-        (prefix + kind, prefix_end(prefix + kind)) for kind in (READY, DUE, TIMED, TAKEN, DEAD)
-    )
-    return [ready, due, timed, (prefix + timed_key(b"", now_ms + 1), timed[1]), taken, dead]
+    kinds = (READY, DUE, TIMED, TAKEN, DEAD, BLOCKED)
+    ready, due, timed, *others = ((prefix + kind, prefix_end(prefix + kind)) for kind in kinds)
+    return [ready, due, timed, (prefix + timed_key(b"", now_ms + 1), timed[1]), *others]
 
 
 def waiting_since_ms(prefix: bytes, keys: Iterable[bytes], now_ms: int) -> int | None:

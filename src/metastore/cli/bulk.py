@@ -18,6 +18,7 @@ from typing import IO
 
 import click
 
+from metastore.activity.queues import NAME_END
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import warn
 from metastore.cli.keys import level_option, scan_one_revision
@@ -27,10 +28,13 @@ from metastore.cli.terminal.json_lines import LINE_BYTES_MAX, BadLine, decode_li
 from metastore.cli.terminal.printing import progress_bar
 from metastore.client.arguments import Level, prefix_range
 from metastore.client.client import Client
+from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest, MetastoreError, OutcomeUnknown, Unavailable
 from metastore.client.pipeline import Future, Pipeline
-from metastore.client.results import BatchResult, ErrorResult
+from metastore.client.results import BatchResult, ErrorResult, raise_if_refused
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.group_keys import TAGS
+from metastore.transport.protocol.operations import Requeue
 from metastore.transport.protocol.results import Code
 
 BATCH_KEYS_MAX = 128
@@ -105,6 +109,8 @@ class Loader:
         self.batches_count = 0
         self.repeated_count = 0
         self.has_queues = False
+        self._backend = client._make_backend()
+        self._has_tags = False
         self._on_stored = on_stored
         self._timeout_s = timeout_s
         self._stored_at = time.monotonic()
@@ -138,12 +144,22 @@ class Loader:
     def _send(self, batch: LineBatch) -> None:
         operations = [schema.put(key, value) for key, value in batch.pairs]
         try:
+            self._announce_tags(batch)
             future = self._pipeline.batch(operations, return_errors=True)
         except InvalidRequest as error:
             raise LoadFailed(batch.line_numbers[0], error) from None
         self.unknown_count += len(batch.pairs)
         self._pipeline.send()
         self._under_way.append((batch, future))
+
+    def _announce_tags(self, batch: LineBatch) -> None:
+        """A store ignores the keys of groups until an operation has used them, so a loaded group
+        would stay stuck. A Requeue without a message has only this effect."""
+        for key, _ in batch.pairs:
+            if not self._has_tags and NAME_END + TAGS in key:
+                queue = key.rpartition(TAGS)[0]
+                raise_if_refused(run(self._backend.perform([Requeue(queue, b"")]))[0])
+                self._has_tags = True
 
     def _settle_first(self) -> None:
         """Waits for the oldest batch until it is stored. Repeats the batch if necessary. Raises an

@@ -15,7 +15,7 @@ from metastore.base import clock, redirection
 from metastore.client.coroutine_runner import run
 from metastore.client.jobs.periodic import Scheduler
 from metastore.client.jobs.schedule import Schedule, to_datetime
-from metastore.client.queues.advancing import advance_messages, delayed_messages
+from metastore.client.queues.advancing import advance_messages, advance_names, delayed_messages
 from metastore.client.queues.retries import Failure
 from metastore.client.runs.calls import Call
 from metastore.client.runs.dispatcher import Dispatcher
@@ -95,9 +95,10 @@ class Clock:
         """Advances the clock, and returns when jobs and consumers have done all work that became
         due.
 
-        Ticks, delayed messages and retries are processed in chronological order. A job runs once
-        for each of its last 100 ticks in the interval. Earlier ticks are missed, as in an outage:
-        they cause one run each time the clock stops for another job or a message.
+        Ticks, delayed messages and retries are processed in chronological order, and the windows of
+        unique names age. A job runs once for each of its last 100 ticks in the interval. Earlier
+        ticks are missed, as in an outage: they cause one run each time the clock stops for another
+        job or a message.
 
         Args:
             seconds: How far to advance, in seconds or as a timedelta.
@@ -176,6 +177,7 @@ class Clock:
         real_ms = int(clock.real_time() * 1000)
         delays_ms = [one.due_ms - real_ms for one in messages if one.due_ms > real_ms]
         step_ms = min([next_ms - self._now_ms, *delays_ms])
+        run(advance_names(self._backend, step_ms / 1000))
         self._set(self._now_ms + step_ms)
         run(advance_messages(self._backend, step_ms / 1000, messages))
 

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Sequence
 
+from metastore.activity.groups import read_tags
 from metastore.activity.queues import queue_prefix
 from metastore.activity.reader import first_keys
 from metastore.base import clock
@@ -10,8 +11,9 @@ from metastore.client import ops
 from metastore.client.activity.reading import RequestReader, Requests
 from metastore.client.comparisons import create_revision
 from metastore.client.errors import InvalidRequest
-from metastore.client.results import RangeResult, TxnResult, decode_only
-from metastore.transport.protocol.operations import Operation, prefix_end
+from metastore.client.results import RangeResult, decode_only, raise_if_refused
+from metastore.transport.protocol.group_keys import TAGS
+from metastore.transport.protocol.operations import Operation, Requeue, prefix_end
 from metastore.transport.protocol.queue_keys import (
     BODIES,
     DEAD,
@@ -65,14 +67,24 @@ async def end_dead_letters(
 
 
 async def _end(requests: Requests, prefix: bytes, keys: Sequence[bytes], is_requeued: bool) -> int:
-    def ending(dead: bytes) -> Operation:
-        message_id, priority = parse_dead_key(dead.removeprefix(prefix))
-        if is_requeued:
-            index_key = ready_key(message_id, round(clock.real_time() * 1000), priority)
-            change = ops.put(prefix + index_key, join_value(0, b""))
-        else:
-            change = ops.delete(prefix + BODIES + message_id)
-        return ops.txn(create_revision(dead) > 0, [ops.delete(dead), change])
+    reader = RequestReader(requests)
+    letters = {key: parse_dead_key(key.removeprefix(prefix)) for key in keys}
+    ids = [message_id for message_id, _ in letters.values()]
+    tags = await read_tags(reader, prefix, ids) if is_requeued else {}
 
-    results = await RequestReader(requests).perform_all(list(map(ending, keys)))
-    return sum(decode_only([one], TxnResult).succeeded for one in results)
+    def ending(dead: bytes) -> Operation:
+        message_id, priority = letters[dead]
+        if not is_requeued:
+            changes = [ops.delete(prefix + kind + message_id) for kind in (BODIES, TAGS)]
+        elif message_id in tags and tags[message_id].group:
+            # Only for these, because a cluster with a node of release 0.1 refuses the operation.
+            return Requeue(prefix, message_id)
+        else:
+            index_key = ready_key(message_id, round(clock.real_time() * 1000), priority)
+            changes = [ops.put(prefix + index_key, join_value(0, b""))]
+        return ops.txn(create_revision(dead) > 0, [ops.delete(dead), *changes])
+
+    results = await reader.perform_all(list(map(ending, keys)))
+    for result in results:
+        raise_if_refused(result)
+    return sum(map(bool, results))

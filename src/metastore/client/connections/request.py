@@ -240,6 +240,9 @@ def unknown_write(reason: str) -> OutcomeUnknown:
 
 def refusal_error(code: str, text: str) -> InvalidRequest | RequestRefused:
     """Returns the error for a node's refusal. An unknown code becomes InvalidRequest."""
+    if code == ErrorCode.INVALID and "unknown operation" in text:
+        # An older node cannot tell a later release's operation from a malformed one.
+        text += "; the nodes run an older release than this client, so upgrade the nodes first"
     return _REFUSALS.get(code, InvalidRequest)(text)
 
 

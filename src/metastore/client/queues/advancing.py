@@ -1,4 +1,4 @@
-"""Makes the delayed messages of a store due earlier, so that a test does not have to wait."""
+"""Ages the delayed messages and the unique names of a store, so that a test does not wait."""
 
 from typing import NamedTuple
 
@@ -8,6 +8,9 @@ from metastore.client.comparisons import mod_revision
 from metastore.client.paging import read_latest
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import KeyValue
+from metastore.transport.protocol.expiry_summary import Summary
+from metastore.transport.protocol.group_keys import NAMES
+from metastore.transport.protocol.operations import EXPIRY_INDEX
 from metastore.transport.protocol.queue_keys import DELAYS, TIMED, parse_index_key, timed_key
 
 
@@ -49,3 +52,19 @@ async def advance_messages(
                 ops.put(prefix + DELAYS + message_id, moved),
             ]
             await backend.txn(is_same, changes)
+
+
+async def advance_names(backend: Backend, seconds: float) -> None:
+    """Ages the windows of all unique names, by advancing the clock of each queue's expiry index.
+    Reads the whole store."""
+    for item in await read_latest(backend.range, b"\0", b"\0"):
+        _, _, rest = split_key(item.key) or (b"", b"", b"")
+        if rest == NAMES + EXPIRY_INDEX:
+            await _advance_index(backend, item.key, round(seconds * 1000))
+
+
+async def _advance_index(backend: Backend, key: bytes, step_ms: int) -> None:
+    while (found := await backend.range(key, b"")) and (summary := Summary.parse(found[0].value)):
+        value = summary._replace(offset_ms=summary.offset_ms + step_ms).encode()
+        if await backend.txn(mod_revision(key) == found[0].mod_revision, [ops.put(key, value)]):
+            return

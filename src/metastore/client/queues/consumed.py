@@ -20,6 +20,8 @@ class BaseConsumedMessage(HasValue, Generic[Stop]):
         self._verify_claim = call.leased.verify
         self.id = message.id
         """The message ID, as returned by `put`."""
+        self.group = message.group
+        """The group that was passed to `put`, as a string, or None."""
         self.value = message.value
         """The content of the message."""
         self.attempts = message.attempts
@@ -29,7 +31,7 @@ class BaseConsumedMessage(HasValue, Generic[Stop]):
         self.failures = message.attempt_history.failures
         """The last 50 failures of earlier attempts, oldest first."""
         self.fencing_token = message.fencing_token
-        """A number greater than the token of every earlier attempt at this message."""
+        """A number greater than the token of every earlier attempt at this message or its group."""
         self.stop = stop
         """An event that is set when the consumer is stopped, loses its lease or exceeds its
         `time_limit_s`. `stop.wait(seconds)` returns whether it is set. A function that finds it set
@@ -52,8 +54,8 @@ class BaseConsumedMessage(HasValue, Generic[Stop]):
 class ConsumedMessage(BaseConsumedMessage[Signal]):
     """The argument passed to a consumer's function.
 
-    Its attributes are `id`, `value`, `attempts` (1 for the first attempt), `postponements`,
-    `failures`, `fencing_token` and the event `stop`.
+    Its attributes are `id`, `group`, `value`, `attempts` (1 for the first attempt),
+    `postponements`, `failures`, `fencing_token` and the event `stop`.
 
     A coroutine function receives an `aio.ConsumedMessage` instead, whose `stop.wait` must be
     awaited.

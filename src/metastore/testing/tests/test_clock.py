@@ -198,3 +198,13 @@ def test_a_lookup_counts_an_advance_once(metastore_store: Client, clock: Clock) 
     message_id = queue.put("", delay_s=600)
     clock.advance(400)
     assert [message.id for message in queue.messages("delayed")] == [message_id]
+
+
+def test_the_clock_ages_the_window_of_a_name(metastore_store: Client, clock: Clock) -> None:
+    queue = metastore_store.namespace("shop/").queue("mails")
+    first = queue.put("", unique="ann", unique_for_s=86_400)
+    queue.cancel(first)
+    clock.advance(86_000)
+    assert queue.put("", unique="ann") == first
+    clock.advance(400)
+    assert queue.put("", unique="ann") != first
