@@ -67,11 +67,13 @@ groups:
         expr: >
           min by (job, queue_namespace, queue)
           (metastore_queue_oldest_ready_age_seconds{job=~"metastore.*"}) > 600
+          or min by (job, queue_namespace, queue)
+          (metastore_queue_oldest_blocked_age_seconds{job=~"metastore.*"}) > 600
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: a message in the queue {{ $labels.queue_namespace }}{{ $labels.queue }} has waited for {{ $value | humanizeDuration }}"
-          description: "The queue is paused or has no workers, its workers cannot keep up, or higher priorities starve a lower one."
+          description: "The queue is paused or has no workers, its workers cannot keep up, higher priorities starve a lower one, or a message holds back its group."
           action: "Run `metastore queues`, which shows pauses and consumers. Resume the queue, or start or add workers."
           runbook: docs/operations/runbooks/failing-queue.md
 

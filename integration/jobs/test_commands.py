@@ -80,6 +80,7 @@ def test_dead_letters_are_shown_requeued_and_discarded(node: LocalCluster, first
         "0",
         "0",
         "0",
+        "0",
         "3",
         "-",
         "0",
@@ -126,6 +127,34 @@ def test_a_consumer_is_shown_with_the_messages_that_it_will_retry(
         assert "no lock" in command(node, "locks").stderr
     (consumer,), (retried,) = shown["consumers"], shown["retried_messages"]
     assert (consumer["concurrency"], shown["delayed_count"], retried["body"]) == (3, 1, "ann")
+
+
+def test_a_group_is_shown_with_the_messages_behind_its_first(
+    node: LocalCluster, first: Client
+) -> None:
+    queue = first.queue("mails", retry_delay_s=600)
+    ids = [queue.put("", group=group) for group in ("ann\x1b", "bob", "ann\x1b", "ann\x1b")]
+    queue.take().fail("no mail server")
+    with queue.take():
+        shown = [line.split() for line in command(node, "queues", "mails").stdout.splitlines()]
+    assert ["blocked", "2"] in shown
+    assert {(ids[0], "ann\\x1b", "2"), (ids[1], "bob", "0")} <= {tuple(row[:3]) for row in shown}
+    listed = command(node, "queues", "mails", "--state", "blocked", "-o", "json").stdout
+    assert [json.loads(line)["id"] for line in listed.splitlines()] == ids[2:]
+    assert "2 blocked" in command(node, "queues", "mails", "--purge", code=2).stderr
+
+
+def test_a_group_continues_in_the_store_that_has_loaded_it(
+    node: LocalCluster, first: Client, tmp_path: Path
+) -> None:
+    for text in "12":
+        first.queue("mails").put(text, group="ann")
+    (tmp_path / "keys").write_text(command(node, "dump").stdout)
+    with LocalCluster(1) as other:
+        command(other, "load", str(tmp_path / "keys"))
+        queue = other.client().queue("mails")
+        queue.take().done()
+        assert [message.text for message in queue.messages("ready")] == ["2"]
 
 
 def test_a_taken_message_is_shown_with_its_process(node: LocalCluster, first: Client) -> None:

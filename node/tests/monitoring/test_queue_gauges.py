@@ -15,7 +15,13 @@ from metastore.node.monitoring import activity
 from metastore.node.monitoring.metrics_server import metrics_text
 from metastore.node.tests.sole_node import Bench
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.operations import Claim, Enqueue, LeaseGrant, prefix_end
+from metastore.transport.protocol.operations import (
+    Claim,
+    Enqueue,
+    LeaseGrant,
+    TaggedEnqueue,
+    prefix_end,
+)
 from metastore.transport.protocol.queue_keys import PAUSED
 
 MESSAGES, AGE = "metastore_queue_messages", "metastore_queue_oldest_ready_age_seconds"
@@ -76,9 +82,9 @@ def test_each_message_is_counted_in_one_state_and_a_drained_queue_drops_to_zero(
     bench.do(add(), claim(1), schema.put(MAILS + b"dead/1", b""), add(shop))
     bench.do(*[add(delay_s=40)] * 3, *[add(delay_s=5000)] * 2)
     samples = refreshed(bench, after_s=100)
-    assert counts(samples) == (3, 2, 1, 1), "due messages must count as ready before any claim"
+    assert counts(samples) == (3, 2, 1, 1, 0), "due messages must count as ready before any claim"
     assert samples[AGE, "", "mails"] == 60
-    assert counts(samples, "tasks/default/mails", "shop/") == (1, 0, 0, 0)
+    assert counts(samples, "tasks/default/mails", "shop/") == (1, 0, 0, 0, 0)
     bench.do(*(schema.delete_range(prefix, prefix_end(prefix)) for prefix in (MAILS, shop)))
     for _ in range(3):  # includes a new search, which no longer finds the namespace
         assert refreshed(bench) == dict.fromkeys(samples, 0)
@@ -93,11 +99,19 @@ def test_the_age_is_that_of_the_oldest_free_message_of_any_priority(bench: Bench
     assert refreshed(bench, after_s=10)[AGE, "", "mails"] == 20
 
 
+def test_blocked_messages_have_a_count_and_an_age_of_their_own(bench: Bench) -> None:
+    bench.node.cluster.members.cluster_version = 2  # as after the node's registration
+    bench.do(*[TaggedEnqueue(MAILS, b"", 0, 0, 0, 0, b"group", b"", 0)] * 3, claim(1))
+    samples = refreshed(bench, after_s=30)
+    assert (counts(samples), samples[AGE, "", "mails"]) == ((0, 0, 1, 0, 2), 0)
+    assert samples["metastore_queue_oldest_blocked_age_seconds", "", "mails"] == 30
+
+
 def test_an_unknown_age_is_absent(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue_listing, "CLAIMS_MAX", 2)
     bench.do(*[add()] * 5, claim(3))
     samples = refreshed(bench)
-    assert counts(samples) == (2, 0, 3, 0)
+    assert counts(samples) == (2, 0, 3, 0, 0)
     assert (AGE, "", "mails") not in samples
 
 
@@ -109,8 +123,8 @@ def test_the_longest_queues_are_shown_and_the_others_are_counted(
     assert refreshed(bench)[OMITTED,] == 7
     bench.do(add(), add(), add(queue_prefix(b"", b"z")))
     samples = refreshed(bench)
-    assert counts(samples) == (2, 0, 0, 0)
-    assert (len(samples), samples[OMITTED,]) == (3 * 6 + 1, 9)
+    assert counts(samples) == (2, 0, 0, 0, 0)
+    assert (len(samples), samples[OMITTED,]) == (3 * 8 + 1, 9)
 
 
 def test_any_names_get_distinct_labels(bench: Bench) -> None:
@@ -158,10 +172,10 @@ def test_a_long_count_pauses_for_writes_and_is_not_repeated(
         bench.do(add(priority=1), add(priority=-1))  # before and after the position of the count
     while bench.node.monitoring.activity.continue_work():
         pass
-    assert counts(scrape(bench)) == (1202, 0, 0, 0)
+    assert counts(scrape(bench)) == (1202, 0, 0, 0, 0)
     assert len(records._counts._counts) == 3, "expected cached counts for ready, timed and delayed"
     bench.do(schema.delete_range(MAILS, prefix_end(MAILS)))
-    assert counts(refreshed(bench)) == (0, 0, 0, 0)
+    assert counts(refreshed(bench)) == (0, 0, 0, 0, 0)
     assert not records._counts._counts, "the cached counts of a deleted queue must be dropped"
 
 

@@ -190,13 +190,20 @@ OF_QUEUES = (
     Description(
         "metastore_queue_messages",
         "gauge",
-        "Number of messages in a queue. The state is `ready`, `delayed`, `taken` or `dead`.",
+        "Number of messages in a queue. The state is `ready`, `blocked`, `delayed`, `taken` or "
+        "`dead`.",
         (*_QUEUE, "state"),
     ),
     Description(
         "metastore_queue_oldest_ready_age_seconds",
         "gauge",
         "Time for which the oldest ready message has been due, or 0 if no message is ready.",
+        _QUEUE,
+    ),
+    Description(
+        "metastore_queue_oldest_blocked_age_seconds",
+        "gauge",
+        "Time for which the oldest blocked message has waited in its group, or 0 without one.",
         _QUEUE,
     ),
     Description(

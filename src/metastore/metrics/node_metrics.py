@@ -86,9 +86,15 @@ def of_queues(gauges: QueueGauges) -> Iterator[Metric]:
         for state, count in queue.counts._asdict().items()
     )
     ages = ((labels, one.age_s) for labels, one in queues.items() if one.age_s is not None)
+    blocked_ages = (
+        (labels, one.blocked_age_s)
+        for labels, one in queues.items()
+        if one.blocked_age_s is not None
+    )
     pauses = ((labels, queue.is_paused) for labels, queue in queues.items())
     yield metric("metastore_queue_messages", *counts)
     yield metric("metastore_queue_oldest_ready_age_seconds", *ages)
+    yield metric("metastore_queue_oldest_blocked_age_seconds", *blocked_ages)
     yield metric("metastore_queue_paused", *pauses)
     yield metric("metastore_queues_omitted", ((), gauges.omitted_count))
 

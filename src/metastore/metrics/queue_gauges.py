@@ -14,18 +14,20 @@ from metastore.activity.queue_listing import QueueInfo, read_queues
 from metastore.activity.queues import Counts
 from metastore.activity.reader import Reader
 
-QUEUES_MAX = 100  # limits the cardinality, because each queue adds six time series
+QUEUES_MAX = 100  # limits the cardinality, because each queue adds eight time series
 LABEL_BYTES_MAX = 200
 
 
 class QueueGauge(NamedTuple):
-    """`age_s` is the age of the oldest ready message: 0 without one, and None if it is unknown."""
+    """`age_s` is the age of the oldest ready message: 0 without one, and None if it is unknown.
+    `blocked_age_s` is the same for blocked messages."""
 
     namespace: bytes
     name: bytes
     counts: Counts
     age_s: float | None
     is_paused: bool
+    blocked_age_s: float | None
 
 
 class QueueGauges(NamedTuple):
@@ -52,19 +54,31 @@ async def read_gauges(
 
 def _importance(queue: QueueInfo) -> tuple[int, ...]:
     others = queue.delayed_count + queue.taken_count + queue.dead_letter_count
-    return queue.ready_count, queue.is_paused, others, len(queue.consumers)
+    return queue.ready_count + queue.blocked_count, queue.is_paused, others, len(queue.consumers)
 
 
 def _gauge(queue: QueueInfo, now: datetime) -> QueueGauge:
     counts = Counts(
-        queue.ready_count, queue.delayed_count, queue.taken_count, queue.dead_letter_count
+        queue.ready_count,
+        queue.delayed_count,
+        queue.taken_count,
+        queue.dead_letter_count,
+        queue.blocked_count,
     )
-    age_s = None if counts.ready else 0.0
-    if queue.waiting_since is not None:
-        age_s = (now - queue.waiting_since).total_seconds()
     return QueueGauge(
-        encode_name(queue.namespace), encode_name(queue.name), counts, age_s, queue.is_paused
+        encode_name(queue.namespace),
+        encode_name(queue.name),
+        counts,
+        _age_s(counts.ready, queue.waiting_since, now),
+        queue.is_paused,
+        _age_s(counts.blocked, queue.blocked_since, now),
     )
+
+
+def _age_s(count: int, since: datetime | None, now: datetime) -> float | None:
+    if since is None:
+        return None if count else 0.0
+    return max(0.0, (now - since).total_seconds())
 
 
 def label_of(name: bytes) -> str:

@@ -70,7 +70,7 @@ class QueueActions:
             show_message(message)
         else:
             write_document(to_json(message), self._output)
-        if message.state in ("ready", "delayed"):
+        if message.state in ("ready", "blocked", "delayed"):
             self._warn_if_paused()
 
     def show_state(self, state: MessageState, limit: int | None) -> None:
@@ -123,9 +123,10 @@ class QueueActions:
     def purge(self, *, is_confirmed: bool) -> None:
         queue = self._read_info()
         if not is_confirmed:
-            counts = f"{queue.ready_count} ready and {queue.delayed_count} delayed"
+            blocked = f", {queue.blocked_count} blocked" if queue.blocked_count else ""
+            counts = f"{queue.ready_count} ready{blocked} and {queue.delayed_count} delayed"
             self._confirm_deletion(f"{counts} messages")
-        total = queue.ready_count + queue.delayed_count
+        total = queue.ready_count + queue.blocked_count + queue.delayed_count
         with progress_bar() as show:
             count = run(self._control.purge(lambda done: show("purging", done, total)))
         self._report(f"purged {_counted(count, 'message')}", {"purged": count})
@@ -189,6 +190,7 @@ def _condition(message: MessageInfo | None) -> str:
         return "done, cancelled or unknown"
     return {
         "ready": "ready",
+        "blocked": "blocked behind another message of its group",
         "delayed": f"scheduled to run {when(message.due)}",
         "taken": "taken by a worker",
         "dead": "a dead letter; use --requeue or --discard",

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from metastore.activity.messages import BODY_BYTES_MAX, MESSAGE_STATES, MessageInfo, MessageState
+from metastore.activity.names import encode_name
 from metastore.activity.queue_listing import (
     QueueInfo,
 )
@@ -47,6 +48,7 @@ def show_queue(queue: QueueInfo) -> None:
             "state": _state(queue),
             **dict(zip(MESSAGE_STATES, _counts(queue), strict=True)),
             "oldest ready": when(queue.waiting_since),
+            **({"oldest blocked": when(queue.blocked_since)} if queue.blocked_count else {}),
         }
     )
     if queue.consumers:
@@ -69,7 +71,8 @@ def show_queue(queue: QueueInfo) -> None:
             write_section(f"message {message.id} failed:", text)
 
 
-def show_state(state: MessageState, messages: Iterable[MessageInfo]) -> None:
+def show_state(state: MessageState, listed: Iterable[MessageInfo]) -> None:
+    messages = list(listed)
     columns = ("id", "attempts", "process" if state == "taken" else "due", "body", "reason")
     rows = [
         (
@@ -81,7 +84,7 @@ def show_state(state: MessageState, messages: Iterable[MessageInfo]) -> None:
         )
         for message in messages
     ]
-    write_rows(columns, rows, f"the queue has no {state} messages")
+    write_rows(*_with_groups(columns, rows, messages), f"the queue has no {state} messages")
 
 
 def show_message(message: MessageInfo) -> None:
@@ -90,6 +93,10 @@ def show_message(message: MessageInfo) -> None:
         "state": message.state,
         "attempts": message.attempts,
     }
+    if message.group is not None:
+        facts["group"] = display_name(encode_name(message.group))
+    if message.blocked_count:
+        facts["behind it"] = message.blocked_count
     if message.postponements:
         facts["postponements"] = message.postponements
     if message.reason:
@@ -114,12 +121,13 @@ def show_message(message: MessageInfo) -> None:
 def _show_taken(messages: Sequence[MessageInfo]) -> None:
     if messages:
         echo()
+    claims = [(one, one.claim) for one in messages if one.claim]
     rows = [
         (one.id, one.attempts, _summary(one), who(claim), when(claim.since))
-        for one in messages
-        if (claim := one.claim)
+        for one, claim in claims
     ]
-    write_rows(("taken message", "attempts", "body", "process", "since"), rows)
+    columns = ("taken message", "attempts", "body", "process", "since")
+    write_rows(*_with_groups(columns, rows, [one for one, _ in claims]))
 
 
 def _show_messages(title: str, messages: Sequence[MessageInfo]) -> None:
@@ -129,7 +137,27 @@ def _show_messages(title: str, messages: Sequence[MessageInfo]) -> None:
         (one.id, one.attempts, one.postponements, _summary(one), _brief(one.reason))
         for one in messages
     ]
-    write_rows((title, "attempts", "postponed", "body", "reason"), rows)
+    columns = (title, "attempts", "postponed", "body", "reason")
+    write_rows(*_with_groups(columns, rows, messages))
+
+
+def _with_groups(
+    columns: Sequence[str], rows: Sequence[Sequence[object]], messages: Sequence[MessageInfo]
+) -> tuple[Sequence[str], Sequence[Sequence[object]]]:
+    """Adds two columns after the ID, if any of the messages has a group."""
+    if all(message.group is None for message in messages):
+        return columns, rows
+    return (columns[0], "group", "behind it", *columns[1:]), [
+        (row[0], *_group_cells(message), *row[1:])
+        for row, message in zip(rows, messages, strict=True)
+    ]
+
+
+def _group_cells(message: MessageInfo) -> tuple[str, object]:
+    if message.group is None:
+        return "-", "-"
+    is_first = message.state not in ("blocked", "dead")
+    return display_name(encode_name(message.group)), message.blocked_count if is_first else "-"
 
 
 def _brief(reason: str) -> str:
@@ -146,7 +174,13 @@ def _summary(message: MessageInfo) -> str:
 
 
 def _counts(queue: QueueInfo) -> tuple[int, ...]:
-    return queue.ready_count, queue.delayed_count, queue.taken_count, queue.dead_letter_count
+    return (
+        queue.ready_count,
+        queue.blocked_count,
+        queue.delayed_count,
+        queue.taken_count,
+        queue.dead_letter_count,
+    )
 
 
 def _state(queue: QueueInfo) -> str:

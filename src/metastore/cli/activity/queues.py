@@ -94,11 +94,12 @@ def _ids_option(name: str, text: str, *, allows_all: bool = True) -> Callable[[A
     "whole bodies.",
 )
 @_ids_option("--retry-now", "End the wait for a retry of this message, or of `all` messages.")
-@_ids_option("--cancel", "Delete this ready or delayed message.", allows_all=False)
+@_ids_option("--cancel", "Delete this ready, blocked or delayed message.", allows_all=False)
 @click.option(
     "--purge",
     is_flag=True,
-    help="Delete all ready and delayed messages. Taken messages and dead letters are kept.",
+    help="Delete all ready, blocked and delayed messages. Taken messages and dead letters are "
+    "kept.",
 )
 @_ids_option("--requeue", "Requeue this dead letter, or `all` of them.")
 @_ids_option("--discard", "Delete this dead letter, or `all` of them.")
@@ -142,11 +143,13 @@ def queues(
     metastore queues mails --state dead -o json > dead.jsonl
     metastore queues mails --requeue all
 
-    A message is ready (waiting for a worker), delayed (not due yet, or waiting for a retry), taken
-    (being processed), or a dead letter (no longer retried). Finished messages leave no record.
+    A message is ready (waiting for a worker), blocked (behind another message of its group),
+    delayed (not due yet, or waiting for a retry), taken (being processed), or a dead letter (no
+    longer retried). Finished messages leave no record.
 
     Exit codes: 0 no problems, or the action succeeded; 1 a queue has dead letters, a message that
-    has been ready for 15 minutes or a hanging consumer, or there is no such queue or message.
+    has been ready or blocked for 15 minutes or a hanging consumer, or there is no such queue or
+    message.
     """
     given = [f"--{option.replace('_', '-')}" for option, value in options.items() if value]
     if len(given) > 1:
