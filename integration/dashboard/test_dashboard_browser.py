@@ -373,23 +373,25 @@ def test_dead_letters_are_requeued_at_once_and_discarded_after_a_confirmation(
             mails.take().fail(SCRIPT)
         mails.put("later", delay_s=3600)
         page = open_page(cluster.etcd_endpoints[0], "jobs?prefix=post/")
-        shows(page, "queues", "^post/mails.*attention", "–", "^0", "^1$", "^0$", "^4$", "")
+        shows(page, "queues", "^post/mails.*attention", "–", "^0", "^0$", "^1$", "^0$", "^4$", "")
         api.expect(page.get_by_role("link", name="1 queue needs attention")).to_be_visible()
         page.get_by_role("link", name="has 4 dead letters").click()
         api.expect(page.locator(".message .failure").first).to_contain_text(SCRIPT)
         assert page.locator("main img, main script").count() == 0
         press("second 17", "Discard")
         page.get_by_role("button", name="Discard the message").click()
-        shows(page, "queues", "", "", "^0", "^1$", "^0$", "^3$", "")
+        shows(page, "queues", "", "", "^0", "^0$", "^1$", "^0$", "^3$", "")
         press("third", "Requeue")
         with mails.take() as message:
             assert message.text == "third"
-            shows(page, "queues", "", "", "^0", "^1$", "^1$", "^2$", "")
+            shows(page, "queues", "", "", "^0", "^0$", "^1$", "^1$", "^2$", "")
             api.expect(page.locator("#list-of-queues")).to_contain_text("ago by lease")
         page.get_by_role("button", name="Discard dead").click()
         page.get_by_role("button", name="Discard the messages").click()
         mails.consume(lambda message: None, concurrency=3)
-        shows(page, "queues", "", f"{PROCESS}3 at a time", "^0", "^1$", "^0$", "^0$", "^Pause$")
+        shows(
+            page, "queues", "", f"{PROCESS}3 at a time", "^0", "^0$", "^1$", "^0$", "^0$", "^Pause$"
+        )
 
 
 def test_a_queue_limit_does_not_hide_the_process_of_a_consumer(
@@ -421,6 +423,27 @@ def test_a_failing_queue_groups_equal_errors(one_node: LocalCluster, open_page: 
         page.get_by_role("link", name=f"ID {ids[-1]}").click()
         api.expect(failures).to_contain_text(["503 attempt 3", "503 attempt 2", "503 attempt 1"])
         client.delete("sms/", prefix=True)
+
+
+@pytest.mark.parametrize("width", [1280, 390])
+def test_a_group_is_shown_with_its_blocked_messages(
+    one_node: LocalCluster, open_page: Open, width: int
+) -> None:
+    with one_node.client() as client:
+        events = client.namespace("groups/").queue("events", retry_delay_s=900)
+        for text in ("created", "paid", "shipped"):
+            events.put(text, group=b"\xff" + SCRIPT.encode() + b"g" * 150)
+        events.take().fail("HTTP 503")
+        page = open_page(one_node.etcd_endpoints[0], "jobs?prefix=groups/", width)
+        api.expect(page.locator("#list-of-queues .count")).to_have_text(["0", "2", "1", "0", "0"])
+        page.get_by_role("link", name="groups/events").click()
+        api.expect(page.locator(".message")).to_contain_text("ggg, 2 messages behind it")
+        page.get_by_role("link", name="Blocked", exact=True).click()
+        api.expect(page.locator(".message .text")).to_have_text(["paid", "shipped"])
+        api.expect(page.locator(".message").first).to_contain_text("group \\xff<")
+        assert page.locator("main img, main script").count() == 0
+        assert page.evaluate("document.documentElement.scrollWidth") <= width
+        client.delete("groups/", prefix=True)
 
 
 @pytest.mark.parametrize("width", [1280, 390])

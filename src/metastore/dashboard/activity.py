@@ -187,7 +187,7 @@ def _to_json(value: Any, name: str = "") -> Any:
             value = value[::-1]  # newest first, like a job's runs
         rows = value[: INNER_ROWS_MAX if name else ROWS_MAX]
         return {"count": len(value), "rows": list(map(_to_json, rows))}
-    if isinstance(value, str) and name in ("namespace", "name"):
+    if isinstance(value, str) and name in ("namespace", "name", "group"):
         # Send names losslessly as Base64, because the browser uses them in later requests.
         value = encode_name(value)
     if isinstance(value, bytes):

@@ -249,7 +249,7 @@ class PageServer:
                     raise ApiError(Status.NOT_FOUND, text)
             case "cancel":
                 if not await control.cancel(body.get("id")):
-                    text = "metastore: this message is no longer ready or delayed"
+                    text = "metastore: this message is no longer ready, blocked or delayed"
                     raise ApiError(Status.NOT_FOUND, text)
             case action:
                 return await self._end_dead_letters(caller, body, is_requeued=action == "requeue")

@@ -5,13 +5,25 @@ import { number } from "./format.js";
 import { messagesOf } from "./messages.js";
 import { actionButton, age, line, lines, none, note, processOf } from "./rows.js";
 
-export const QUEUE_HEADINGS = ["Name", "Consumers", "Ready", "Delayed", "Taken", "Dead", ""];
+export const QUEUE_HEADINGS = [
+  "Name",
+  "Consumers",
+  "Ready",
+  "Blocked",
+  "Delayed",
+  "Taken",
+  "Dead",
+  "",
+];
 
 /** `selection` applies to an opened row; see messages.js. */
 export function queueRow(queue, { title, href, isOpen, selection }) {
   const { dead_letter_count: dead, waiting_since: waitedS, consumers } = queue;
   const count = (value) => el("span", { class: value ? "count" : "count zero" }, number(value));
   const isOld = queue.rules.includes("queue_backlog");
+  const longestS = Math.max(waitedS, queue.blocked_since);
+  const oldest = (ageS) =>
+    ageS >= 1 && note(`oldest ${age(ageS)}`, isOld && ageS === longestS && "warn");
   const hung = queue.rules.includes("queue_hanging") && queue.oldest_claim;
   // The limit has its own line, because the column is too narrow for it beside the process.
   const consumer = (one) =>
@@ -40,7 +52,8 @@ export function queueRow(queue, { title, href, isOpen, selection }) {
   const cells = [
     [title, el("small", { title: called }, called.replace(/^.*[.:]/, "")), paused, mark],
     consumers.count ? lines(consumers, consumer) : none(),
-    [count(queue.ready_count), waitedS >= 1 && note(`oldest ${age(waitedS)}`, isOld && "warn")],
+    [count(queue.ready_count), oldest(waitedS)],
+    [count(queue.blocked_count), oldest(queue.blocked_since)],
     count(queue.delayed_count),
     [count(queue.taken_count), hung && note(`oldest ${age(hung.since)}`, "warn")],
     dead ? el("a", { class: "count bad", href }, number(dead)) : count(0),
