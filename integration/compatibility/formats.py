@@ -111,7 +111,9 @@ def _operations(_: Path) -> Examples:
         | member_ops.MemberChange
         | operations.InternalOperation
     )
-    yield from map(_of_class, kinds)
+    for kind in kinds:
+        is_tagged = kind is operations.TaggedEnqueue  # a message with a group has no delay
+        yield _of_class(kind, delay_ms=0, at_ms=0) if is_tagged else _of_class(kind)
     for kind in (results.Failure, DetailedFailure, *_subclasses(results.Ok)):
         yield _of_class(kind)._replace(read_reply=_result_reader(kind))
     flags = {name: value for name, value in vars(operations.Flag).items() if name.isupper()}

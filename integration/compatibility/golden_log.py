@@ -217,6 +217,54 @@ def _paused_queues() -> Entries:
     yield _request(*claims, delete_range(paused), *claims, after_ms=2000)
 
 
+def _tagged(group: bytes, name: bytes = b"", window_ms: int = 0, priority: int = 0) -> op.Operation:
+    return op.TaggedEnqueue(_QUEUE, b"m", 0, 0, priority, 0, group, name, window_ms)
+
+
+def _groups() -> Entries:
+    """The transaction adds the messages 20000 to 20007."""
+
+    def id_(number: int) -> bytes:
+        return b"%020d" % (20_000 + number)
+
+    def settle(index_key: bytes, ending: op.Ending, delay_ms: int = 0) -> op.Operation:
+        return op.Settle(_QUEUE, index_key, 1, 1 << 40, ending, delay_ms, b"n")
+
+    def promoted(number: int) -> bytes:
+        return queue_keys.due_key(id_(number), history.NOW_MS + 1)
+
+    def first(number: int) -> bytes:
+        return queue_keys.ready_key(id_(number), history.NOW_MS)
+
+    def delete(*keys: bytes) -> op.Operation:
+        return txn([], [delete_range(_QUEUE + key) for key in keys])
+
+    claim, dead = op.Claim(_QUEUE, 9, 1, None), queue_keys.dead_key(id_(3))
+    messages = [*[_tagged(b"a")] * 5, _tagged(b"b", b"name"), _tagged(b"b", priority=3), _enqueue()]
+    yield _request(op.LeaseGrant(1, 60), txn([], messages), claim)
+    yield _request(op.Cancel(_QUEUE, id_(1)), settle(first(0), op.Ending.DEAD), claim)
+    yield _request(op.Requeue(_QUEUE, id_(0)), settle(promoted(2), op.Ending.DONE), claim)
+    yield _request(settle(promoted(3), op.Ending.DEAD), op.LeaseRevoke(1), op.LeaseGrant(1, 60))
+    yield _request(claim, settle(first(5), op.Ending.RETRY), _tagged(b"", b"name"))
+    # A late success, and the requeue and the purge of release 0.1
+    yield _request(delete(queue_keys.BODIES + id_(5), dead), put(_QUEUE + first(3), b"0"), claim)
+    yield _request(settle(promoted(4), op.Ending.DONE))
+    yield _request(delete(promoted(0), queue_keys.BODIES + id_(0)), _tagged(b"a"), claim)
+
+
+def _unique_names() -> Entries:
+    def send(count: int, window_ms: int) -> list[op.Operation]:
+        return [_tagged(b"", b"%d" % number, window_ms) for number in range(count)]
+
+    yield _request(txn([], [*send(300, 1000), *send(2, 0)]), op.Claim(_QUEUE, 20, 0, None))
+    yield _request(*(op.Cancel(_QUEUE, b"%020d" % number) for number in range(20_020, 20_290)))
+    for after_ms in (999, 500, 1500):  # the clock goes back once
+        yield _request(*send(2, 700), after_ms=after_ms)
+    yield _leader(op.LeaderAlarm(op.Alarm.NOSPACE, True))
+    yield _request(op.Cancel(_QUEUE, b""), after_ms=8000)
+    yield _request(txn([], send(2, 0)), after_ms=9000)
+
+
 def _rate_limits() -> Entries:
     def hit(name: bytes, amount: int = 1, limit: int | None = None) -> op.Operation:
         return op.Hit(b"r/", name, amount, 1000, limit, 25, 0)
@@ -326,6 +374,8 @@ ORDINARY: _Parts = {
     "rate limits": _rate_limits,
     "auth": _auth,
     **dict.fromkeys(_RESTORED, _new_timeline),
+    "groups": _groups,
+    "unique names": _unique_names,
 }
 EXHAUSTING: _Parts = {
     "too many returned bytes": _returned_bytes,

@@ -22,6 +22,11 @@ def _clients(*operations: op.Operation) -> bytes:
     return schema.encode_batch([schema.encode_request(operations)], now_ms)
 
 
+def _without_time(*operations: op.Operation) -> bytes:
+    """Release 0.1 wrote no time for a Cancel."""
+    return schema.encode_batch([schema.encode_request(operations)])
+
+
 def _leader(*operations: op.Operation) -> bytes:
     return schema.encode_internal(TERM, operations)
 
@@ -50,7 +55,7 @@ STEPS = {
         _settle(4, op.Ending.RETRY, 9000),
         _settle(5, op.Ending.DEAD),
     ),
-    "cancel": _clients(op.Cancel(b"queue/", b"%020d" % 30_000)),
+    "cancel": _without_time(op.Cancel(b"queue/", b"%020d" % 30_000)),
     "put": _clients(schema.put(b"a", b"old"), schema.put(b"b\0", b"leased", lease=_LEASE)),
     "txn": _clients(
         schema.txn([_IS_OLD], [schema.put(b"z", b"1"), schema.put(b"a", b"new", prev_kv=True)])
@@ -103,6 +108,16 @@ STEPS = {
     "alarm": _leader(op.LeaderAlarm(op.Alarm.NOSPACE, True), op.NewTimeline(NOW_MS)),
     "digest": _leader(op.ComputeDigest()),
     "read everything": _clients(_EVERYTHING, op.ListLeases(), op.ListAlarms(), auth.ListTokens()),
+    # Cluster version 2
+    "make space": _leader(op.LeaderAlarm(op.Alarm.NOSPACE, False)),
+    "enqueue with tags": _clients(
+        op.TaggedEnqueue(b"groups/", b"first", 0, 0, 0, 0, b"group", b"name", 60_000),
+        op.TaggedEnqueue(b"groups/", b"duplicate", 0, 0, 0, 0, b"", b"name", 0),
+        op.TaggedEnqueue(b"groups/", b"blocked", 0, 0, 5, 0, b"group", b"", 0),
+    ),
+    "claim of a group": _clients(op.Claim(b"groups/", 2, 0, None)),
+    "requeue": _clients(op.Requeue(b"groups/", b"0" * 20)),
+    "read the groups": _clients(schema.range_(b"groups/", b"groups0")),
 }
 
 

@@ -78,6 +78,11 @@ def fill(client: Client, part: str) -> list[object]:
     paused.take(timeout_s=30).fail("HTTP 503")
     paused.pause()
 
+    grouped = store.queue("events", max_attempts=1)
+    for text in ("dead", "first", "blocked"):
+        grouped.put(text, group=b"\xff", unique=text, unique_for_s=CENTURY_S)
+    grouped.take(timeout_s=30).fail("HTTP 400")
+
     store.once("migration", lambda: None)
     with store.every("0 0 1 1 *", lambda: None, name="report"):
         job = store.job("report")
@@ -91,8 +96,10 @@ def fill(client: Client, part: str) -> list[object]:
     return [store, lease, acquisition]
 
 
-def check(client: Client, part: str) -> None:
-    """Reads and uses everything that `fill` has written."""
+def check(client: Client, part: str, release: str) -> None:
+    """Reads and uses everything that `fill` has written in this release."""
+    if release != "0.1.0":
+        _check_groups(client, part)
     (token,) = [one for one in client.admin.tokens() if one.user == part.strip("/")]
     assert token.public_key == _token(part).keys.public
     store = client.namespace(part)
@@ -128,6 +135,18 @@ def check(client: Client, part: str) -> None:
     assert (job.is_paused, job.runs_count, job.last_run.outcome) == (True, 1, "ok")
     with store.state_machine("total", Total()) as total:
         assert total.apply(1) == 43
+
+
+def _check_groups(client: Client, part: str) -> None:
+    """Checks what `fill` writes from release 0.2.0 on."""
+    queue = client.namespace(part).queue("events")
+    (dead,) = queue.dead_letters()
+    assert queue.put("duplicate", unique="dead") == dead.id
+    assert queue.requeue(dead)
+    for text in ("first", "blocked", "dead"):
+        (message,) = queue.take_many(9, 30)
+        assert (message.text, message.group) == (text, "\udcff")
+        message.done()
 
 
 def check_history(client: Client, part: str) -> None:

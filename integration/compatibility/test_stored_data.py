@@ -30,11 +30,13 @@ def extract(archive: Path, target: Path) -> None:
         opened.extractall(target)
 
 
-def check_node(node: NodeProcesses, parts: Sequence[str], *, has_history: bool) -> None:
+def check_node(
+    node: NodeProcesses, release: Path, parts: Sequence[str], *, has_history: bool
+) -> None:
     node.start()
     with node.client() as client:
         for part in parts:
-            stored_data.check(client, part)
+            stored_data.check(client, part, release.name)
             stored_data.check_token(node.endpoint(1), part)
             if has_history:
                 stored_data.check_history(client, part)
@@ -52,7 +54,7 @@ def test_this_release_has_golden_data() -> None:
 def test_a_node_starts_in_a_data_directory(release: Path, engine: str, node: NodeProcesses) -> None:
     extract(release / f"{engine}.tar.xz", node.data_dir(1))
     command("inspect", "--verify", node.data_dir(1))
-    check_node(node, stored_data.PARTS, has_history=True)
+    check_node(node, release, stored_data.PARTS, has_history=True)
 
 
 @EVERY_RELEASE
@@ -61,7 +63,7 @@ def test_a_backup_is_restored(release: Path, engine: str, node: NodeProcesses) -
     options = ("--node-id", 1, "--cluster-id", stored_data.CLUSTER_ID, "--engine", engine)
     members = ("--members", f"1={node.endpoint(1)}")
     command("restore", release / "backup", "--data-dir", node.data_dir(1), *options, *members)
-    check_node(node, [stored_data.IN_SNAPSHOT], has_history=False)
+    check_node(node, release, [stored_data.IN_SNAPSHOT], has_history=False)
 
 
 @EVERY_RELEASE
@@ -70,7 +72,7 @@ def test_a_folder_is_opened(release: Path, tmp_path: Path) -> None:
     try:
         with metastore.open(tmp_path / "folder", timeout_s=30) as store:
             for part in stored_data.PARTS:
-                stored_data.check(store, part)
+                stored_data.check(store, part, release.name)
                 stored_data.check_history(store, part)
     finally:
         kill_nodes_below(tmp_path)

@@ -1,7 +1,7 @@
 """The keys that a queue has for groups and unique names, in addition to those of queue_keys.py.
 
-    tags/<id>               the Tag of a message that has a group or a name
-    groups/<G>              the Group; it exists while the group has a message that is not dead
+    active-groups/<G>       the Group; it exists while the group has a message that is not dead
+    attributes/<id>         the Tag of a message that has a group or a name
     blocked/<G>-<position>  a message behind the first of its group; the value is the ready/ key
                             that the message would have without the group
     names/<N>               the Name, which refers to the last message with this name
@@ -9,6 +9,9 @@
 
 Only the first message of a group has an index key. <G> and <N> are digests, because a group or a
 name can have any content. No key is longer than that of a claim.
+
+The first three sort before the index keys, because `metastore load` stores keys in their order, and
+a worker can finish a message as soon as its index key exists.
 
 Any client can overwrite these keys, so each `parse` returns None for a malformed value.
 """
@@ -21,7 +24,7 @@ from typing import NamedTuple, Self
 from metastore.transport.protocol.queue_keys import IndexKey, parse_index_key
 from metastore.transport.protocol.rules import PRIORITY_MAX, PRIORITY_MIN, TAG_BYTES_MAX
 
-TAGS, GROUPS, BLOCKED, NAMES = b"tags/", b"groups/", b"blocked/", b"names/"
+GROUPS, TAGS, BLOCKED, NAMES = b"active-groups/", b"attributes/", b"blocked/", b"names/"
 
 _NUMBER = rb" ([0-9]{1,16})"
 _TAG = re.compile(rb"(-?[0-9]{1,3})%s ([\w-]{22}|) (.{0,%d})" % (_NUMBER, TAG_BYTES_MAX), re.DOTALL)
