@@ -1,11 +1,12 @@
 """Checks what the recipes have left in the store at the end of a run."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
 from integration.simulator.recipes.ledger import Commands, Ledger
+from integration.simulator.recipes.tag_ledger import check_groups, check_names
 from integration.simulator.recipes.user import RecipeUser
 from integration.simulator.recipes.workload import (
     ATTEMPTS_MAX,
@@ -24,6 +25,7 @@ from metastore.client.errors import (
 )
 from metastore.client.machines.replicated import AsyncReplicatedMachine
 from metastore.client.results import TimeToLive, decode_only
+from metastore.transport.protocol.group_keys import BLOCKED, GROUPS, TAGS, Tag, group_key
 from metastore.transport.protocol.queue_keys import (
     BODIES,
     DEAD,
@@ -60,6 +62,11 @@ async def check_stored(workload: Workload, ledger: Ledger) -> None:
         found = await workload.backend.range(*prefix_range(prefix := queue_prefix(b"", b"queue")))
         values = {one.key.removeprefix(prefix): one.text for one in found.items}
         stored = [(one.message_id, one.priority) for one in map(parse_index_key, values) if one]
+        _check_no_group_is_stuck(values, [message_id for message_id, _ in stored])
+        blocked = (
+            parse_index_key(values[key].encode()) for key in values if key.startswith(BLOCKED)
+        )
+        stored += [(one.message_id, one.priority) for one in blocked if one]
         stored += [parse_dead_key(key) for key in values if key.startswith(DEAD)]
         _check_keys_of_messages(values, [message_id for message_id, _ in stored])
         messages = [values[BODIES + message_id] for message_id, _ in stored]
@@ -67,6 +74,8 @@ async def check_stored(workload: Workload, ledger: Ledger) -> None:
             if priority != priority_of(name):
                 raise Violation(f"the message {name} has changed its priority to {priority}")
         ledger.check_messages(messages, ATTEMPTS_MAX)
+        check_groups(ledger)
+        check_names(ledger)
         if "replica" in workload.rounds:
             async with AsyncReplicatedMachine(workload.backend, "machine", Commands()) as new:
                 new._follower.save_commands = SAVE_COMMANDS
@@ -76,9 +85,27 @@ async def check_stored(workload: Workload, ledger: Ledger) -> None:
     await _persist(check)
 
 
-def _check_keys_of_messages(keys: Collection[bytes], ids: Sequence[bytes]) -> None:
-    """Each message has a body, and a delayed one also has a key in delays/. No others exist."""
-    delayed = (parse_index_key(key) for key in keys if key.startswith((TIMED, DUE)))
+def _check_no_group_is_stuck(values: Mapping[bytes, str], indexed_ids: Sequence[bytes]) -> None:
+    """Each group has exactly one message with an index key, and an empty group has no key."""
+    tags = (Tag.parse(one, values.get(TAGS + one, "").encode()) for one in indexed_ids)
+    active = sorted(group_key(tag.group) for tag in tags if tag and tag.group)
+    stored = sorted(key for key in values if key.startswith(GROUPS))
+    waiting = {
+        GROUPS + key[len(BLOCKED) :].rpartition(b"-")[0]
+        for key in values
+        if key.startswith(BLOCKED)
+    }
+    if active != stored or not waiting <= set(active):
+        raise Violation(f"a group is stuck: {active} have a first message, of {stored}, {waiting}")
+
+
+def _check_keys_of_messages(keys: Mapping[bytes, str], ids: Sequence[bytes]) -> None:
+    """Each message has a body, and a delayed one also has a key in delays/. No others exist. The
+    first message of a group can be in due/ without having been delayed."""
+    promoted = {value.split()[0].encode() for key, value in keys.items() if key.startswith(GROUPS)}
+    delayed = (
+        parse_index_key(key) for key in keys if key.startswith((TIMED, DUE)) and key not in promoted
+    )
     expected = {BODIES + one for one in ids} | {DELAYS + one.message_id for one in delayed if one}
     if wrong := expected ^ {key for key in keys if key.startswith((BODIES, DELAYS))}:
         raise Violation(f"keys of the queue are missing or left over: {sorted(wrong)}")

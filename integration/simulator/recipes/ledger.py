@@ -4,7 +4,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from integration.simulator.simulation import Violation
 
@@ -20,6 +20,22 @@ class Attempt:
     number: int
     ending: str = ""
     is_confirmed: bool = False
+    message_id: int = 0
+    group: str | None = None
+
+
+class Sending(NamedTuple):
+    """An acknowledged put with a unique name. A duplicate has the ID of the earlier message."""
+
+    message_id: int
+    text: str
+    name: str
+    window_s: float
+    delay_s: float
+    is_duplicate: bool
+    revision: int
+    sent_at: float
+    answered_at: float
 
 
 class Commands:
@@ -45,6 +61,7 @@ class Ledger:
     def __init__(self, *, trusts_clocks: bool) -> None:
         self.added_messages: set[str] = set()  # acknowledged
         self.attempts: defaultdict[str, list[Attempt]] = defaultdict(list)
+        self.sendings: list[Sending] = []
         self.cancellations: dict[str, Literal["unknown", "in time", "too late"]] = {}
         self.pauses: list[range] = []  # revisions at which the queue is known to have been paused
         self.adds_count = 0  # of the counter, with any outcome

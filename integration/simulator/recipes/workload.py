@@ -11,13 +11,15 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 from random import Random
+from typing import Any
 
 from integration.simulator.options import CROWDED_RECIPES
 from integration.simulator.recipes.backend import SimulatedBackend
 from integration.simulator.recipes.faults import ProcessFaults
-from integration.simulator.recipes.ledger import Attempt, Commands, Ledger
+from integration.simulator.recipes.ledger import Attempt, Commands, Ledger, Sending
 from integration.simulator.simulation import Violation
 from metastore.activity.queues import queue_prefix
+from metastore.client import ops
 from metastore.client.errors import (
     TimedOut,
 )
@@ -29,9 +31,8 @@ from metastore.client.recipes.leader import AsyncCampaign, AsyncLeadership
 from metastore.client.recipes.lock import AsyncLock, AsyncSemaphore
 from metastore.client.recipes.rate_limit import AsyncRateLimit
 from metastore.client.recipes.registry import AsyncRegistration, AsyncRegistry
-from metastore.transport.protocol.queue_keys import (
-    PAUSED,
-)
+from metastore.client.results import PutResult, decode_only
+from metastore.transport.protocol.queue_keys import PAUSED
 
 PROCESSES = 3
 ATTEMPTS_MAX = 3
@@ -39,6 +40,8 @@ SAVE_COMMANDS = 4  # so that a short run saves states
 LOCK_TIMEOUTS_S = (0, 0, 0.005, 0.05, None, None)
 PERMIT_INTERVAL_S = 0.5
 CANCELLED_SHARE = 0.3  # of the messages
+NAMED_SHARE = 0.4  # of the messages
+GROUPS = (None, None, "a", "a", "b")
 PAUSING_SHARE = 0.3  # of the rounds of an operator
 LONG_WORK_SHARE = 0.3  # of the holders of a lock or a leadership
 LONG_WORK_TTLS = 1.3
@@ -191,13 +194,45 @@ class Workload:
     async def _producer(self) -> None:
         await self._pause(1.0)  # so that workers often wait
         name = str(next(self._ids))
-        delay_s = self._rng.choice((0, 0, 0.05, 1.5))
-        message_id = await self._messages.put(name, delay_s=delay_s, priority=priority_of(name))
+        group = self._rng.choice(GROUPS)
+        delay_s = None if group else self._rng.choice((0, 0.05, 1.5))
+        options: dict[str, Any] = {
+            "delay_s": delay_s,
+            "priority": priority_of(name),
+            "group": group,
+        }
+        if self._rng.random() >= NAMED_SHARE:
+            message_id = await self._messages.put(name, **options)
+        elif (sent := await self._put_unique(name, options)).is_duplicate:
+            return
+        else:
+            message_id = str(sent.message_id)
         self._ledger.added_messages.add(name)
         if self._rng.random() < CANCELLED_SHARE:
             await self._pause(self._rng.choice((0.0, 0.1, 1.0)))  # so that it races with claims
             self._ledger.cancellations[name] = "unknown"
             self._ledger.on_cancel(name, await self._messages.cancel(message_id))
+
+    async def _put_unique(self, text: str, options: dict[str, Any]) -> Sending:
+        """Sends an operation, because only its result has the revision and `is_duplicate`."""
+        name, window_s = self._rng.choice("xxy"), self._rng.choice((0, 0, 1))
+        put = ops.enqueue("queue", text, unique=name, unique_for_s=window_s, **options)
+        loop = asyncio.get_running_loop()
+        sent_at = loop.time()
+        result = decode_only(await self.backend.perform([put]), PutResult)
+        sending = Sending(
+            message_id=int((result.key or b"")[-20:]),
+            text=text,
+            name=name,
+            window_s=window_s,
+            delay_s=options["delay_s"] or 0,
+            is_duplicate=result.is_duplicate,
+            revision=result.revision,
+            sent_at=sent_at,
+            answered_at=loop.time(),
+        )
+        self._ledger.sendings.append(sending)
+        return sending
 
     async def _queue(self) -> None:
         if self._queue_limit and self.rounds["queue"] >= self.goals.get("queue", math.inf):
@@ -206,14 +241,18 @@ class Workload:
         message = await self._messages.take()
         if message is None:
             raise Violation("`take` without a time limit has returned no message")
-        attempt = Attempt(message.fencing_token, message.attempts)
+        attempt = Attempt(
+            message.fencing_token, message.attempts, message_id=int(message.id), group=message.group
+        )
         self._ledger.attempts[message.text].append(attempt)
         async with message:
             self._ledger.on_held(
                 f"the message {message.text}", message.fencing_token, lambda: message.is_held
             )
+            token = message.fencing_token
+            if message.group is not None:
+                self._ledger.on_held(f"the group {message.group}", token, lambda: message.is_held)
             if limit := self._queue_limit:
-                token = message.fencing_token
                 self._ledger.on_held("the queue", token, lambda: message.is_held, limit)
             await self._pause(0.5)
             attempt.ending = self._rng.choice(("done", "done", "done", "fail", "release"))
