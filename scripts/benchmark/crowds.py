@@ -65,10 +65,10 @@ async def _call_cost_ms(
     store: aio.Client, node: psutil.Process, recipe: Recipe, tasks: int
 ) -> float:
     repetitions = max(1, CALLS_MIN // tasks)
-    before_s = _cpu_s(node)
+    before_s = cpu_s(node)
     for _ in range(repetitions):
         await _run_crowd(store, recipe, tasks)
-    return (_cpu_s(node) - before_s) * 1000 / (repetitions * tasks)
+    return (cpu_s(node) - before_s) * 1000 / (repetitions * tasks)
 
 
 async def _run_crowd(store: aio.Client, recipe: Recipe, tasks: int) -> None:
@@ -79,7 +79,7 @@ async def _run_crowd(store: aio.Client, recipe: Recipe, tasks: int) -> None:
     await asyncio.gather(*(call() for _ in range(tasks)))
 
 
-def _cpu_s(node: psutil.Process) -> float:
+def cpu_s(node: psutil.Process) -> float:
     """Returns the CPU time of this process and the node."""
     used = node.cpu_times()
     return time.process_time() + used.user + used.system

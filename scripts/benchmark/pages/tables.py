@@ -87,7 +87,7 @@ its worst round beats the best one of the others, and its median leads by more t
   smaller lead is not bold.
 * A silent leader is stopped with SIGSTOP. The default timeout for this is 1 s in MetaStore and in
   etcd, and 10 s in ZooKeeper.
-{queues}{crowds}{age}
+{queues}{groups}{crowds}{age}
 ## Failover
 
 {failover_context}
@@ -159,6 +159,18 @@ and all consumer processes, and the median delay from `put` to the start of its 
 {table}
 """
 
+GROUPS = """
+## Groups and unique names
+
+{context}
+
+The CPU time in the client and the folder's node together. A message is sent in a batch, and
+consumed by an empty function. A claim includes a `put` and a `done`, so that the queue keeps its
+size. The ratios are medians of the rounds.
+
+{table}
+"""
+
 CROWDS = """
 ## Crowds
 
@@ -208,6 +220,7 @@ def write(results: Results, root: Path) -> None:
         versions=", ".join(results["programs"]["versions"]),
         skipped="".join(f"{sentence}\n" for sentence in results["programs"]["skipped"]),
         queues=_queues(results["queues"]) if "queues" in results else "",
+        groups=_groups(results["groups"]) if "groups" in results else "",
         crowds=_crowds(results["crowds"]) if "crowds" in results else "",
         age=_age(results["age"]) if "age" in results else "",
         timeout_ms=ELECTION_TIMEOUT_MS,
@@ -338,6 +351,11 @@ def _medians(systems: Mapping[str, Samples], titles: Mapping[str, str]) -> str:
 def _queues(measured: Results) -> str:
     table = _medians(measured["systems"], TITLES)
     return QUEUES.format(context=_context("queues", measured), table=table)
+
+
+def _groups(measured: Results) -> str:
+    table = _medians(measured["systems"], TITLES)
+    return GROUPS.format(context=_context("groups", measured), table=table)
 
 
 def _crowds(measured: Results) -> str:
