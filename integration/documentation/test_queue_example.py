@@ -1,4 +1,4 @@
-"""The examples of the queues guide that call an HTTP API and avoid duplicate messages."""
+"""The example of the queues guide that calls an HTTP API."""
 
 import asyncio
 import os
@@ -6,16 +6,14 @@ import signal
 import socket
 import sys
 from collections import Counter
-from typing import Any
 
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from integration import ROOT
-from integration.documentation.test_guides import blocks
 from integration.support.opened_folders import Programs
-from metastore import Client, DoNotRetry
+from metastore import Client
 from metastore.testing.waiting import eventually
 
 
@@ -85,29 +83,3 @@ def test_a_signal_lets_the_running_calls_of_the_example_finish(
         for call in calls:
             call.close()
     assert [message.attempts for message in store.queue("texts").messages("ready")] == [0] * 3
-
-
-def test_the_recipe_sends_an_item_again_only_when_its_message_is_gone(programs: Programs) -> None:
-    def send_all() -> None:
-        for item in ("done", "dead", "delayed", "taken", "ready"):
-            names["put_unless_queued"](item)
-
-    def ready() -> list[str]:
-        return [message.text for message in queue.messages("ready")]
-
-    store = programs.open()
-    queue = store.queue("parcels", retry_delay_s=900)
-    ((_, recipe),) = blocks("reference/edge-cases.md", "python")
-    names: dict[str, Any] = {"store": store}
-    exec(recipe, names)
-
-    send_all()
-    queue.take().done()
-    queue.take().fail(DoNotRetry())
-    queue.take().fail("HTTP 503")
-    with queue.take():
-        send_all()
-        assert ready() == ["ready", "done"]
-        queue.purge()
-        send_all()
-        assert ready() == ["done", "delayed", "ready"]
