@@ -38,6 +38,10 @@ class ExpiryIndex(ABC):
         self._offset_ms = min(max(offset_ms, latest_ms - keys.now_ms), rules.TIME_MS_MAX)
         self.now_ms = keys.now_ms + self._offset_ms
 
+    @property
+    def has_due_keys(self) -> bool:
+        return self._first_ms <= self.now_ms
+
     def add(self, name: bytes, expires_ms: int) -> None:
         """Adds an index key. `expires_ms` is a future time on the leader's clock."""
         due_ms = expires_ms + self._offset_ms
@@ -50,7 +54,7 @@ class ExpiryIndex(ABC):
 
     def delete_expired(self, visits_max: int) -> Sliced[None]:
         keys = self._keys
-        if self._first_ms > self.now_ms:
+        if not self.has_due_keys:
             return
         start, end = b"%s%016d" % (self._key, self._first_ms), prefix_end(self._key)
         for visits in range(visits_max + 1):

@@ -31,13 +31,14 @@ class Names:
         if record is None or (last := Name.parse(record[VALUE])) is None:
             return None
         is_in_window = last.expires_ms > 0 and self._windows().now_ms < last.expires_ms
-        return last.message_id if is_in_window or self._is_waiting(last.message_id) else None
+        return last.message_id if is_in_window or self._is_waiting(last.message_id, name) else None
 
-    def _is_waiting(self, message_id: bytes) -> bool:
+    def _is_waiting(self, message_id: bytes, name: bytes) -> bool:
         """A message with a lost claim does not count, because its worker can still succeed, and
         would then delete it without having seen the change that the duplicate announces."""
         groups = self._groups
-        if (tag := groups.tag(message_id)) is None or not tag.name:
+        # After `metastore load`, a new message can have the ID that an old name refers to.
+        if (tag := groups.tag(message_id)) is None or tag.name != name:
             return False
         if groups.blocked_record(tag) is None:
             if (record := groups.index_record(tag)) is None:
@@ -64,12 +65,15 @@ class Names:
         if record is not None and Name.parse(record[VALUE]) == Name(tag.message_id, expires_ms=0):
             yield from self._keys.delete_at([record], self._keys.revision + 1)
 
-    def delete_expired(self, visits_max: int) -> Sliced[None]:
-        """Leaves half of the budget to the other operations of the request."""
-        if self._keys.meter.work_left > rules.WORK_MAX // 2:
-            windows = self._windows()
-            yield from windows.delete_expired(visits_max)
-            yield from windows.save_or_delete()
+    def delete_expired(self, visits_max: int) -> Sliced[bool]:
+        """Returns whether it has deleted some, and more have expired. Leaves half of the budget to
+        the other operations of the request."""
+        if self._keys.meter.work_left <= rules.WORK_MAX // 2:
+            return False
+        windows = self._windows()
+        yield from windows.delete_expired(visits_max)
+        yield from windows.save_or_delete()
+        return windows.has_due_keys
 
     def _windows(self) -> "_Windows":
         return _Windows(self._keys, self._queue + NAMES, self._keys.revision + 1)
@@ -87,7 +91,7 @@ class _Windows(ExpiryIndex):
         if not 0 < last.expires_ms <= self.now_ms:  # a later message has taken over the name
             return
         tag = Groups(keys, self._prefix.removesuffix(NAMES)).tag(last.message_id)
-        if tag is not None and tag.name:  # the name now ends with its message
+        if tag is not None and tag.name == name:  # the name now ends with its message
             value = last._replace(expires_ms=0).encode()
             keys.put_at(Put(record[KEY], value, 0, 0), self._revision)
         else:

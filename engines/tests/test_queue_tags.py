@@ -8,7 +8,7 @@ from metastore.engines.meta_rows import TAGS_ROW
 from metastore.engines.tests.test_queues import LEASE, QUEUE, Timed, add, ending
 from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.failures import Reason
-from metastore.transport.protocol.group_keys import TAGS, Tag
+from metastore.transport.protocol.group_keys import BLOCKED, GROUPS, NAMES, TAGS, Name, Tag, digest
 from metastore.transport.protocol.operations import (
     Alarm,
     Cancel,
@@ -20,7 +20,7 @@ from metastore.transport.protocol.operations import (
     Requeue,
     TaggedEnqueue,
 )
-from metastore.transport.protocol.queue_keys import BODIES, dead_key, ready_key
+from metastore.transport.protocol.queue_keys import BODIES, DUE, READY, TIMED, dead_key, ready_key
 
 DAY_MS = 86_400_000
 
@@ -235,3 +235,25 @@ def test_tags_count_only_once_no_replica_of_release_0_1_can_load_the_state(machi
     assert TAGS_ROW in dict(machine.state.meta_rows())
     machine.reload()
     assert machine.state.keys.has_tags
+
+
+def test_a_name_ignores_another_message_that_has_got_its_id_after_a_load(machine: Tagged) -> None:
+    other_id = machine.send_id(named(b"other"))
+    loaded = Name(other_id, expires_ms=0).encode()
+    machine.run(schema.put(QUEUE + NAMES + digest(b"loaded"), loaded))
+    assert not machine.is_duplicate(named(b"loaded"))
+
+
+def test_a_load_in_the_order_of_the_keys_stores_a_group_before_its_first_message() -> None:
+    assert min(TAGS, BLOCKED, BODIES) > GROUPS
+    assert max(TAGS, BLOCKED, BODIES) < min(DUE, READY, TIMED)
+
+
+def test_a_cancel_without_an_id_deletes_expired_names_in_a_full_store(machine: Tagged) -> None:
+    machine.run(*(named(b"%d" % number, 1000) for number in range(rules.FULL_VISITS_MAX + 9)))
+    machine.drain()
+    machine.lead(LeaderAlarm(Alarm.NOSPACE, True))
+    assert not machine.one(Cancel(QUEUE, b""))[2], "no window has ended"
+    machine.now_ms += 1000
+    assert [machine.one(Cancel(QUEUE, b""))[2] for _ in range(2)] == [True, False]
+    assert not machine.keys()

@@ -144,6 +144,38 @@ def test_a_group_is_shown_with_the_messages_behind_its_first(
     assert "2 blocked" in command(node, "queues", "mails", "--purge", code=2).stderr
 
 
+def test_a_queue_that_has_only_names_can_be_purged(node: LocalCluster, first: Client) -> None:
+    first.queue("mails").put("", unique="a", unique_for_s=0.01)
+    first.queue("mails").take().done()
+
+    def is_purged() -> bool:
+        command(node, "queues", "mails", "--purge", "--yes")
+        return not first.range("", prefix=True)
+
+    eventually("the name is deleted", is_purged)
+
+
+def test_a_load_can_be_repeated_but_overwrites_no_other_messages_of_a_group(
+    node: LocalCluster, first: Client, tmp_path: Path
+) -> None:
+    first.queue("mails").put("1", group="ann")
+    (tmp_path / "keys").write_text(command(node, "dump").stdout)
+    command(node, "load", str(tmp_path / "keys"))
+    first.queue("mails").put("2", group="ann")
+    before = first.range("", prefix=True).items
+    assert "drain or purge" in command(node, "load", str(tmp_path / "keys"), code=1).stderr
+    assert first.range("", prefix=True).items == before
+
+
+def test_a_load_does_not_take_another_key_for_a_tag(
+    node: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr("metastore.cli.bulk.Requeue")  # it would end the rollback to release 0.1
+    keys = ("https://example.com/#attributes/python", f"_queues/a/#attributes/{'0' * 20}")
+    (tmp_path / "keys").write_text("".join(f'{{"key": "{key}", "value": ""}}\n' for key in keys))
+    command(node, "load", str(tmp_path / "keys"))
+
+
 def test_a_group_continues_in_the_store_that_has_loaded_it(
     node: LocalCluster, first: Client, tmp_path: Path
 ) -> None:

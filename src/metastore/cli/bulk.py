@@ -18,7 +18,7 @@ from typing import IO
 
 import click
 
-from metastore.activity.queues import NAME_END
+from metastore.activity.queues import split_key
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import warn
 from metastore.cli.keys import level_option, scan_one_revision
@@ -26,15 +26,23 @@ from metastore.cli.options import TrustedFile
 from metastore.cli.streams import echo, write_bytes, write_line
 from metastore.cli.terminal.json_lines import LINE_BYTES_MAX, BadLine, decode_line, encode_line
 from metastore.cli.terminal.printing import progress_bar
+from metastore.client import ops
 from metastore.client.arguments import Level, prefix_range
 from metastore.client.client import Client
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest, MetastoreError, OutcomeUnknown, Unavailable
 from metastore.client.pipeline import Future, Pipeline
-from metastore.client.results import BatchResult, ErrorResult, raise_if_refused
+from metastore.client.results import (
+    BatchResult,
+    ErrorResult,
+    RangeResult,
+    decode_only,
+    raise_if_refused,
+)
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.group_keys import TAGS
+from metastore.transport.protocol.group_keys import GROUPS, TAGS, Group, Tag
 from metastore.transport.protocol.operations import Requeue
+from metastore.transport.protocol.queue_keys import is_message_id
 from metastore.transport.protocol.results import Code
 
 BATCH_KEYS_MAX = 128
@@ -143,6 +151,7 @@ class Loader:
 
     def _send(self, batch: LineBatch) -> None:
         operations = [schema.put(key, value) for key, value in batch.pairs]
+        self._check_groups(batch)
         try:
             self._announce_tags(batch)
             future = self._pipeline.batch(operations, return_errors=True)
@@ -155,11 +164,27 @@ class Loader:
     def _announce_tags(self, batch: LineBatch) -> None:
         """A store ignores the keys of groups until an operation has used them, so a loaded group
         would stay stuck. A Requeue without a message has only this effect."""
-        for key, _ in batch.pairs:
-            if not self._has_tags and NAME_END + TAGS in key:
-                queue = key.rpartition(TAGS)[0]
+        for key, value in batch.pairs:
+            message_id = b"" if self._has_tags else _after(TAGS, key)
+            if is_message_id(message_id) and Tag.parse(message_id, value):
+                queue = key.removesuffix(TAGS + message_id)
                 raise_if_refused(run(self._backend.perform([Requeue(queue, b"")]))[0])
                 self._has_tags = True
+
+    def _check_groups(self, batch: LineBatch) -> None:
+        """Overwriting a group would strand its blocked messages. A dump has the groups of a queue
+        before its other keys, so none of these has been loaded yet."""
+        groups = [
+            (number, key, value)
+            for number, (key, value) in zip(batch.line_numbers, batch.pairs, strict=True)
+            if _after(GROUPS, key) and Group.parse(value)
+        ]
+        reads = [ops.get(key) for _, key, _ in groups]
+        results = run(self._backend.perform(reads)) if reads else []
+        for (number, _, value), result in zip(groups, results, strict=True):
+            if any(item.value != value for item in decode_only([result], RangeResult)):
+                text = "the queue already has messages of this group; drain or purge it first"
+                raise LoadFailed(number, text)
 
     def _settle_first(self) -> None:
         """Waits for the oldest batch until it is stored. Repeats the batch if necessary. Raises an
@@ -195,6 +220,12 @@ class Loader:
         if time.monotonic() - self._stored_at > self._timeout_s:
             text = f"lines {batch.first_line} to {batch.last_line}: {error}"
             raise type(error)(f"{text}; it is safe to run the same load again") from error
+
+
+def _after(kind: bytes, key: bytes) -> bytes:
+    """Returns the end of a queue's key of this kind, or b"" for any other key."""
+    _, _, rest = split_key(key) or (b"", b"", b"")
+    return rest.removeprefix(kind) if rest.startswith(kind) else b""
 
 
 @click.command()

@@ -93,3 +93,11 @@ def test_a_purge_cancels_more_large_messages_than_one_request_may_read(
     monkeypatch.setattr("metastore.transport.protocol.rules.WORK_MAX", 100_000)
     assert client.queue("calls").purge() == 10
     assert keys_of(client) == []
+
+
+def test_a_purge_deletes_the_names_whose_windows_have_ended(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    client.batch([ops.enqueue("calls", "", unique=str(n), unique_for_s=5) for n in range(300)])
+    assert client.queue("calls").purge() == 300
+    simulated.run_for(6)
+    assert (client.queue("calls").purge(), keys_of(client)) == (0, [])
