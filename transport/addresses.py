@@ -16,6 +16,7 @@ import socket
 import stat
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -223,6 +224,7 @@ def _parse(text: str) -> Address:
     return _parse_host_and_port(text, text.removeprefix(_SCHEME))
 
 
+@lru_cache(maxsize=256)  # a new client parses the addresses of each member many times
 def _parse_host_and_port(text: str, part: str) -> Address:
     """`part` is the piece to parse. Errors show the whole `text`."""
     if part.partition(":")[2].startswith("//"):  # a URL with an unsupported scheme

@@ -11,6 +11,7 @@ from types import ModuleType
 from typing import Any
 
 from metastore import Client, aio
+from metastore.client.client import CLIENTS, BaseClient
 from metastore.client.connections.discovery import Discovery
 from metastore.client.coroutine_runner import run
 from metastore.client.recipes.leader import LEADERS, Leader
@@ -184,16 +185,20 @@ def _run_in(loop: asyncio.AbstractEventLoop | None, call: Coroutine[Any, Any, ob
 
 def clients_of_other_stores(cluster: LocalCluster | None) -> list[str]:
     """Returns the names of the global variables that contain an open client of another store."""
+
+    def is_of_other_store(client: BaseClient) -> bool:
+        return not client.is_closed and not (cluster and _belongs_to(client, cluster))
+
+    if not any(map(is_of_other_store, list(CLIENTS))):
+        return []  # this runs before each test, and a large project has 100,000 global variables
     return [
         f"{module_name}.{name}"
         for module_name, module in list(sys.modules.items())
         if type(module) is type(sys)  # skip lazy modules, which load when inspected
         for name, value in list(vars(module).items())
-        if (type(value) is Client or type(value) is aio.Client)
-        and not value._renewer.is_closing
-        and not (cluster and _belongs_to(value, cluster))
+        if (type(value) is Client or type(value) is aio.Client) and is_of_other_store(value)
     ]
 
 
-def _belongs_to(client: AnyClient, cluster: LocalCluster) -> bool:
+def _belongs_to(client: BaseClient, cluster: LocalCluster) -> bool:
     return not set(client._discovery.given).isdisjoint(parse_endpoints(cluster.endpoints))

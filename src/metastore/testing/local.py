@@ -386,18 +386,30 @@ class LocalCluster(Nodes):
             self._wiring.heal()
         self.resume()
         self.start()
-        self.leader()
-        with Client(self.endpoints, timeout_s=START_S_MAX, secret_file=self.secret_file) as client:
-            leases = client.admin.leases()
-            for at in range(0, len(leases), _REVOKED_AT_ONCE):
-                # A lease that has expired in the meantime is refused, which is fine.
-                revokes = [ops.lease_revoke(lease) for lease in leases[at : at + _REVOKED_AT_ONCE]]
-                client.batch(revokes, return_errors=True)
-            while found := client.range(*ALL_KEYS, limit=_DELETED_AT_ONCE, keys_only=True).items:
-                client.delete_range(found[0].key, found[-1].key + b"\0")
-        with self._logs_on_timeout():
-            # This runs before every test, and `settle` would take several times as long.
-            self._poller(WAIT_S).wait_until_applied()
+        client = self._kept_client()
+        leases = client.admin.leases()
+        for at in range(0, len(leases), _REVOKED_AT_ONCE):
+            # A lease that has expired in the meantime is refused, which is fine.
+            revokes = [ops.lease_revoke(lease) for lease in leases[at : at + _REVOKED_AT_ONCE]]
+            client.batch(revokes, return_errors=True)
+        while found := client.range(*ALL_KEYS, limit=_DELETED_AT_ONCE, keys_only=True).items:
+            client.delete_range(found[0].key, found[-1].key + b"\0")
+        # Followers learn of a commit with the next entry, or else only with the next heartbeat.
+        revision = client.delete(b"\0").revision
+        for node_id in self.running:
+            has_applied = partial(_has_revision, self._kept_client(node_id), revision)
+            self.wait_for(f"node {node_id} has applied revision {revision}", has_applied)
+
+    def _kept_client(self, *node_ids: int) -> Client:
+        """Returns a client that outlives the test, because connecting takes longer than a reset."""
+        if (client := self._kept_clients.get(node_ids)) is None or client.is_closed:
+            client = self._kept_clients[node_ids] = Client(
+                self._client_addresses(node_ids),
+                timeout_s=START_S_MAX,
+                is_pinned=bool(node_ids),
+                secret_file=self.secret_file,
+            )
+        return client
 
     # Members
 
@@ -485,3 +497,7 @@ class LocalCluster(Nodes):
         if self._wiring is None:
             raise ValueError("cannot cut links; create the cluster with partitions=True")
         return self._wiring
+
+
+def _has_revision(client: Client, revision: int) -> bool:
+    return client.range(b"\0", level="local").revision >= revision

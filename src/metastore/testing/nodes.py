@@ -174,6 +174,7 @@ class Nodes:
         self._processes: dict[int, NodeProcess] = {}
         self._wiring: Wiring | None = None
         self._clients: list[Client] = []
+        self._kept_clients: dict[tuple[int, ...], Client] = {}  # those of `reset`, by their nodes
         self.folder = Path(folder or tempfile.mkdtemp(prefix="metastore-testing-")).absolute()
         self.secret_file = self.folder / "secret" if secret else None
         if self._is_temporary:
@@ -360,6 +361,7 @@ class Nodes:
         if self._is_closed or self._owner_pid != os.getpid():
             return
         self._is_closed = True
+        self._clients += self._kept_clients.values()
         self.close_clients()
         self._signal_if_running(signal.SIGKILL, self.node_ids)
         for node_id in self.node_ids:
