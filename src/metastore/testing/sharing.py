@@ -37,7 +37,9 @@ class Shape:
 
     def make(self) -> LocalCluster:
         """Returns a new cluster that has not been started."""
-        return LocalCluster(**self.options)
+        # Syncs protect only against a power loss, which no test can cause.
+        settings = {"sync": "never", **(self.options.get("settings") or {})}
+        return LocalCluster(**{**self.options, "settings": settings})
 
 
 class SharedClusters:
