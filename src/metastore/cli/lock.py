@@ -9,10 +9,10 @@ import signal
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import replace
 
 import click
 import psutil
+from msgspec.structs import replace
 
 from metastore.base.private_files import inherited_umask
 from metastore.base.stalled_output import drop_stalled_errors

@@ -5,7 +5,9 @@ waiter also knows, without any wall clock, whether the holder already had the lo
 began. The length of the wait is then a lower bound of the result, and otherwise an upper bound.
 """
 
-from dataclasses import astuple, dataclass
+from dataclasses import dataclass
+
+from msgspec.structs import astuple
 
 from metastore.activity.participants import participant_of
 from metastore.activity.reader import Item

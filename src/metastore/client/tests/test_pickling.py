@@ -8,7 +8,7 @@ import pickle
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from dataclasses import fields, is_dataclass
+from dataclasses import is_dataclass
 from datetime import timedelta
 from types import FunctionType, ModuleType, UnionType
 from typing import Any, get_args
@@ -69,9 +69,9 @@ def test_every_public_name_can_be_pickled_or_refuses_pickling_explicitly(
         error.add_note("a note")
         for way in WAYS:
             assert shown(way(way(error))) == shown(error)
-    elif is_dataclass(value):
+    elif is_dataclass(value) or value is metastore.KeyValue:
         make: Any = value
-        made = make(*(f"field {number}" for number, _ in enumerate(fields(value))))
+        made = make(*(f"field {number}" for number, _ in enumerate(value.__match_args__)))
         for way in WAYS:
             assert way(made) == made
     else:
