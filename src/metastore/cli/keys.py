@@ -22,6 +22,7 @@ from metastore.cli.terminal.printing import (
     event_fields,
     event_line,
     item_fields,
+    item_text,
     lease_id,
     number_option,
     output_option,
@@ -176,7 +177,7 @@ def get(
                 write_bytes(item.value)
                 return
             if output != TABLE:
-                write_item(item_fields(item, keys_only=keys_only), output)
+                write_line(item_text(item_fields(item, keys_only=keys_only), output))
             elif keys_only:
                 write_line(item.key)
             else:

@@ -56,7 +56,7 @@ def pair_fields(key: bytes, value: bytes | None) -> dict[str, int | str]:
 
 def encode_fields(fields: Mapping[str, Any]) -> bytes:
     """Returns the fields as one line of JSON, without a newline."""
-    return json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode()
+    return msgspec.json.encode(fields)
 
 
 def decode_line(line: bytes) -> tuple[bytes, bytes, int]:
@@ -84,7 +84,7 @@ def _parse_object(line: bytes) -> dict[str, Any]:
     try:
         if len(text) > _UNCHECKED_CHARACTERS_MAX:
             _check_flat(text)
-        fields = json.loads(text, object_pairs_hook=_unique_fields)
+        fields = _DECODER.decode(text)
     except BadLine:
         raise
     except RecursionError:
@@ -139,3 +139,6 @@ def _unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     if len(fields) != len(pairs):
         raise BadLine("duplicate field")
     return fields
+
+
+_DECODER = json.JSONDecoder(object_pairs_hook=_unique_fields)  # json.loads makes one for each call

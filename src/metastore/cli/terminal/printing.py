@@ -82,8 +82,13 @@ def write_result(output: str, document: Any, lines: Iterable[bytes]) -> None:
 
 
 def write_item(fields: Mapping[str, Any], output: str = JSON) -> None:
-    """Prints one of several results at once: a line of JSON, or an element of a YAML list."""
-    write_line_now(encode_fields(fields) if output == JSON else _to_yaml([dict(fields)]).encode())
+    """Prints one of several results at once."""
+    write_line_now(item_text(fields, output))
+
+
+def item_text(fields: Mapping[str, Any], output: str) -> bytes:
+    """Returns a line of JSON, or an element of a YAML list."""
+    return encode_fields(fields) if output == JSON else _to_yaml([dict(fields)]).encode()
 
 
 def _to_yaml(value: Any) -> str:
