@@ -5,6 +5,7 @@ does not import the node.
 """
 
 import contextlib
+import gc
 import logging
 import math
 import os
@@ -114,6 +115,9 @@ class LazyGroup(click.Group):
             return None
         module, function = SUBCOMMANDS[cmd_name][0].split(":")
         command: click.Command = getattr(import_module(f"metastore.cli.{module}"), function)
+        if not gc.isenabled():  # see __main__.py
+            gc.freeze()
+            gc.enable()
         return command
 
     def resolve_command(self, ctx: click.Context, args: list[str]) -> tuple[Any, Any, list[str]]:
