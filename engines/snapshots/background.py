@@ -7,12 +7,12 @@ exception, and must check `is_closing` from time to time.
 import time
 from collections import Counter
 from collections.abc import Callable
-from threading import Event, Lock, Thread
+from threading import Event, Lock, Thread, local
 from typing import Protocol, TypeVar
 
 PAUSE_S = 0.001
-"""The pause between two steps of background work, which each take about as long. Without it, the
-work would hold the GIL most of the time and double the latency of requests."""
+"""The longest pause between two steps of background work, which is otherwise as long as the step.
+Without it, the work would hold the GIL most of the time and double the latency of requests."""
 
 T = TypeVar("T")
 
@@ -42,6 +42,7 @@ class BackgroundWork:
         self._running: Counter[str] = Counter()
         self._running_lock = Lock()
         self._threads: list[Thread] = []
+        self._step = local()  # `began_s` is the CPU time of the thread after its last pause
 
     def start(self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None:
         """Runs `work` on a new thread with this name. The same thread calls `done` with the result.
@@ -63,7 +64,10 @@ class BackgroundWork:
         return self._closing.is_set()
 
     def pause(self, seconds: float) -> None:
+        if seconds == PAUSE_S:  # a block of small keys takes only a fifth of this
+            seconds = min(seconds, time.thread_time() - getattr(self._step, "began_s", 0.0))
         time.sleep(seconds)
+        self._step.began_s = time.thread_time()
 
     def close(self) -> None:
         """Makes `is_closing` return True and waits until all threads have ended."""
