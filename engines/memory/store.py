@@ -23,7 +23,7 @@ from metastore.engines.files import Files
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.mvcc import KeySpace
 from metastore.engines.records import KeyValue
-from metastore.engines.snapshots.background import BackgroundWork, Work
+from metastore.engines.snapshots.background import THROTTLE_S, BackgroundWork, Pace, Work
 from metastore.engines.snapshots.directory import SnapshotDirectory, snapshot_name
 from metastore.engines.snapshots.snapshot_format import (
     SnapshotHeader,
@@ -134,15 +134,19 @@ class MemoryStore(Store):
         )
 
     def _snapshot_writer(
-        self, header: SnapshotHeader, pause_s: Callable[[], float]
+        self, header: SnapshotHeader, pace: Callable[[], Pace]
     ) -> Callable[[], None]:
         """Copies only the list of keys and the tables of leases and sessions."""
         frozen = self._records.freeze(header.revision)
 
-        def pause(_: float = 0.0) -> None:
+        def pause() -> None:
             if self._work.is_closing():
                 raise WritingStopped("saving the snapshot was canceled")
-            self._work.pause(pause_s())
+            match pace():
+                case Pace.THROTTLED:
+                    self._work.pause(THROTTLE_S)
+                case Pace.NORMAL:
+                    self._work.give_way()
 
         def check(path: Path) -> None:
             # Once this file has its name, it replaces the log and the previous snapshot.

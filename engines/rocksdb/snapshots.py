@@ -40,7 +40,7 @@ class Checkpoints(SnapshotDirectory):
         super().__init__(directory, files)
         self._binding = binding
         self._stopped = work.is_closing
-        self._pause = work.pause
+        self._pause, self._give_way = work.pause, work.give_way
         self._exporting = Lock()  # allows one export at a time; held while a checkpoint is open
 
     def start(self, applied: int) -> None:
@@ -98,7 +98,7 @@ class Checkpoints(SnapshotDirectory):
     def _fill(self, aside: Path, header: SnapshotHeader, meta_rows: Iterator[Row]) -> None:
         self._files.make_directory(aside)
         write_snapshot(
-            aside / _FROZEN, self._files, header, (), (), meta_rows, self._stopped, self._pause
+            aside / _FROZEN, self._files, header, (), (), meta_rows, self._stopped, self._give_way
         )
         self._wait_for_compaction()
         self._binding.checkpoint(aside / _DATABASE)
@@ -146,5 +146,5 @@ class Checkpoints(SnapshotDirectory):
                     shared,
                     reader.meta_rows(),
                     self._stopped,
-                    self._pause,
+                    self._give_way,
                 )

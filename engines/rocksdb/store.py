@@ -50,7 +50,7 @@ from metastore.engines.rocksdb.log import RocksLog
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.snapshots import Checkpoints
 from metastore.engines.rocksdb.write_chain import STORE_CHAIN, WriteChain, check_chains
-from metastore.engines.snapshots.background import BackgroundWork, Work
+from metastore.engines.snapshots.background import BackgroundWork, Pace, Work
 from metastore.engines.snapshots.digests import UNREADABLE, FrozenState, digest_of
 from metastore.engines.snapshots.snapshot_format import (
     SnapshotHeader,
@@ -198,9 +198,9 @@ class RocksStore(Store):
         return self._tables_size()
 
     def _snapshot_writer(
-        self, header: SnapshotHeader, pause_s: Callable[[], float]
+        self, header: SnapshotHeader, pace: Callable[[], Pace]
     ) -> Callable[[], None]:
-        """A checkpoint takes little work, so `pause_s` has no effect."""
+        """A checkpoint takes little work, so `pace` has no effect."""
         installs = self._installs
         rows = self._iterators.start(rows_of_tables(self._opened.meta_rows))
         return partial(self._snapshots.save, header, rows, lambda: self._installs != installs)
@@ -265,7 +265,7 @@ class RocksStore(Store):
             deque(reader.order(), maxlen=0)  # skip the blocks that precede the metadata rows
             yield from reader.meta_rows()
 
-        digest = partial(digest_of, stopped=self._work.is_closing, pause=lambda _: None)
+        digest = partial(digest_of, stopped=self._work.is_closing)
         own = digest(self._frozen(self._iterators.start(rows_of_tables(self._opened.meta_rows))))
         with SnapshotReader(path, self._files) as reader:
             header = reader.header

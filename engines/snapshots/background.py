@@ -7,14 +7,24 @@ exception, and must check `is_closing` from time to time.
 import time
 from collections import Counter
 from collections.abc import Callable
+from enum import IntEnum
 from threading import Event, Lock, Thread, local
 from typing import Protocol, TypeVar
 
-PAUSE_S = 0.001
-"""The longest pause between two steps of background work, which is otherwise as long as the step.
-Without it, the work would hold the GIL most of the time and double the latency of requests."""
+GIVE_WAY_S_MAX = 0.001
+# The pause after each block of a throttled snapshot. A block takes at most about a millisecond, so
+# the writer leaves more than nine tenths of the time to the loop.
+THROTTLE_S = 0.012
 
 T = TypeVar("T")
+
+
+class Pace(IntEnum):
+    """How much time the writer of a snapshot leaves to requests after each block."""
+
+    THROTTLED = 1  # pauses for THROTTLE_S
+    NORMAL = 2  # gives way
+    FULL = 3  # none, because the node is stopping
 
 
 class Work(Protocol):
@@ -25,10 +35,8 @@ class Work(Protocol):
     def start(self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None: ...
     def count(self, name: str) -> int: ...
     def is_closing(self) -> bool: ...
-    def pause(self, seconds: float) -> None:
-        """Pauses a work function between two of its steps, so that other threads can run."""
-        ...
-
+    def pause(self, seconds: float) -> None: ...
+    def give_way(self) -> None: ...
     def close(self) -> None: ...
 
 
@@ -64,10 +72,14 @@ class BackgroundWork:
         return self._closing.is_set()
 
     def pause(self, seconds: float) -> None:
-        if seconds == PAUSE_S:  # a block of small keys takes only a fifth of this
-            seconds = min(seconds, time.thread_time() - getattr(self._step, "began_s", 0.0))
         time.sleep(seconds)
         self._step.began_s = time.thread_time()
+
+    def give_way(self) -> None:
+        """Pauses a work function for as long as its last step took. Otherwise, it would hold the
+        GIL most of the time and double the latency of requests."""
+        step_s = time.thread_time() - getattr(self._step, "began_s", 0.0)
+        self.pause(min(step_s, GIVE_WAY_S_MAX))
 
     def close(self) -> None:
         """Makes `is_closing` return True and waits until all threads have ended."""

@@ -12,7 +12,6 @@ The *hash* of etcd's API works in the same way, but covers only the readable ver
 """
 
 import hashlib
-import time
 from collections.abc import Callable, Iterable, Iterator
 from zlib import crc32
 
@@ -22,7 +21,6 @@ from msgspec import Struct
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.meta_rows import SCALARS_ROW, MetaRow, Scalars, decode_scalars
 from metastore.engines.records import KeyValue, visible
-from metastore.engines.snapshots.background import PAUSE_S
 from metastore.engines.validation import COMPACTED_AWAY, IN_THE_FUTURE
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.results import HashOk
@@ -60,13 +58,12 @@ class FrozenState(Struct, frozen=True):
 def digest_of(
     state: FrozenState,
     stopped: Callable[[], bool],
-    pause: Callable[[float], None] = time.sleep,
+    pause: Callable[[], None] = lambda: None,
 ) -> Digest | None:
     """Returns the digest of a frozen state, or None if the computation was stopped.
 
-    Between two pieces of work, the function calls `pause` with a number of seconds, and ends if
-    `stopped` returns True. If the state is damaged on the disk, its digest is UNREADABLE. Never
-    raises an exception.
+    Between two pieces of work, the function calls `pause`, and ends if `stopped` returns True. If
+    the state is damaged on the disk, its digest is UNREADABLE. Never raises an exception.
 
     Every change of the hashed data or of its encoding needs a higher DIGEST_FORMAT. Digests of
     different formats are never compared, so a cluster can be upgraded node by node."""
@@ -74,7 +71,7 @@ def digest_of(
     try:
         for position, piece in enumerate(_together(_parts(state))):
             if position:
-                pause(PAUSE_S)
+                pause()
                 if stopped():
                     return None
             hashed.update(piece)
@@ -126,7 +123,7 @@ def hash_versions(versions: Iterable[KeyValue], compacted: int, revision: int) -
 
 
 def hash_reply(
-    state: FrozenState, revision: int, stopped: Callable[[], bool], pause: Callable[[float], None]
+    state: FrozenState, revision: int, stopped: Callable[[], bool], pause: Callable[[], None]
 ) -> bytes:
     """Returns the encoded reply to a Hash at `revision`; 0 means the newest revision. The reply is
     an error if the store is damaged, or is closed during the computation."""
@@ -144,11 +141,11 @@ def hash_reply(
 
 
 def _in_turns(
-    versions: Iterable[KeyValue], stopped: Callable[[], bool], pause: Callable[[float], None]
+    versions: Iterable[KeyValue], stopped: Callable[[], bool], pause: Callable[[], None]
 ) -> Iterator[KeyValue]:
     for position, record in enumerate(versions):
         if position % PARTS_AT_ONCE == 0:
             if stopped():
                 raise StorageFailed("metastore: the store was closed during the operation")
-            pause(PAUSE_S)
+            pause()
         yield record

@@ -40,7 +40,6 @@ from metastore.engines.files import Files
 from metastore.engines.leased_keys import LEASED_ROW
 from metastore.engines.meta_rows import MetaRow
 from metastore.engines.records import KEY, KeyValue, record_bytes, total_bytes, visible
-from metastore.engines.snapshots.background import PAUSE_S
 
 FORMAT_VERSION = 3
 
@@ -205,7 +204,7 @@ def write_snapshot(
     order: Iterable[Order],
     meta_rows: Iterable[MetaRow],
     stopped: Callable[[], bool] = lambda: False,
-    pause: Callable[[float], None] = lambda seconds: None,
+    pause: Callable[[], None] = lambda: None,
     check: Callable[[Path], object] = lambda path: None,
 ) -> None:
     """Writes a snapshot file and makes it durable under the name `path`.
@@ -215,9 +214,9 @@ def write_snapshot(
     revisions in `header` are left out. `meta_rows` must not include the keys of leases; see
     State.snapshot_rows. `versions`, `order` and `meta_rows` are read one after the other.
 
-    `pause` is called with a number of seconds after each block. A node must pass a function
-    that sleeps, because its requests and heartbeats must not wait for a snapshot. `check` is called
-    with the path of the complete temporary file.
+    `pause` is called after each block. A node must pass a function that sleeps, because its
+    requests and heartbeats must not wait for a snapshot. `check` is called with the path of the
+    complete temporary file.
 
     Raises OSError, WritingStopped if `stopped` returns True, and any exception of the three
     iterators or of `check`. The temporary file is then removed."""
@@ -227,7 +226,7 @@ def write_snapshot(
             if stopped():
                 raise WritingStopped(f"writing {path.name} was canceled")
             yield piece
-            pause(PAUSE_S)
+            pause()
 
     files.write_atomically(path, pieces(), check)
 

@@ -7,7 +7,7 @@ stop, or when the policy says that one is due. Only the last kind is throttled.
 from collections.abc import Callable, Mapping
 
 from metastore.engines.contract import SnapshotMeta
-from metastore.engines.snapshots.background import PAUSE_S
+from metastore.engines.snapshots.background import Pace
 from metastore.engines.store import Store
 from metastore.node.raft.model import NO_LIMIT
 from metastore.node.storage.recovery import InMemoryLog, to_snapshot
@@ -15,9 +15,6 @@ from metastore.node.storage.snapshot_policy import SnapshotPolicy
 from metastore.node.storage.snapshot_reports import Saved
 from metastore.node.storage.snapshot_transfers import SnapshotTransfers
 
-# The pause after each block of a throttled snapshot. A block takes about a millisecond, so the
-# writer leaves more than nine tenths of the time to the loop.
-SLOW_PAUSE_S = 0.012
 CHECK_EVERY_BYTES = 64 << 10  # check whether a snapshot is due after applying this many bytes
 
 
@@ -51,7 +48,7 @@ class SnapshotSaver:
         self._unchecked_bytes = 0  # applied since `on_applied` last asked the policy
 
         # The throttle
-        self._pause_s = PAUSE_S  # how long the snapshot writer sleeps after each block
+        self._pace = Pace.NORMAL  # of the snapshot that is being saved
         self._is_idle = False  # the last tick had neither requests nor new entries
         self._index_at_tick = 0
 
@@ -94,10 +91,10 @@ class SnapshotSaver:
             if self._transfers.needs_new_file or self.policy.is_overdue():
                 self.hurry()
         elif self._is_requested or (self._transfers.needs_new_file and index > self._failed_index):
-            self._save(PAUSE_S)
+            self._save(Pace.NORMAL)
         # A snapshot in the middle of the replay would only delay the start.
         elif index > max(self._attempted_index, self._recovered_index - 1) and self.policy.is_due():
-            self._save(SLOW_PAUSE_S)
+            self._save(Pace.THROTTLED)
 
     @property
     def _attempted_index(self) -> int:
@@ -111,13 +108,13 @@ class SnapshotSaver:
         if self._saving is not None:
             # Otherwise, it can leave a file that the log does not name. In a copy of the
             # directory, that file would look like the snapshot of another store.
-            self._pause_s = 0.0
+            self._pace = Pace.FULL
             return True
         if self._store.is_applying or self._attempted_index >= self._stop_index:
             return False
         if not self.policy.is_due_at_stop():
             return False
-        self._save(0.0)
+        self._save(Pace.FULL)
         return True
 
     def save_now(self) -> SnapshotMeta | None:
@@ -137,25 +134,25 @@ class SnapshotSaver:
 
     def hurry(self) -> None:
         """Stops throttling the snapshot that is being saved, if any."""
-        self._pause_s = min(self._pause_s, PAUSE_S)
+        self._pace = max(self._pace, Pace.NORMAL)
 
     def finish_soon(self) -> bool:
         """Like `hurry`, but returns whether a snapshot is being saved. Any thread may call it."""
         self.hurry()
         return self._saving is not None
 
-    def _save(self, pause_s: float) -> None:
+    def _save(self, pace: Pace) -> None:
         self._transfers.on_save_begun()
         self._is_requested = False
-        self._pause_s = pause_s
+        self._pace = pace
         self.policy.on_begun()
         self._saving = self._store.save_snapshot(
-            lambda error: self._report(Saved(error)), self._next_pause_s
+            lambda error: self._report(Saved(error)), self._next_pace
         )
 
-    def _next_pause_s(self) -> float:
+    def _next_pace(self) -> Pace:
         """Runs on the thread that writes the snapshot. An idle node needs no throttle."""
-        return min(self._pause_s, PAUSE_S) if self._is_idle else self._pause_s
+        return max(self._pace, Pace.NORMAL) if self._is_idle else self._pace
 
     def on_saved(
         self, saved: Saved, followers: Mapping[int, int] | None = None

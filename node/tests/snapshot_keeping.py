@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from metastore.engines.contract import SnapshotMeta
 from metastore.engines.files import Files
 from metastore.engines.memory.store import MemoryStore
-from metastore.engines.snapshots.background import PAUSE_S
+from metastore.engines.snapshots.background import Pace
 from metastore.node.raft.messages import InstallSnapshot
 from metastore.node.raft.model import Entry
 from metastore.node.services.capacity import LOG_BYTES_MAX, Capacity
@@ -32,19 +32,19 @@ class CountingStore(MemoryStore):
     """Records which snapshots were requested. The reports of the saving threads arrive later."""
 
     asked: list[int]
-    pause_s: Callable[[], float]  # of the last snapshot
+    pace: Callable[[], Pace]  # of the last snapshot
 
     def save_snapshot(
         self,
         done: Callable[[Exception | None], None],
-        pause_s: Callable[[], float] = lambda: PAUSE_S,
+        pace: Callable[[], Pace] = lambda: Pace.NORMAL,
     ) -> SnapshotMeta:
         self.asked.append(self.last_applied)
-        self.pause_s = pause_s
-        return super().save_snapshot(done, pause_s)
+        self.pace = pace
+        return super().save_snapshot(done, pace)
 
     def may_be_slow(self) -> bool:
-        return self.pause_s() > PAUSE_S
+        return self.pace() is Pace.THROTTLED
 
 
 class Node:

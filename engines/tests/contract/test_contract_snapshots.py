@@ -4,6 +4,7 @@ import queue
 import random
 from pathlib import Path
 from queue import Queue
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -12,7 +13,7 @@ from integration.support.store_contents import items_of
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.rocksdb.store import RocksStore
-from metastore.engines.snapshots.background import PAUSE_S, BackgroundWork
+from metastore.engines.snapshots.background import GIVE_WAY_S_MAX, THROTTLE_S, BackgroundWork, Pace
 from metastore.engines.tests.engines_under_test import (
     ALL,
     ENGINES,
@@ -248,7 +249,7 @@ class PauseCounter(BackgroundWork):
     pauses = 0
 
     def pause(self, seconds: float) -> None:
-        assert seconds == PAUSE_S
+        assert 0 <= seconds <= GIVE_WAY_S_MAX
         self.pauses += 1
 
 
@@ -279,10 +280,22 @@ def test_a_slow_snapshot_pauses_longer_until_it_must_hurry(tmp_path: Path) -> No
     store = MemoryStore(tmp_path, node_id=1, work=PauseRecorder())
     run(store, *(put(b"k%04d" % number, b"") for number in range(600)))
     done: Queue[Exception | None] = Queue()
-    store.save_snapshot(done.put, lambda: 0.012 if len(pauses) < 2 else PAUSE_S)
+    store.save_snapshot(done.put, lambda: Pace.THROTTLED if len(pauses) < 2 else Pace.NORMAL)
     assert done.get(timeout=20) is None
     store.close()
-    assert pauses[:4] == [0.012, 0.012, PAUSE_S, PAUSE_S]
+    assert pauses[:2] == [THROTTLE_S] * 2
+    assert max(pauses[2:]) <= GIVE_WAY_S_MAX
+
+
+def test_work_gives_way_for_as_long_as_its_last_step_took(monkeypatch: pytest.MonkeyPatch) -> None:
+    pauses: list[float] = []
+    fake = SimpleNamespace(sleep=pauses.append, thread_time=lambda: computed_s)
+    monkeypatch.setattr("metastore.engines.snapshots.background.time", fake)
+    work, computed_s = BackgroundWork(), 0.0
+    for step_s in (0.0002, 5, 0.0003):
+        computed_s += step_s
+        work.give_way()
+    assert pauses == pytest.approx([0.0002, GIVE_WAY_S_MAX, 0.0003])
 
 
 CHECK = encode_internal(TERM, [ComputeDigest()])

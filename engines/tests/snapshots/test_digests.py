@@ -11,7 +11,6 @@ from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged, 
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.meta_rows import SCALARS_ROW, Scalars
 from metastore.engines.records import KeyValue, tombstone, visible
-from metastore.engines.snapshots.background import PAUSE_S
 from metastore.engines.snapshots.digests import (
     PARTS_AT_ONCE,
     UNREADABLE,
@@ -179,9 +178,12 @@ def test_the_computation_of_a_digest_pauses_regularly_and_can_be_stopped() -> No
         return len(asked) == 3
 
     versions = ((b"%06d" % place, b"", 2, 2, 1, 0) for place in range(PARTS_AT_ONCE * 9))
-    assert digest_of(FrozenState(APPLIED, versions, (), 0, 9), stopped, pauses.append) is None
+    assert (
+        digest_of(FrozenState(APPLIED, versions, (), 0, 9), stopped, lambda: pauses.append(1))
+        is None
+    )
     assert len(asked) == 3
-    assert pauses == [PAUSE_S] * 3
+    assert len(pauses) == 3
 
 
 def test_large_values_are_hashed_in_separate_pieces() -> None:

@@ -570,5 +570,8 @@ class SimulatedWork:
     def pause(self, seconds: float) -> None:
         """Does nothing, because the work runs in a single event and blocks no other work."""
 
+    def give_way(self) -> None:
+        """Does nothing, like `pause`."""
+
     def close(self) -> None:
         self._is_closing = True

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from metastore.engines.costs import ENTRY_DISK_BYTES, ENTRY_MEMORY_BYTES
+from metastore.engines.snapshots.background import Pace
 from metastore.node.raft.model import Entry
 from metastore.node.storage.snapshot_policy import OVERDUE, WRITE_AMPLIFICATION_MAX
 from metastore.node.tests.snapshot_keeping import ADDRESS, Node, Sender, message_for
@@ -154,7 +155,7 @@ def test_one_small_entry_that_deletes_many_keys_is_worth_a_snapshot_at_a_stop(no
     assert not node.saver.policy.is_due_at_stop()
     node.do(schema.delete_range(b"fill/", b"fill0"))
     assert node.saver.save_before_stop()
-    assert node.store.pause_s() == 0
+    assert node.store.pace() is Pace.FULL
     node.finish()
     assert not node.saver.save_before_stop()
 
@@ -164,7 +165,7 @@ def test_a_stop_waits_for_a_snapshot_that_has_already_begun(node: Driver) -> Non
     node.saver.save_now()
     assert not node.saver.policy.is_due_at_stop()
     assert node.saver.save_before_stop()
-    assert node.store.pause_s() == 0
+    assert node.store.pace() is Pace.FULL
     node.finish()
     assert not node.saver.save_before_stop()
 
