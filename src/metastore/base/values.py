@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from typing import Any, TypeVar, get_args, get_origin, get_type_hints, overload
 
 import msgspec
@@ -49,7 +50,7 @@ class HasValue:
             found = json.loads(self.value)
         except RecursionError:
             raise ValueError("the value is nested too deeply") from None
-        return found if kind is object else _convert(kind, found)
+        return found if kind is object else _convert(kind, found, self.value)
 
 
 class _UnsupportedClass(TypeError):
@@ -71,25 +72,46 @@ def _needs_pydantic(cls: object) -> bool:
     return is_own_type or hasattr(cls, "__pydantic_validator__")
 
 
-def _convert(kind: Any, plain: object) -> object:
-    """Reverses the conversion that the argument `json=` applies."""
+def _convert(kind: Any, plain: object, stored: bytes) -> object:
+    """Reverses the conversion that the argument `json=` applies. `plain` is `stored`, parsed."""
+
+    def encode() -> str:
+        return json.dumps(json.loads(stored))  # a validator may have changed `plain` in place
+
     # Bypass msgspec, so that pydantic's ValidationError reaches the caller.
     if hasattr(kind, "model_validate"):
-        return _validate(kind, plain)
-    if any(map(_needs_pydantic, _classes_in(kind))):
-        return _convert_with_pydantic(kind, plain)  # msgspec would skip pydantic's constraints
+        return _validate(kind, plain, encode)
+    if (adapter := _adapter_or_none(_Kind(kind))) is not None:
+        # msgspec would skip pydantic's constraints.
+        return _in_either_mode(adapter.validate_python, adapter.validate_json, plain, encode)
     return _convert_with_msgspec(kind, plain)
 
 
-def _convert_with_pydantic(kind: Any, plain: object) -> object:
+class _Kind:
+    """A type as the key of a cache. It may be unhashable, and the order of a union matters."""
+
+    def __init__(self, kind: Any) -> None:
+        self.kind, self.classes = kind, list(_classes_in(kind))
+
+    def __hash__(self) -> int:
+        return hash(repr(self.kind))
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _Kind) and (self.kind, self.classes) == (other.kind, other.classes)
+
+
+@lru_cache(maxsize=256)  # building an adapter takes longer than a request
+def _adapter_or_none(key: _Kind) -> Any:
+    """Returns pydantic's TypeAdapter, unless the type contains nothing of pydantic."""
+    if not any(map(_needs_pydantic, key.classes)):
+        return None
     from pydantic import PydanticUserError, TypeAdapter
 
     try:
-        adapter = TypeAdapter(kind)
+        return TypeAdapter(key.kind)
     except PydanticUserError as error:  # such as for a `typing.TypedDict` on Python 3.11
-        problem = f"{_name_of(kind)} mixes pydantic's types with a class that pydantic cannot build"
-        raise TypeError(f"{problem}; {_ADVICE}") from error
-    return _in_either_mode(adapter.validate_python, adapter.validate_json, plain)
+        problem = "mixes pydantic's types with a class that pydantic cannot build"
+        raise TypeError(f"{_name_of(key.kind)} {problem}; {_ADVICE}") from error
 
 
 def _convert_with_msgspec(kind: Any, plain: object) -> object:
@@ -134,32 +156,33 @@ def _name_of(kind: object) -> str:
 def _build(kind: Any, plain: object) -> object:
     """Builds an instance of a class that msgspec does not know."""
     if hasattr(kind, "model_validate"):
-        return _validate(kind, plain)
+        text = json.dumps(plain)  # now, because a validator may change `plain` in place
+        return _validate(kind, plain, lambda: text)
     cls = get_origin(kind) or kind
     if isinstance(plain, cls) or any(isinstance(json_type(), cls) for json_type in _JSON_TYPES):
         return plain  # `cls` is abstract, such as `numbers.Real`, and msgspec checks the value
     raise _UnsupportedClass(f"the class {_name_of(cls)} is not supported")
 
 
-def _validate(kind: Any, plain: object) -> object:
+def _validate(kind: Any, plain: object, encode: Callable[[], str]) -> object:
     """Builds a pydantic model."""
     if not kind.model_validate.__module__.startswith("pydantic."):
         return kind.model_validate(plain)  # the JSON mode would bypass this override
-    return _in_either_mode(kind.model_validate, kind.model_validate_json, plain)
+    return _in_either_mode(kind.model_validate, kind.model_validate_json, plain, encode)
 
 
 def _in_either_mode(
     validate_python: Callable[[object], object],
     validate_json: Callable[[str], object],
     plain: object,
+    encode: Callable[[], str],
 ) -> object:
     """Validates in pydantic's Python mode, and in its JSON mode if that fails.
 
     A strict model accepts a string for a datetime only in JSON mode. That mode must not come first,
     because it would turn the string "2024" of a `datetime | str` field into a datetime.
     """
-    text = json.dumps(plain)  # now, because a validator may change `plain` in place
     try:
         return validate_python(plain)
     except ValueError:
-        return validate_json(text)
+        return validate_json(encode())

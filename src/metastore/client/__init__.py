@@ -23,6 +23,7 @@
     results, errors     what calls return and raise
     exception_groups    finds the exceptions that a task group has wrapped
     arguments           checks keys, ranges and other arguments
+    json_values         encodes the argument `json=`
     model_aliases       chooses the names under which the fields of a pydantic model are stored
     coroutine_runner    lets the threaded client run the coroutines that both clients share
     timeouts            `asyncio.timeout` without the fault that it has in Python 3.11.2

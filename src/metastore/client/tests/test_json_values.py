@@ -1,0 +1,85 @@
+"""A list of pydantic models is stored exactly like its items, although one call dumps it."""
+
+import enum
+import math
+from datetime import UTC, datetime
+from typing import Annotated, Any, Literal
+
+import pydantic
+import pytest
+
+from metastore import KeyValue
+from metastore.client.json_values import _is_simple_model, encode_json
+
+Color = enum.Enum("Color", "RED")
+
+
+class Renamed(pydantic.BaseModel):
+    is_paid: bool = pydantic.Field(True, serialization_alias="isPaid")
+
+
+class Tree(pydantic.BaseModel):
+    size: pydantic.PositiveInt = 1
+    children: list["Tree"] = []
+
+
+class Overridden(pydantic.BaseModel):
+    def model_dump(self, **_: Any) -> Any:
+        return "own"
+
+
+def model_with(kind: Any, value: object, **config: Any) -> Any:
+    return pydantic.create_model("Item", __config__=config, field=(kind, ...))(field=value)
+
+
+@pytest.mark.parametrize(
+    ("model", "is_simple"),
+    [
+        (model_with(dict[str, tuple[float | None, ...]], {"ä": (1e22, None)}), True),
+        (model_with(datetime, datetime(2020, 1, 1, tzinfo=UTC)), True),
+        (model_with(Color | Literal["none"], Color.RED), True),
+        (model_with(str, "*" * 10), True),
+        (Tree(children=[Tree()]), True),
+        (Renamed(), False),
+        (Overridden(), False),
+        (model_with(list[Renamed], [Renamed()]), False),
+        (model_with(Any, Renamed()), False),
+        (model_with(list, [Renamed()]), False),
+        (model_with(Annotated[int, pydantic.PlainSerializer(str)], 1), False),
+        (model_with(int, 1, extra="allow"), False),
+    ],
+)
+def test_a_list_is_encoded_like_its_items(model: Any, is_simple: bool) -> None:
+    assert _is_simple_model(type(model)) == is_simple
+    assert encode_json([model, model]) == b"[%s, %s]" % ((encode_json(model),) * 2)
+
+
+def test_a_subclass_in_a_list_keeps_its_fields() -> None:
+    class Oak(Tree):
+        age: int = 7
+
+    assert encode_json([Tree(), Oak()]).endswith(b'"age": 7}]')
+
+
+@pytest.mark.parametrize("number", [math.nan, math.inf])
+def test_a_list_of_models_refuses_a_number_that_is_not_json(number: float) -> None:
+    with pytest.raises(ValueError, match="not JSON"):
+        encode_json([model_with(float, number)])
+
+
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+def test_a_list_of_models_refuses_a_secret_that_was_assigned_without_validation() -> None:
+    model = model_with(str, "")
+    model.field = pydantic.SecretStr("password")
+    with pytest.raises(TypeError, match="secret"):
+        encode_json([model])
+
+
+def test_types_that_are_equal_or_look_alike_are_read_with_their_own_adapters() -> None:
+    first, second = (type(model_with(int, 1)) for _ in range(2))
+    item = KeyValue(b"", b'[{"field": 1}]', 0, 0, 0, 0)
+    for model in (first, second):
+        assert type(item.json(list[model])[0]) is model
+        assert type(item.json(list[first | second])[0]) is first
+        assert type(item.json(list[second | first])[0]) is second
+        assert item.json(Annotated[list[model], {"unhashable": 1}])
