@@ -11,6 +11,7 @@ from types import ModuleType
 from typing import Any
 
 from metastore import Client, aio
+from metastore.base import clock
 from metastore.client.client import CLIENTS, BaseClient
 from metastore.client.connections.discovery import Discovery
 from metastore.client.coroutine_runner import run
@@ -20,9 +21,10 @@ from metastore.client.runs.owner import RunOwner
 from metastore.client.runs.shutdown import finish_runs, sleep_in_thread
 from metastore.client.target import parse_endpoints
 from metastore.testing.local import LocalCluster
-from metastore.testing.waiting import eventually
+from metastore.testing.waiting import WAIT_S
 
 CLOSE_S = 5.0  # how long teardown waits for a job that is still running
+POLL_INTERVAL_S = 0.0005  # for conditions that need no request
 AnyClient = Client | aio.Client
 
 
@@ -78,7 +80,7 @@ class Application:
         finally:
             running = [one for one in started if not one.is_stopped]
             _stop(running)
-            eventually("the jobs have stopped", lambda: all(one.has_ended for one in running))
+            _wait_for_end(running)
             for one in running:
                 _rewind(one)
 
@@ -142,6 +144,15 @@ def _outlives_test(lifetime: Lifetime) -> bool:
 
 def _stop(stopped: list[Dispatcher]) -> None:
     run(finish_runs(lambda: [*stopped], CLOSE_S, sleep_in_thread))
+
+
+def _wait_for_end(stopped: list[Dispatcher]) -> None:
+    """Polls more often than `eventually`, because each `advance` of a test ends here."""
+    deadline = clock.now() + WAIT_S
+    while names := [one.name for one in stopped if not one.has_ended]:
+        if clock.now() > deadline:
+            raise TimeoutError(f"{names} did not stop within {WAIT_S:g} s")
+        time.sleep(POLL_INTERVAL_S)
 
 
 def _rewind(dispatcher: Dispatcher) -> None:

@@ -21,6 +21,7 @@ from metastore.client.runs.calls import Call
 from metastore.client.runs.dispatcher import Dispatcher
 from metastore.client.runs.execution import RUN_CONTEXTS
 from metastore.client.runs.idleness import CALL_OBSERVERS
+from metastore.testing.application import POLL_INTERVAL_S
 from metastore.testing.redirection import Redirection
 
 # If one advance() call spans many scheduled times (ticks) of a job, the clock stops only at the
@@ -29,7 +30,6 @@ TICKS_MAX = 100
 SILENCE_S_MAX = 60.0  # advance() times out if no run finishes for this long
 # After so many exceptions, the first one is raised even if work is left, as with RetryAfter(0).
 FAILURES_MAX = 100
-POLL_INTERVAL_S = 0.002
 
 
 class Clock:
