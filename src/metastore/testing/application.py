@@ -200,7 +200,7 @@ def clients_of_other_stores(cluster: LocalCluster | None) -> list[str]:
     def is_of_other_store(client: BaseClient) -> bool:
         return not client.is_closed and not (cluster and _belongs_to(client, cluster))
 
-    if not any(map(is_of_other_store, list(CLIENTS))):
+    if not any(map(is_of_other_store, filter(None, (one() for one in CLIENTS.valuerefs())))):
         return []  # this runs before each test, and a large project has 100,000 global variables
     return [
         f"{module_name}.{name}"

@@ -402,9 +402,11 @@ class LocalCluster(Nodes):
 
     def _kept_client(self, *node_ids: int) -> Client:
         """Returns a client that outlives the test, because connecting takes longer than a reset."""
-        if (client := self._kept_clients.get(node_ids)) is None or client.is_closed:
-            client = self._kept_clients[node_ids] = Client(
-                self._client_addresses(node_ids),
+        addresses = self._client_addresses(node_ids)
+        key = (bool(node_ids), *addresses)  # a test can change the members
+        if (client := self._kept_clients.get(key)) is None or client.is_closed:
+            client = self._kept_clients[key] = Client(
+                addresses,
                 timeout_s=START_S_MAX,
                 is_pinned=bool(node_ids),
                 secret_file=self.secret_file,

@@ -174,7 +174,7 @@ class Nodes:
         self._processes: dict[int, NodeProcess] = {}
         self._wiring: Wiring | None = None
         self._clients: list[Client] = []
-        self._kept_clients: dict[tuple[int, ...], Client] = {}  # those of `reset`, by their nodes
+        self._kept_clients: dict[object, Client] = {}  # those of `reset`
         self.folder = Path(folder or tempfile.mkdtemp(prefix="metastore-testing-")).absolute()
         self.secret_file = self.folder / "secret" if secret else None
         if self._is_temporary:

@@ -250,3 +250,13 @@ def test_a_secret_in_place_of_an_option_is_not_repeated_in_the_error() -> None:
     refused = CliRunner().invoke(cli, ["serve", "ab" * 32])
     assert refused.exit_code == ExitCode.USAGE
     assert "(<secret>)" in refused.stderr
+
+
+@pytest.mark.extended
+def test_a_command_runs_with_the_garbage_collector_that_its_imports_have_paused() -> None:
+    code = """
+import gc, metastore.__main__, metastore.cli.keys
+metastore.cli.keys.get.callback = lambda **_: print(gc.isenabled())
+metastore.__main__.main()
+"""
+    assert subprocess.check_output([sys.executable, "-c", code, "get", "k"]) == b"True\n"

@@ -199,6 +199,8 @@ def test_a_reset_removes_the_data_leases_and_faults_of_the_previous_test(
     cluster.kill(2)
     cluster.reset()
     assert cluster.running == [1, 2, 3]
+    for node_id in cluster.node_ids:
+        assert cluster.client(node_id, is_pinned=True).get("other", level="local") is None
     with cluster.client() as after:
         assert after.range(*ALL_KEYS).items == ()
         assert after.admin.leases() == ()

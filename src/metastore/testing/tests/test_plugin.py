@@ -393,3 +393,10 @@ def test_the_order_of_options_does_not_change_the_shape_of_a_cluster() -> None:
     other = Shape({"settings": {"b": 2, "a": 1}, "engine": "memory", "nodes": 3})
     assert one.key == other.key
     assert one.key != Shape({"nodes": 3, "engine": "memory", "settings": {"a": 1}}).key
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(("settings", "sync"), [({}, "never"), ({"sync": "always"}, "always")])
+def test_a_shared_cluster_syncs_only_on_request(settings: dict[str, str], sync: str) -> None:
+    with Shape({"nodes": 1, "settings": settings}).make() as cluster:
+        assert f" sync={sync} " in cluster.logs(1)
