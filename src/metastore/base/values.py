@@ -92,12 +92,14 @@ class _Kind:
 
     def __init__(self, kind: Any) -> None:
         self.kind, self.classes = kind, list(_classes_in(kind))
+        validators = [getattr(one, "__pydantic_validator__", None) for one in self.classes]
+        self._parts = (kind, self.classes, validators)  # `model_rebuild` replaces a validator
 
     def __hash__(self) -> int:
         return hash(repr(self.kind))
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, _Kind) and (self.kind, self.classes) == (other.kind, other.classes)
+        return isinstance(other, _Kind) and self._parts == other._parts
 
 
 @lru_cache(maxsize=256)  # building an adapter takes longer than a request

@@ -5,7 +5,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import EnumType
 from functools import lru_cache
-from types import NoneType, UnionType
+from types import FunctionType, NoneType, UnionType
 from typing import Any, Literal, Union, get_args, get_origin
 from uuid import UUID
 
@@ -17,6 +17,7 @@ _MASKED = "*" * 10  # how pydantic shows a SecretStr or SecretBytes
 _BINARY = (bytes, bytearray, memoryview)
 _SCALARS = (str, int, float, bool, NoneType, date, datetime, time, timedelta, Decimal, UUID)
 _CONTAINERS = (list, tuple, set, frozenset, dict, Union, UnionType)
+_DUMP_OPTIONS = ("ser_json_", "polymorphic_serialization", "json_encoders")  # of a model's config
 
 
 def encode_json(value: object) -> bytes:
@@ -51,48 +52,65 @@ def _convert_other(value: object) -> object:
     plain = dump(mode="json", by_alias=True, round_trip=True)
     if _MASKED in repr(plain) and f"('{_MASKED}')" in repr(dump()).replace("(b'", "('"):
         raise TypeError("pydantic would store a secret as asterisks; add a field_serializer for it")
-    model: Any = type(value)
-    return plain if _is_simple_model(model) else with_readable_names(value, plain)
+    return plain if _is_simple_model(type(value)) else with_readable_names(value, plain)
 
 
 def _list_adapter_or_none(value: Any) -> Any:
     """Returns the adapter that dumps a list of simple models, all of one class, in one call."""
     model: Any = type(value[0]) if type(value) is list and value else None
-    if not hasattr(model, "model_dump"):
-        return None
-    is_simple = _is_simple_model(model) and all(type(item) is model for item in value)
-    return _list_adapter(model) if is_simple else None
+    if _is_simple_model(model) and all(type(item) is model for item in value):
+        return _list_adapter(model, model.__pydantic_validator__)
+    return None
 
 
+# In the keys of both caches, the validator stands for the schema, which `model_rebuild` replaces.
 @lru_cache(maxsize=256)
-def _list_adapter(model: Any) -> Any:
+def _list_adapter(model: Any, _validator: object) -> Any:
     from pydantic import TypeAdapter
 
     return TypeAdapter(list[model])
 
 
-@lru_cache(maxsize=256)
-def _is_simple_model(model: Any, outer: tuple[type, ...] = ()) -> bool:
-    """Returns whether the field types of a pydantic model rule out secrets, aliases and `Any`."""
-    if getattr(getattr(model, "model_dump", None), "__module__", "") != "pydantic.main":
+def _has_usual_dump(model: Any) -> bool:
+    """Returns whether this is a class of pydantic models that does not replace `model_dump`."""
+    if not hasattr(model, "__pydantic_decorators__"):
         return False
+    from pydantic import BaseModel
+
+    dump = getattr(model, "model_dump", None)
+    return dump is BaseModel.model_dump and isinstance(dump, FunctionType)  # and not a mock
+
+
+def _is_simple_model(model: Any) -> bool:
+    """Returns whether the field types of a pydantic model rule out secrets, aliases and `Any`."""
+    return _has_usual_dump(model) and _has_simple_schema(model, model.__pydantic_validator__)
+
+
+@lru_cache(maxsize=256)
+def _has_simple_schema(model: Any, _validator: object) -> bool:
+    return _is_simple_type(model, seen=set())
+
+
+def _is_simple_type(kind: Any, seen: set[type]) -> bool:
+    if (origin := get_origin(kind)) in _CONTAINERS and (arguments := get_args(kind)):
+        return all(one is ... or _is_simple_type(one, seen) for one in arguments)
+    if not isinstance(kind, type):
+        return origin is Literal
+    if kind in _SCALARS or kind in seen or isinstance(kind, EnumType):
+        return True
+    seen.add(kind)
+    return _has_usual_dump(kind) and _has_simple_fields(kind, seen)
+
+
+def _has_simple_fields(model: Any, seen: set[type]) -> bool:
     config, decorators = model.model_config, model.__pydantic_decorators__
-    if config.get("extra") == "allow" or config.get("polymorphic_serialization"):
+    if config.get("extra") == "allow" or any(one.startswith(_DUMP_OPTIONS) for one in config):
         return False
     if decorators.field_serializers or decorators.model_serializers or decorators.computed_fields:
         return False
     return all(
         field.serialization_alias is None
         and all(type(one).__module__ == "annotated_types" for one in field.metadata)
-        and _is_simple_type(field.annotation, (*outer, model))
+        and _is_simple_type(field.annotation, seen)
         for field in model.model_fields.values()
     )
-
-
-def _is_simple_type(kind: Any, outer: tuple[type, ...]) -> bool:
-    if (origin := get_origin(kind)) in _CONTAINERS and (arguments := get_args(kind)):
-        return all(one is ... or _is_simple_type(one, outer) for one in arguments)
-    if origin is not None:
-        return origin is Literal
-    is_known = kind in (*_SCALARS, *outer) or isinstance(kind, EnumType)
-    return is_known or _is_simple_model(kind, outer)

@@ -1,6 +1,7 @@
 """A list of pydantic models is stored exactly like its items, although one call dumps it."""
 
 import enum
+import functools
 import math
 from datetime import UTC, datetime
 from typing import Annotated, Any, Literal
@@ -24,6 +25,7 @@ class Tree(pydantic.BaseModel):
 
 
 class Overridden(pydantic.BaseModel):
+    @functools.wraps(pydantic.BaseModel.model_dump)
     def model_dump(self, **_: Any) -> Any:
         return "own"
 
@@ -47,11 +49,21 @@ def model_with(kind: Any, value: object, **config: Any) -> Any:
         (model_with(list, [Renamed()]), False),
         (model_with(Annotated[int, pydantic.PlainSerializer(str)], 1), False),
         (model_with(int, 1, extra="allow"), False),
+        (model_with(int, 1, ser_json_timedelta="float"), False),
     ],
 )
 def test_a_list_is_encoded_like_its_items(model: Any, is_simple: bool) -> None:
     assert _is_simple_model(type(model)) == is_simple
     assert encode_json([model, model]) == b"[%s, %s]" % ((encode_json(model),) * 2)
+
+
+def test_each_of_many_classes_that_refer_to_each_other_is_checked_once() -> None:
+    names = [f"Node{number}" for number in range(14)]
+    field = (f"list[{' | '.join(names)}]", [])
+    classes = {name: pydantic.create_model(name, arguments=field) for name in names}
+    for one in classes.values():
+        one.model_rebuild(_types_namespace=classes)
+    assert _is_simple_model(classes["Node0"])  # a walk along every path would take years
 
 
 def test_a_subclass_in_a_list_keeps_its_fields() -> None:
@@ -83,3 +95,15 @@ def test_types_that_are_equal_or_look_alike_are_read_with_their_own_adapters() -
         assert type(item.json(list[first | second])[0]) is first
         assert type(item.json(list[second | first])[0]) is second
         assert item.json(Annotated[list[model], {"unhashable": 1}])
+
+
+def test_a_model_that_was_rebuilt_is_stored_and_read_by_its_new_schema() -> None:
+    model, item = model_with(int, 1), KeyValue(b"", b'[{"field": 1, "other": 2}]', 0, 0, 0, 0)
+    kind = type(model)
+    assert (encode_json([model]), item.json(list[kind])) == (b'[{"field": 1}]', [model])
+    kind.model_config["extra"] = "forbid"
+    kind.model_fields["field"].serialization_alias = "Field"
+    kind.model_rebuild(force=True)
+    assert encode_json(model) == b'{"field": 1}'
+    with pytest.raises(pydantic.ValidationError):
+        item.json(list[kind])
