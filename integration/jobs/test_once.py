@@ -6,6 +6,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 
 import pytest
 
@@ -22,6 +23,7 @@ from metastore import Client, ClientClosed, RequestRefused, Tick, TimedOut, aio
 from metastore.client.coroutine_runner import run
 from metastore.client.jobs.once import Once
 from metastore.client.runs import shutdown
+from metastore.client.runs.owner import run_owners
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -259,9 +261,10 @@ def test_a_once_inside_a_run_gets_no_stop_so_that_the_run_can_finish(
 
     has_begun = threading.Event()
     first.queue("q").put("")
-    first.queue("q").consume(lambda _: first.once("job", migrate))
-    assert has_begun.wait(WAIT_S)
-    first.close()
+    with ThreadPoolExecutor() as pool:
+        first.queue("q").consume(lambda _: pool.submit(first.once, "job", migrate).result())
+        assert has_begun.wait(WAIT_S)
+        first.close()
     assert (second.queue("q").count(), job_of(second).state) == (0, "done")
 
 
@@ -311,9 +314,10 @@ def test_the_caller_of_a_once_whose_wait_a_shutdown_has_cancelled_gets_client_cl
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("thread", ["to_thread", "pool"])
 @pytest.mark.parametrize("work", ["waits", "checks"])
 def test_a_run_cannot_succeed_after_a_shutdown_has_ended_its_once_in_another_thread(
-    first: Client, second: Client, monkeypatch: pytest.MonkeyPatch, work: str
+    first: Client, second: Client, monkeypatch: pytest.MonkeyPatch, work: str, thread: str
 ) -> None:
     def migrate(tick: Tick) -> None:
         has_begun.set()
@@ -323,7 +327,9 @@ def test_a_run_cannot_succeed_after_a_shutdown_has_ended_its_once_in_another_thr
         tick.check()
 
     async def consume(_: object) -> None:
-        await asyncio.gather(asyncio.to_thread(first.once, "job", migrate), return_exceptions=True)
+        in_pool = partial(asyncio.get_running_loop().run_in_executor, None)  # without the context
+        call = asyncio.to_thread if thread == "to_thread" else in_pool
+        await asyncio.gather(call(first.once, "job", migrate), return_exceptions=True)
 
     monkeypatch.setattr(shutdown, "UNWIND_S", WAIT_S)
     has_begun, queue = threading.Event(), second.queue("q")
@@ -333,7 +339,8 @@ def test_a_run_cannot_succeed_after_a_shutdown_has_ended_its_once_in_another_thr
     assert has_begun.wait(WAIT_S)
     if work == "waits":
         eventually("the function waits", lambda: len(second.range("_locks/", prefix=True)) == 2)
-    first.close(0)
+    run(shutdown.end_runs(run_owners, 0, shutdown.sleep_in_thread))  # the client stays open
+    eventually("the message is settled", lambda: not list(queue.messages("taken")))
     assert [one.attempts for one in queue.messages("ready")] == [0]
 
 

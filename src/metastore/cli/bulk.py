@@ -173,7 +173,7 @@ class Loader:
 
     def _check_groups(self, batch: LineBatch) -> None:
         """Overwriting a group would strand its blocked messages. A dump has the groups of a queue
-        before its other keys, so none of these has been loaded yet."""
+        before its other keys, so none of its messages has been loaded yet."""
         groups = [
             (number, key, value)
             for number, (key, value) in zip(batch.line_numbers, batch.pairs, strict=True)

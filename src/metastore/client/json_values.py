@@ -5,7 +5,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import EnumType
 from functools import lru_cache
-from types import FunctionType, NoneType, UnionType
+from types import NoneType, UnionType
 from typing import Any, Literal, Union, get_args, get_origin
 from uuid import UUID
 
@@ -73,12 +73,9 @@ def _list_adapter(model: Any, _validator: object) -> Any:
 
 def _has_usual_dump(model: Any) -> bool:
     """Returns whether this is a class of pydantic models that does not replace `model_dump`."""
-    if not hasattr(model, "__pydantic_decorators__"):
-        return False
-    from pydantic import BaseModel
-
-    dump = getattr(model, "model_dump", None)
-    return dump is BaseModel.model_dump and isinstance(dump, FunctionType)  # and not a mock
+    # `functools.wraps` copies a function's `__module__`, but not its globals.
+    variables = getattr(getattr(model, "model_dump", None), "__globals__", {})
+    return bool(variables.get("__name__") == "pydantic.main")
 
 
 def _is_simple_model(model: Any) -> bool:

@@ -48,9 +48,9 @@ class Once(RunOwner):
     """One call of `once` of the threaded client. All of it happens in the calling thread.
 
     A shutdown sees it only while it leads, because a caller that waits has no run to finish.
-    Inside another run of its client, it is a part of that run's work. It gets `stop` only when that
-    run has ended or has no time left, and if it then gives up or is cancelled, so does that run.
     """
+
+    stops_last = True
 
     def __init__(
         self,
@@ -112,15 +112,8 @@ class Once(RunOwner):
         """Lets a function that has not begun still begin, because the client is still open."""
         self._is_stopped = True
         for call in self.calls:
-            if call.has_begun and not (call.stop.is_requested or self._outer_calls(call)):
+            if call.has_begun:
                 call.interrupt()
-
-    def repeat_stop(self) -> None:
-        self.stop()  # the outer run may have ended
-
-    def _outer_calls(self, call: Call) -> list[Call]:
-        others = (one for owner in owners_of([self.renewer]) for one in owner.calls)
-        return [one for one in others if one in call.enclosing and not one.is_done]
 
     def _make_tick(self, run: Run, token: int, call: Call, stop: object) -> object:
         if self._is_stopped:  # read after `has_begun` is set; `stop` does it in the other order
@@ -207,11 +200,17 @@ class Once(RunOwner):
             raise failure
 
     def _pass_stop_on(self, call: Call, failure: BaseException) -> None:
-        """Tells the caller that a shutdown has ended the function."""
-        outer_calls = self._outer_calls(call)
-        for outer in outer_calls:
-            outer.stop.was_seen = True  # so that it has given up, even if it swallows the failure
-        if call.state is RunState.CANCELLED and outer_calls:
+        """Keeps a run that has called this `once` from succeeding, even if it swallows the failure.
+
+        A thread of a pool does not show which run it works for. But a job or a consumer that is
+        still running has no time left, so all of these count as having given up."""
+        is_nested = False
+        for owner in owners_of([self.renewer]):
+            for other in owner.calls:
+                is_nested |= other in call.enclosing
+                if other in call.enclosing or not owner.stops_last:
+                    other.stop.was_seen = True
+        if call.state is RunState.CANCELLED and is_nested:
             cancel_own_run()
         elif call.state is RunState.CANCELLED:  # in a wait; nobody has cancelled the caller
             raise ClientClosed("the client was closed while the function was waiting") from failure

@@ -22,6 +22,8 @@ class RunOwner(ABC):
     """
 
     is_daemon = True  # whether its runs are in threads for which Python's exit does not wait
+    # Whether a shutdown stops it after the other owners, whose runs may be waiting for its work.
+    stops_last = False
 
     def __init__(self, renewer: LeaseRenewer, name: str) -> None:
         self.renewer = renewer
@@ -39,9 +41,6 @@ class RunOwner(ABC):
     @abstractmethod
     def stop(self) -> None:
         """Asks the calls to end. Does not wait."""
-
-    def repeat_stop(self) -> None:  # noqa: B027
-        """Called at each poll of a shutdown, for an owner whose `stop` has left a call out."""
 
     def declare(self) -> None:
         _OWNERS[self] = None

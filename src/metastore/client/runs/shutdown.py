@@ -4,9 +4,10 @@ A *run* is one call of the function of `every`, `once` or `consume`, and its *ow
 consumer. First, in `end_runs`, the client is still usable:
 
 1. Take no new work, set `stop` for each run, and wait up to FINISH_S until the results are stored.
+   `once` gets its `stop` when the other runs have ended, because they may be waiting for it.
    A run that gives up is repeated by another process; calls.py says what counts as giving up.
-2. Cancel the runs that are only waiting, for example for a lock, also in a thread. Set `stop` for a
-   `once` inside another run, which step 1 has left out. They get UNWIND_S to hand the work back.
+2. Cancel the runs that are only waiting, for example for a lock, also in a thread, and stop each
+   remaining `once`. Give these UNWIND_S to hand their work back.
 3. Warn about the other runs. They keep their message, their job and their locks.
 
 Then, in `release_clients`, the client counts as closed:
@@ -87,37 +88,42 @@ async def end_runs(find: FindOwners, timeout_s: float | None, sleep: Sleep) -> N
 
 
 async def finish_runs(find: FindOwners, timeout_s: float | None, sleep: Sleep) -> list[RunOwner]:
-    """Step 1. Returns the owners that it has stopped, including those that `find` has returned only
-    later, such as a `once` that has won its election meanwhile."""
+    """Step 1. Returns the owners that it has found, also those that `find` has returned only later,
+    such as a `once` that has won its election meanwhile."""
     started_at, limit_s = clock.now(), FINISH_S if timeout_s is None else timeout_s
-    stopped: dict[RunOwner, None] = {}
+    found: dict[RunOwner, None] = {}
     awaited: list[RunOwner] = []
+    last: list[RunOwner] = []  # not stopped yet
 
-    def stop_new_owners() -> None:
-        for one in [one for one in find() if one not in stopped]:
-            stopped[one] = None
-            one.stop()
+    def stop_owners() -> None:
+        for one in [one for one in find() if one not in found]:
+            found[one] = None
+            if one.stops_last:
+                last.append(one)
+            else:
+                one.stop()
             if not one.is_calling_here:
                 # A `with` block, `close` and interpreter exit share one limit.
                 one.awaited_until = min(one.awaited_until, started_at + limit_s)
                 awaited.append(one)
+        if not any(one.is_busy and not one.stops_last for one in found):
+            while last:
+                last.pop().stop()
 
     busy, has_warned = awaited, False
     try:
-        stop_new_owners()
+        stop_owners()
         while busy := [one for one in awaited if one.is_busy and clock.now() < one.awaited_until]:
             if clock.now() - started_at >= QUIET_S and not has_warned:
                 has_warned = True
                 text = "waiting up to %g s for runs to finish: names=%r"
                 LOG.warning(text, limit_s, [one.name for one in busy])
             await sleep(POLL_INTERVAL_S)
-            stop_new_owners()
-            for one in busy:
-                one.repeat_stop()
+            stop_owners()
     finally:
         for one in busy:  # if Ctrl-C ended the wait, do not wait for these runs again
             one.awaited_until = -math.inf
-    return list(stopped)
+    return list(found)
 
 
 async def _cancel_waiting_runs(owners: list[RunOwner], sleep: Sleep) -> None:
@@ -127,16 +133,16 @@ async def _cancel_waiting_runs(owners: list[RunOwner], sleep: Sleep) -> None:
     deadline = clock.now() + UNWIND_S
     ending: set[RunOwner] = set()  # those that can be expected to store their results soon
     told: set[Cancellable] = set()  # by this step; a `once` also ends the runs around it
+    for owner in [one for one in owners if one.stops_last]:
+        for call in owner.calls:
+            told.update(() if call.stop.is_requested else (call, *call.enclosing))
+        owner.stop()
     while clock.now() < deadline:
         for owner in owners:
             waiting = [call for call in owner.calls if call.is_waiting and not call.is_abandoned]
             for call in waiting:
                 told.update((call, *call.enclosing))
                 call.abandon()
-            for call in owner.calls:
-                if call.has_begun and not (call.is_done or call.stop.is_requested):
-                    told.update((call, *call.enclosing))
-                    call.interrupt()
         for owner in owners:
             # After a second Ctrl-C, `asyncio.run` has cancelled the calls already.
             if told.intersection(owner.calls) or not owner.is_calling:

@@ -107,3 +107,9 @@ def test_a_model_that_was_rebuilt_is_stored_and_read_by_its_new_schema() -> None
     assert encode_json(model) == b'{"field": 1}'
     with pytest.raises(pydantic.ValidationError):
         item.json(list[kind])
+
+
+def test_a_list_uses_a_model_dump_that_was_patched(monkeypatch: pytest.MonkeyPatch) -> None:
+    encode_json([Tree()])
+    monkeypatch.setattr(pydantic.BaseModel, "model_dump", lambda *_, **__: "own")
+    assert encode_json([Tree()]) == b'["own"]'
