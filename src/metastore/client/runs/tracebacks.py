@@ -15,10 +15,7 @@ TRACEBACK_CHARACTERS_MAX = 4000
 # The modules that call the function. Their frames, and all frames outside them, are left out.
 _CALLERS = ("metastore.client.runs.execution", "metastore.client.runs.function")
 
-_PAUSING = threading.Lock()  # held while the garbage collector is paused, and during a fork
-os.register_at_fork(
-    before=_PAUSING.acquire, after_in_parent=_PAUSING.release, after_in_child=_PAUSING.release
-)
+_pausing = threading.Lock()  # held while the garbage collector is paused
 
 
 class Location:
@@ -67,7 +64,7 @@ def _without_garbage_collection() -> Iterator[None]:
     """Before Python 3.12, any allocation can run a finalizer, which can release the GIL. Another
     thread can then end a frame that is being read, which freezes or crashes the process (CPython's
     issue 106883)."""
-    with _PAUSING:
+    with _pausing:
         was_enabled = gc.isenabled()
         gc.disable()
         try:
@@ -75,6 +72,17 @@ def _without_garbage_collection() -> Iterator[None]:
         finally:
             if was_enabled:
                 gc.enable()
+
+
+def _end_pause_in_child() -> None:
+    """The thread that has paused the garbage collector does not exist in a forked child."""
+    global _pausing
+    if _pausing.locked():
+        _pausing = threading.Lock()
+        gc.enable()
+
+
+os.register_at_fork(after_in_child=_end_pause_in_child)
 
 
 def reason_of(failure: BaseException | None) -> str:
