@@ -69,6 +69,13 @@ def test_only_a_slow_vote_makes_the_next_election_longer() -> None:
     assert ticks_as_candidate(server)[0] < usual_max
 
 
+def test_a_vote_that_arrives_a_term_too_late_makes_the_next_election_longer() -> None:
+    server = Server(1, pre_vote=True)
+    (first, request), (second, _) = (ticks_as_candidate(server) for _ in range(2))
+    server.step(grant(request))
+    assert ticks_as_candidate(server)[0] >= first + second + ELECTION_TIMEOUT_TICKS
+
+
 def test_a_leader_that_has_stepped_down_lets_the_others_try_more_than_once() -> None:
     server = Server(1)
     server.lead()
