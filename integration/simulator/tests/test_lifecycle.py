@@ -41,7 +41,9 @@ def test_a_failing_seed_prints_its_steps_and_can_be_shrunk(monkeypatch: pytest.M
     monkeypatch.setattr(Server, "is_synced", True)  # or the first write would fail the run
     options = replace(draw_lifecycle(1), steps=8, faults=(Fault.CRASH,))
     options.settings["sync"] = "always"
-    failed = next(run for seed in range(1, 20) if (run := play_with(seed, options)).violation)
+    runs = (play_with(seed, options) for seed in range(1, 10))
+    # A short run can need all its steps to fail.
+    failed = max((run for run in runs if run.violation), key=lambda run: len(run.faults))
     (report,) = failures([failed])
     assert "loses power" in report
     assert report.endswith(f"scripts/simulate --lifecycle --seed {failed.seed}")

@@ -119,6 +119,7 @@ def test_the_writes_of_an_idle_leader_change_no_revision_and_do_not_fill_the_log
     cluster = SimulatedNodes(Simulation(3), options={"snapshot_entries": 10})
     cluster.start()
     cluster.settle()
+    cluster.simulation.run_for(1.0)  # each node registers its cluster version
     node = cluster.nodes[1].real
     before = (node.store.revision, node.store.size_bytes)
     index = node.core.last_index
