@@ -275,7 +275,8 @@ def load(
 
     Keys that had a lease or a TTL are skipped, because a lock or a claim on a message would never
     end without its lease. State machines are refused, and new messages can overtake those of a
-    loaded queue. To copy a whole store, use `metastore backup`.
+    loaded queue. If it has groups, stop its producers during the load. To copy a whole store, use
+    `metastore backup`.
     """
     skipped: list[int] = []
     started_at, size_bytes = time.monotonic(), 0
