@@ -344,6 +344,29 @@ def test_a_run_cannot_succeed_after_a_shutdown_has_ended_its_once_in_another_thr
     assert [one.attempts for one in queue.messages("ready")] == [0]
 
 
+def test_a_once_that_gives_up_inside_a_run_lets_an_unrelated_run_succeed(
+    first: Client, second: Client
+) -> None:
+    def migrate(tick: Tick) -> None:
+        have_begun.wait(WAIT_S)
+        wait_for_stop(tick)
+        tick.check()
+
+    def unrelated(_: object) -> None:
+        have_begun.wait(WAIT_S)
+        assert may_end.wait(WAIT_S)
+
+    have_begun, may_end = threading.Barrier(3), threading.Event()
+    for name, function in (("a", lambda _: first.once("job", migrate)), ("b", unrelated)):
+        first.queue(name).put("")
+        first.queue(name).consume(function)
+    have_begun.wait(WAIT_S)
+    run(shutdown.end_runs(run_owners, 0, shutdown.sleep_in_thread))
+    eventually("the first run gives up", lambda: list(second.queue("a").messages("ready")))
+    may_end.set()
+    eventually("the second run succeeds", lambda: second.queue("b").count() == 0)
+
+
 def test_a_once_that_outlives_the_run_around_it_gets_its_stop(first: Client) -> None:
     def consume(message: object) -> None:
         calls.append(pool.submit(contextvars.copy_context().run, first.once, "job", migrate))

@@ -202,14 +202,15 @@ class Once(RunOwner):
     def _pass_stop_on(self, call: Call, failure: BaseException) -> None:
         """Keeps a run that has called this `once` from succeeding, even if it swallows the failure.
 
-        A thread of a pool does not show which run it works for. But a job or a consumer that is
-        still running has no time left, so all of these count as having given up."""
-        is_nested = False
-        for owner in owners_of([self.renewer]):
-            for other in owner.calls:
-                is_nested |= other in call.enclosing
-                if other in call.enclosing or not owner.stops_last:
-                    other.stop.was_seen = True
+        A thread of a pool does not show which run it works for. Then all jobs and consumers that
+        are still running count as having given up; they have no time left anyway."""
+        owners = owners_of([self.renewer])
+        callers = [one for owner in owners for one in owner.calls if one in call.enclosing]
+        is_nested = bool(callers)
+        if not is_nested and self._thread is not threading.main_thread():
+            callers = [one for owner in owners if not owner.stops_last for one in owner.calls]
+        for other in callers:
+            other.stop.was_seen = True
         if call.state is RunState.CANCELLED and is_nested:
             cancel_own_run()
         elif call.state is RunState.CANCELLED:  # in a wait; nobody has cancelled the caller
