@@ -305,6 +305,9 @@ def end_around_the_wins(
     worker: ThreadedWorker | AsyncWorker, runs: list[Run], ending: str, rng: random.Random
 ) -> None:
     """Ends the waits and the runs at about the same time, in a random order."""
+    for run in runs:
+        if run.kind == "once" and not run.may_end.is_set():
+            run.owner.stop()  # or the shutdown would stop it last, and then wait UNWIND_S in vain
     if isinstance(worker, AsyncWorker):
         worker.slow_down()
     spread_s = SPREAD_S + 4 * worker.turn_s
