@@ -1,4 +1,4 @@
-"""What the operations of a queue do in addition for a message with a group or a unique name.
+"""Extra steps of queue operations for messages with a group or a unique name.
 
 Such a message has a *tag*. Workers of every release send Claim, Settle and Cancel, so these
 operations advance the groups themselves. queue_groups.py and queue_names.py have the two rules.

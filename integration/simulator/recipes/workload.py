@@ -1,4 +1,4 @@
-"""What a process does in one round of each recipe. The ledger checks what the recipes return.
+"""One round of each recipe, as a process runs it. The ledger checks what the recipes return.
 
 No wait has a time limit, so a waiter that misses its event stays where it is.
 """

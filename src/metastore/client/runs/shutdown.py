@@ -1,4 +1,4 @@
-"""What a stop does. A client takes these steps when it is closed, or its process exits normally.
+"""The shutdown steps that a client takes when it is closed, or its process exits normally.
 
 A *run* is one call of the function of `every`, `once` or `consume`, and its *owner* is that job or
 consumer. First, in `end_runs`, the client is still usable:

@@ -41,7 +41,7 @@ class Claims(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Permit:
-    """What this process may run, for as long as both keys of the election exist."""
+    """This process's permission to run jobs, valid while both keys of the election exist."""
 
     leader: KeyValue
     candidate: KeyValue

@@ -50,8 +50,8 @@ def _hashed(text: str) -> str:
 
 
 class Fingerprint(NamedTuple):
-    """What equal one-off jobs share. Their name has neither their arguments nor the fraction of
-    the second."""
+    """The identity of a one-off job beyond its name, which has neither the arguments nor the
+    fraction of the second."""
 
     origin: str  # not part of the digest, because processes can differ in the name of a module
     digest: str

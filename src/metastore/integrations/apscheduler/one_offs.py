@@ -31,7 +31,7 @@ _Functions = dict[int, object]
 
 
 class OneOffs:
-    """What this process knows about its one-off jobs, beyond the stored history."""
+    """The local state of this process's one-off jobs, beyond the stored history."""
 
     def __init__(self) -> None:
         self._planned: dict[str, tuple[datetime, datetime]] = {}  # by ID: for when, and since when
