@@ -17,7 +17,7 @@ from integration.simulator.recipes.backend import SimulatedBackend, SimulatedLoo
 from integration.simulator.simulation import Event, Simulation, Violation
 from metastore.base.system import RecordLock
 from metastore.client import ops
-from metastore.client.client import TIMEOUT_S
+from metastore.client.base_client import TIMEOUT_S
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
 from metastore.client.errors import LeaseLost, OperationalError

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from integration.simulator.clients.environment import ClientEnvironment, DriverRunner, Network
 from integration.simulator.simulation import Simulation, Violation
-from metastore.client.client import TIMEOUT_S, make_request
+from metastore.client.base_client import TIMEOUT_S, make_request
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.request import PendingRequest

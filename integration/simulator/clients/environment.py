@@ -16,7 +16,7 @@ from integration.simulator.machine.environment import WALL_START_MS
 from integration.simulator.network import ClientChannel
 from integration.simulator.simulation import Event, Simulation
 from metastore import Client
-from metastore.client.client import TIMEOUT_S
+from metastore.client.base_client import TIMEOUT_S
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.environment import Channel, Sleep

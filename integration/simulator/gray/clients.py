@@ -12,7 +12,7 @@ from integration.simulator.cluster import SimulatedNodes
 from integration.simulator.recipes.backend import SimulatedBackend, SimulatedLoop
 from integration.simulator.simulation import Simulation, Violation
 from metastore.client import ops
-from metastore.client.client import TIMEOUT_S
+from metastore.client.base_client import TIMEOUT_S
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
 from metastore.client.errors import LeaseLost, OperationalError

@@ -10,7 +10,7 @@ from weakref import WeakKeyDictionary
 
 from integration.simulator.clients.environment import DriverRunner
 from integration.simulator.simulation import Simulation
-from metastore.client.client import TIMEOUT_S, make_request
+from metastore.client.base_client import TIMEOUT_S, make_request
 from metastore.client.connections.driver import FOREVER_S, Predicate
 from metastore.client.connections.request import results_of
 from metastore.client.connections.watch_state import EventBatch, QueueWait, WatchState

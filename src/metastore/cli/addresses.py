@@ -10,6 +10,7 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import TypeVar
 
 import click
 from click.core import ParameterSource
@@ -17,8 +18,8 @@ from click.core import ParameterSource
 from metastore.base.trusted_paths import read_text
 from metastore.cli.folder_node import attach_or_start_node
 from metastore.cli.options import given_globals, global_options
-from metastore.client.client import Client
 from metastore.client.connections.client_keys import ClientSecurity, read_security
+from metastore.client.core_client import CoreClient
 from metastore.client.errors import InvalidRequest
 from metastore.client.target import (
     URL_VARIABLE,
@@ -32,6 +33,8 @@ from metastore.transport.encryption.tokens import Token, format_url, is_url
 from metastore.transport.errors import SecretFileInvalid
 
 CLUSTER_FILE = "cluster.json"
+
+Kind = TypeVar("Kind", bound=CoreClient)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,13 +92,10 @@ def _resolve(ctx: click.Context) -> _Sources:
 
 
 def open_client(
-    ctx: click.Context,
-    *,
-    is_pinned: bool = False,
-    endpoint: str | None = None,
-) -> Client:
+    ctx: click.Context, kind: type[Kind], *, is_pinned: bool = False, endpoint: str | None = None
+) -> Kind:
     """Returns a client with the global options. Raises click.UsageError for invalid addresses or
-    keys."""
+    keys. A command starts faster if it imports only CoreClient, and not Client."""
     endpoints = [endpoint] if endpoint else find_endpoints(ctx)
     token = _resolve(ctx).token
     try:
@@ -104,7 +104,7 @@ def open_client(
             target = Target(client_sockets(ctx, endpoints), read_security(_find_secret_file(ctx)))
         else:
             target = format_url(token, endpoints)
-        return Client(target, timeout_s=global_options(ctx).timeout_s, is_pinned=is_pinned)
+        return kind(target, timeout_s=global_options(ctx).timeout_s, is_pinned=is_pinned)
     except InvalidRequest as error:
         raise click.UsageError(str(error), ctx) from None
 

@@ -28,7 +28,7 @@ from metastore.cli.terminal.json_lines import LINE_BYTES_MAX, BadLine, decode_li
 from metastore.cli.terminal.printing import progress_bar
 from metastore.client import ops
 from metastore.client.arguments import Level, prefix_range
-from metastore.client.client import Client
+from metastore.client.core_client import CoreClient
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest, MetastoreError, OutcomeUnknown, Unavailable
 from metastore.client.pipeline import Future, Pipeline
@@ -110,7 +110,7 @@ class Loader:
     """Stores batches through a client. `on_stored` is called for each acknowledged batch."""
 
     def __init__(
-        self, client: Client, on_stored: Callable[[LineBatch], None], timeout_s: float
+        self, client: CoreClient, on_stored: Callable[[LineBatch], None], timeout_s: float
     ) -> None:
         self.keys_count = 0
         self.unknown_count = 0  # keys that were sent, and neither acknowledged nor refused
@@ -283,7 +283,7 @@ def load(
     with suppress(OSError):
         size_bytes = os.fstat(file.fileno()).st_size
     with ExitStack() as stack:
-        client = stack.enter_context(open_client(ctx))
+        client = stack.enter_context(open_client(ctx, CoreClient))
         show = stack.enter_context(progress_bar())
 
         def on_stored(batch: LineBatch) -> None:
@@ -341,6 +341,6 @@ def dump(
     if node is not None:
         level, endpoint_only = "local", True
     key, range_end = prefix_range(os.fsencode(prefix))
-    with open_client(ctx, is_pinned=endpoint_only, endpoint=node) as client:
+    with open_client(ctx, CoreClient, is_pinned=endpoint_only, endpoint=node) as client:
         for item in scan_one_revision(client, key, range_end, level=level):
             write_line(encode_line(item.key, item.value, item.lease))

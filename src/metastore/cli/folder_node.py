@@ -10,7 +10,7 @@ import click
 from metastore.cli.exit_codes import warn
 from metastore.cli.folder import POLL_INTERVAL_S, check_access, existing_folder, last_start
 from metastore.cli.options import ReachedFolder, given_timeout, global_options
-from metastore.client.client import Client
+from metastore.client.core_client import CoreClient
 from metastore.client.errors import NodeStopped
 from metastore.client.target import (
     Target,
@@ -113,7 +113,7 @@ def _wait_until_ready(folder: Path, timeout_s: float) -> None:
     """A node listens before it leads. Without this wait, a command would report its own start as a
     problem."""
     deadline = time.monotonic() + timeout_s
-    with Client(Target([folder_endpoint(folder)], None), timeout_s=timeout_s) as client:
+    with CoreClient(Target([folder_endpoint(folder)], None), timeout_s=timeout_s) as client:
         while time.monotonic() < deadline:
             nodes = client.admin.status().values()
             statuses = [DetailedStatus.from_dict(node.details) for node in nodes if node.details]

@@ -37,8 +37,8 @@ from metastore.cli.terminal.printing import (
     write_result,
 )
 from metastore.client.arguments import LEVELS, Level
-from metastore.client.client import Client
 from metastore.client.connections.watch_manager import LOGGER_NAME
+from metastore.client.core_client import CoreClient
 from metastore.client.coroutine_runner import run_each
 from metastore.client.ops import Order, OrderBy
 from metastore.client.paging import scan_pages
@@ -89,7 +89,7 @@ def put(
     if lease and ignore_lease:
         raise click.UsageError("--lease and --ignore-lease are mutually exclusive", ctx)
     data = read_request() if value == "-" else os.fsencode(value or "")
-    with open_client(ctx) as client:
+    with open_client(ctx, CoreClient) as client:
         result = client.put(
             os.fsencode(key),
             data,
@@ -159,7 +159,7 @@ def get(
         )
     options: dict[str, Any] = {"revision": revision, "level": level, "keys_only": keys_only}
     found_count = 0
-    with open_client(ctx) as client:
+    with open_client(ctx, CoreClient) as client:
         if count_only:
             count = client.range(start, end, count_only=True, **options).count
             write_result(output, {"count": count}, [b"%d" % count])
@@ -186,7 +186,9 @@ def get(
         fail(f"key {key!r} not found")
 
 
-def scan_one_revision(client: Client, key: bytes, end: bytes, **options: Any) -> Iterator[KeyValue]:
+def scan_one_revision(
+    client: CoreClient, key: bytes, end: bytes, **options: Any
+) -> Iterator[KeyValue]:
     """Unlike `Client.scan`, raises Compacted instead of mixing several revisions."""
 
     async def read(*keys: bytes, **page_options: Any) -> RangeResult:
@@ -223,7 +225,7 @@ def delete(
         if not sys.stdin.isatty():
             ctx.fail("an empty prefix deletes all keys; pass --yes if you intend that")
         click.confirm("The prefix is empty. Delete all keys?", abort=True, err=True)
-    with open_client(ctx) as client:
+    with open_client(ctx, CoreClient) as client:
         result = client.delete_range(start, end, prev_kv=prev)
     write_result(output, result_fields(result), result_lines(result))
     if not result.deleted:
@@ -275,7 +277,7 @@ def watch(
     logger.addHandler(outages)
     ctx.call_on_close(lambda: logger.removeHandler(outages))
     start, end = range_of(ctx, key, is_prefix, range_end)
-    with until_interrupted(), exit_on_closed_stdout(), open_client(ctx) as client:
+    with until_interrupted(), exit_on_closed_stdout(), open_client(ctx, CoreClient) as client:
         events = client.watch(start, end, start_revision=revision, prev_kv=prev)
         for event in islice(events, count):
             if output == JSON:

@@ -64,7 +64,7 @@ def grant(ctx: click.Context, ttl_s: int, lease_id: int, output: str) -> None:
     \b
     metastore lease grant 60
     """
-    with open_client(ctx) as client:
+    with open_client(ctx, Client) as client:
         granted = client.lease(ttl_s, lease_id, keep_alive=False)
     document = {"lease": f"{granted.id:x}", "granted_ttl_s": granted.ttl_s}
     write_result(output, document, [b"%x" % granted.id])
@@ -81,7 +81,7 @@ def revoke(ctx: click.Context, lease_id: int) -> None:
     \b
     metastore lease revoke 5f3a9c
     """
-    with open_client(ctx) as client:
+    with open_client(ctx, Client) as client:
         _perform(client, ops.lease_revoke(lease_id), RevisionResult)
     write_line(b"revoked %x" % lease_id)
 
@@ -103,7 +103,7 @@ def keep_alive(ctx: click.Context, lease_id: int, once: bool, output: str) -> No
     if not once:  # a renewal must not wait for a reader
         drop_stalled_output(stall_s=0)
         drop_stalled_errors(stall_s=0)
-    with until_interrupted(), exit_on_closed_stdout(), open_client(ctx) as client:
+    with until_interrupted(), exit_on_closed_stdout(), open_client(ctx, Client) as client:
         while True:
             try:
                 renewed = _perform(client, ops.lease_keep_alive(lease_id), KeepAlive)
@@ -135,7 +135,7 @@ def ttl(ctx: click.Context, lease_id: int, keys: bool, output: str) -> None:
     \b
     metastore lease ttl 5f3a9c --keys
     """
-    with open_client(ctx) as client:
+    with open_client(ctx, Client) as client:
         found = client.time_to_live(lease_id, keys=keys)
     if found.ttl_s < 0:
         fail(f"lease {lease_id:x} not found; it has expired or was revoked")
@@ -154,7 +154,7 @@ def list_(ctx: click.Context, output: str) -> None:
     \b
     metastore lease list
     """
-    with open_client(ctx) as client:
+    with open_client(ctx, Client) as client:
         lease_ids = [f"{lease_id:x}" for lease_id in client.admin.leases()]
     write_result(output, lease_ids, map(str.encode, lease_ids))
 

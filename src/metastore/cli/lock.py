@@ -7,6 +7,7 @@ receives the fencing token, which the resources that it changes should check.
 import os
 import signal
 import subprocess
+import threading
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 
@@ -15,15 +16,13 @@ import psutil
 from msgspec.structs import replace
 
 from metastore.base.private_files import inherited_umask
-from metastore.base.stalled_output import drop_stalled_errors
+from metastore.base.stalled_output import RETRY_S, STANDARD_OUTPUT, drop_stalled_errors, is_writable
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import ExitCode, fail, warn
 from metastore.cli.process_tree import Orphans, stop_tree, tree_of, wait_for_tree, watchdog
 from metastore.cli.streams import write_line_now
 from metastore.cli.terminal.interrupts import (
-    POLL_INTERVAL_S_MAX,
     exit_on_closed_stdout,
-    hold,
     interrupted_by_sigterm,
     stop_signals,
     until_interrupted,
@@ -36,12 +35,14 @@ from metastore.cli.terminal.printing import (
     stream_option,
     write_item,
 )
+from metastore.client.client import Client
 from metastore.client.errors import LeaseLost, TimedOut
 from metastore.client.recipes.acquisition import Acquisition
-from metastore.client.recipes.contender import TTL_S
+from metastore.client.recipes.contender import TTL_S, Contender
 
 STOP_S_MAX = 5.0  # maximum delay between SIGTERM and SIGKILL when the command is stopped
 STOPS_PER_TTL = 4  # limits the delay between SIGTERM and SIGKILL to a quarter of the lease's TTL
+POLL_INTERVAL_S_MAX = 1.0  # maximum interval between two checks of a lease
 COMMAND_NOT_FOUND = 127  # the exit code that shells use
 SIGNAL_EXIT = 128  # as in shells, a command killed by signal N exits with 128 + N
 
@@ -124,7 +125,7 @@ def lock(
     drop_stalled_errors()
     with ExitStack() as stack:
         stack.enter_context(interrupted_by_sigterm())
-        client = stack.enter_context(open_client(ctx)).namespace(os.fsencode(namespace))
+        client = stack.enter_context(open_client(ctx, Client)).namespace(os.fsencode(namespace))
         wanted = client.lock(
             _name_of(name), ttl_s=ttl_s, timeout_s=wait_s, etcd_compatible=etcd_compatible
         )
@@ -136,7 +137,7 @@ def lock(
         key = os.fsencode(namespace) + held.key
         if not command:
             try:
-                hold(held, held_line(key, held.fencing_token, output))
+                _hold(held, held_line(key, held.fencing_token, output))
             except LeaseLost as error:
                 fail(error, ExitCode.NOT_HELD)
             return
@@ -279,7 +280,7 @@ def elect(
     """
     if (value is None) != listen:
         raise click.UsageError("specify a VALUE to campaign with, or --listen", ctx)
-    with interrupted_by_sigterm(), open_client(ctx) as client:
+    with interrupted_by_sigterm(), open_client(ctx, Client) as client:
         election = client.namespace(os.fsencode(namespace)).election(
             _name_of(name),
             value=os.fsencode(value or ""),
@@ -298,4 +299,21 @@ def elect(
         drop_stalled_errors()
         with election:
             key = os.fsencode(namespace) + election.key
-            hold(election, held_line(key, election.fencing_token, output))
+            _hold(election, held_line(key, election.fencing_token, output))
+
+
+def _hold(held: Contender, line: bytes) -> None:
+    """Prints the line that tells other processes that the lock or leadership is held, and waits
+    until interrupted. Raises LeaseLost if it is lost."""
+    never = threading.Event()
+    # The block includes the printing, because a reader of the line may interrupt this process at
+    # once.
+    with until_interrupted():
+        # A slow reader still needs the line, but must not keep this process from noticing a loss.
+        while not is_writable(STANDARD_OUTPUT):
+            held.check()
+            never.wait(RETRY_S)
+        write_line_now(line)
+        while True:
+            held.check()
+            never.wait(min(held.remaining(), POLL_INTERVAL_S_MAX))

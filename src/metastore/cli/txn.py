@@ -28,6 +28,7 @@ from metastore.cli.words import split_words
 from metastore.client import comparisons, ops
 from metastore.client.arguments import prefix_range
 from metastore.client.comparisons import Comparison, Subject
+from metastore.client.core_client import CoreClient
 from metastore.transport.encryption.tokens import without_secrets
 from metastore.transport.protocol.operations import Operation
 
@@ -210,7 +211,7 @@ def txn(
         transaction = parse_lines(os.fsdecode(read_request().removeprefix(BOM_UTF8)))
     if not (transaction.then or transaction.otherwise):
         ctx.fail("the transaction is empty; specify --then or --else")
-    with open_client(ctx) as client:
+    with open_client(ctx, CoreClient) as client:
         result = client.txn(transaction.conditions, transaction.then, transaction.otherwise)
     head = {"succeeded": result.succeeded, "revision": result.revision}
     lines = [b"succeeded" if result.succeeded else b"failed"]

@@ -1,6 +1,8 @@
 """The Python client: `Client`, its results and its errors.
 
     client, aio/        the class Client with all its calls, for threads and for asyncio
+    core_client         the threaded client without its recipes, which is enough for most commands
+    base_client         the state that both clients share
     admin, pipeline     `client.admin`, and pipelined requests
     raft_status         `get_raft_status`: the term and the leader as one node sees them
     jobs/               `every` and `once`: jobs that run in one process

@@ -20,7 +20,8 @@ from metastore.base.atomic_files import final_name
 from metastore.base.private_files import DIRECTORY_MODE
 from metastore.base.record_locks import RecordLocks
 from metastore.client.arguments import to_default_timeout
-from metastore.client.client import TIMEOUT_S, Client
+from metastore.client.base_client import TIMEOUT_S
+from metastore.client.client import Client
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.environment import CannotConnect, Channel
 from metastore.client.errors import SettingsInvalid

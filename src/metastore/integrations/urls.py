@@ -15,7 +15,8 @@ from urllib.parse import quote, unquote
 
 from metastore.base import redirection
 from metastore.client.aio.client import Client as AsyncClient
-from metastore.client.client import TIMEOUT_S, Client, Scope
+from metastore.client.base_client import TIMEOUT_S, Scope
+from metastore.client.client import Client
 from metastore.client.errors import SettingsInvalid, Unavailable
 from metastore.client.target import ENDPOINTS_VARIABLE, URL_VARIABLE, url_of_environment_or_none
 from metastore.embedded import aio, opening

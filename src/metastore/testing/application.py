@@ -12,7 +12,7 @@ from typing import Any
 
 from metastore import Client, aio
 from metastore.base import clock
-from metastore.client.client import CLIENTS, BaseClient
+from metastore.client.base_client import CLIENTS, BaseClient
 from metastore.client.connections.discovery import Discovery
 from metastore.client.coroutine_runner import run
 from metastore.client.recipes.leader import LEADERS, Leader

@@ -97,7 +97,7 @@ def jobs(
         ctx.fail("--run-now, --pause, --resume and --remove are mutually exclusive")
     if name is None and (actions or kind):
         ctx.fail("specify the NAME of a job")
-    with open_client(ctx) as client:
+    with open_client(ctx, Client) as client:
         if name is None:
             _show_all(ctx, client, namespace, output)
             return

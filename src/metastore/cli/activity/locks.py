@@ -17,6 +17,7 @@ from metastore.cli.activity.listing import (
 from metastore.cli.addresses import open_client
 from metastore.cli.terminal.printing import TABLE, output_option, write_document
 from metastore.client.activity.locks import read_locks
+from metastore.client.client import Client
 from metastore.client.errors import PermissionDenied
 
 
@@ -37,7 +38,7 @@ def locks(ctx: click.Context, prefix: str, output: str) -> None:
     lock holder has kept others waiting for more than a minute, a leader function keeps failing,
     or a scheduler waits for its clock.
     """
-    with open_client(ctx) as client:
+    with open_client(ctx, Client) as client:
         try:
             found = read_locks(client, os.fsencode(prefix))
         except PermissionDenied as error:

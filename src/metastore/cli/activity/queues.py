@@ -28,6 +28,7 @@ from metastore.cli.terminal.printing import TABLE, output_option, write_document
 from metastore.client.activity.dead_letters import to_message_id
 from metastore.client.activity.reading import RequestReader, Requests, readable_namespaces
 from metastore.client.arguments import to_queue_prefix
+from metastore.client.client import Client
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest, PermissionDenied
 from metastore.transport.protocol.queue_keys import public_id
@@ -158,7 +159,7 @@ def queues(
         ctx.fail("specify the NAME of a queue")
     if limit and given and not options["state"]:
         ctx.fail(f"--limit only shortens listings, and cannot be combined with {given[0]}")
-    with open_client(ctx) as client:
+    with open_client(ctx, Client) as client:
         requests = client._make_backend()
         if name is None:
             _show_all(ctx, requests, namespace, output)

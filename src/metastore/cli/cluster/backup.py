@@ -22,6 +22,7 @@ from metastore.cli.terminal.outputs import (
 from metastore.cli.terminal.printing import TABLE, output_option, progress_bar, write_document
 from metastore.client import ops
 from metastore.client.cluster.backups import BackupFacts, NotCurrent, fetch_backup
+from metastore.client.core_client import CoreClient
 from metastore.client.errors import Unavailable
 from metastore.engines.contract import FromLaterRelease
 from metastore.offline.directory import DATA_ERRORS, is_damage
@@ -68,7 +69,7 @@ def backup(ctx: click.Context, file: Path, is_local: bool, wait_s: float, output
     if not is_local:
         # Without a majority this request fails at once. Otherwise the command would first wait for
         # every node.
-        with open_client(ctx) as client:
+        with open_client(ctx, CoreClient) as client:
             client.batch([ops.alarms()])  # the probe lists alarms, which needs no permissions
     with output_file(file) as target:
         try:

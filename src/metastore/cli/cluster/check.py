@@ -19,6 +19,7 @@ from metastore.cli.terminal.printing import (
     table_text,
     write_document,
 )
+from metastore.client.core_client import CoreClient
 from metastore.client.errors import Compacted, RequestRefused, Unavailable
 from metastore.client.results import ReplicaCheck
 from metastore.transport.addresses import address_for_client
@@ -72,7 +73,7 @@ def check(ctx: click.Context, output: str, disarm: bool, only_hash: bool, revisi
 
 
 def _compare_replicas(ctx: click.Context, output: str) -> None:
-    with open_client(ctx) as client:
+    with open_client(ctx, CoreClient) as client:
         found = client.admin.check_replicas(timeout_s=given_timeout(ctx))
     if output == TABLE:
         _print(found)
@@ -105,7 +106,7 @@ def _print(found: ReplicaCheck) -> None:
 
 
 def _disarm(ctx: click.Context) -> None:
-    with open_client(ctx) as client:
+    with open_client(ctx, CoreClient) as client:
         found = client.admin.disarm(timeout_s=given_timeout(ctx))
     for alarm in found.alarms:
         name = Alarm(alarm).name if alarm in tuple(Alarm) else str(alarm)
@@ -120,7 +121,7 @@ def _comparable_hashes(ctx: click.Context, wanted: int) -> tuple[int, list[dict[
     """Returns the revision and each node's row. A hash covers the history since the last
     compaction, so a round during which the cluster compacts is repeated."""
     for _ in range(HASH_ROUNDS_MAX):
-        with open_client(ctx) as client:
+        with open_client(ctx, CoreClient) as client:
             nodes = [node for node in client.admin.known_nodes() if node.client]
             revision = wanted or client.admin.hash().hash_revision
         try:
@@ -159,7 +160,7 @@ def _hash_of(ctx: click.Context, node_id: int, address: str, revision: int) -> d
     revision."""
     row = {"node_id": node_id, "address": address}
     deadline = time.monotonic() + global_options(ctx).timeout_s
-    with open_client(ctx, is_pinned=True, endpoint=address) as client:
+    with open_client(ctx, CoreClient, is_pinned=True, endpoint=address) as client:
         while True:
             try:
                 found = client.admin.hash(revision, level="local")
@@ -185,6 +186,6 @@ def compact(ctx: click.Context, revision: int, physical: bool) -> None:
     \b
     metastore compact 100000
     """
-    with open_client(ctx) as client:
+    with open_client(ctx, CoreClient) as client:
         client.admin.compact(revision, physical=physical)
     write_line(b"compacted %d" % revision)

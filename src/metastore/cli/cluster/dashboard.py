@@ -18,6 +18,7 @@ from metastore.cli.addresses import find_security, open_client
 from metastore.cli.options import given_timeout, global_options
 from metastore.cli.streams import echo
 from metastore.client.cluster.status_client import STATUS_TIMEOUT_S, ask_statuses
+from metastore.client.core_client import CoreClient
 from metastore.client.errors import Unavailable
 from metastore.transport.addresses import folder_or_none
 from metastore.transport.protocol.detailed_status import DetailedStatus, parse_status
@@ -52,7 +53,7 @@ def _find_node(ctx: click.Context) -> tuple[str, str]:
     """Returns the client address and the status address of a node that replies. Raises
     Unavailable."""
     timeout_s = given_timeout(ctx) or STATUS_TIMEOUT_S
-    with open_client(ctx) as client:
+    with open_client(ctx, CoreClient) as client:
         nodes = [node for node in client.admin.known_nodes() if node.client]
     # Try the local folder's node first.
     nodes.sort(key=lambda node: folder_or_none(node.client) is None)

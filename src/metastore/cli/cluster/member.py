@@ -23,6 +23,7 @@ from metastore.cli.terminal.printing import (
     write_document,
 )
 from metastore.client.arguments import Level
+from metastore.client.core_client import CoreClient
 from metastore.client.errors import MetastoreError
 from metastore.client.members import MemberRole
 from metastore.client.results import Member
@@ -114,7 +115,7 @@ def list_(ctx: click.Context, level: Level, output: str) -> None:
     \b
     metastore member list
     """
-    with open_client(ctx) as client:
+    with open_client(ctx, CoreClient) as client:
         found = client.admin.members(level=level)
         cluster_id = client.admin.cluster_id
     if output != TABLE:
@@ -153,7 +154,7 @@ def add(ctx: click.Context, node_id: int, address: str, role: MemberRole, priori
 
     The node receives all data before it starts to vote. The ID of a removed node cannot be reused.
     """
-    with open_client(ctx) as opened:
+    with open_client(ctx, CoreClient) as opened:
         members = opened.admin.member_add(
             node_id, address, role=role, priority=priority, timeout_s=given_timeout(ctx)
         )
@@ -176,7 +177,7 @@ def promote(ctx: click.Context, node_id: int, force: bool) -> None:
     \b
     metastore member promote 4
     """
-    with open_client(ctx) as client:
+    with open_client(ctx, CoreClient) as client:
         members = client.admin.member_promote(node_id, force=force, timeout_s=given_timeout(ctx))
     echo(f"node {node_id} is now a voter; {_voters(members)}")
 
@@ -195,7 +196,7 @@ def remove(ctx: click.Context, node_ids: tuple[int, ...], force: bool) -> None:
     would not form a majority afterwards; the error lists the unreachable voters.
     """
     chosen = tuple(dict.fromkeys(node_ids))
-    with open_client(ctx) as client:
+    with open_client(ctx, CoreClient) as client:
         members = client.admin.member_remove(*chosen, force=force, timeout_s=given_timeout(ctx))
     echo(f"removed: {', '.join(map(str, chosen))}; {_voters(members)}")
     echo(
@@ -224,7 +225,7 @@ def update(ctx: click.Context, node_id: int, address: str | None, priority: int 
     """
     if priority is None and address is None:
         raise click.UsageError("nothing to update; specify --address or --priority", ctx)
-    with open_client(ctx) as opened:
+    with open_client(ctx, CoreClient) as opened:
         timeout_s = given_timeout(ctx)
         members = opened.admin.member_update(
             node_id, address=address, priority=priority, timeout_s=timeout_s
@@ -253,7 +254,7 @@ def transfer(ctx: click.Context, node_id: int | None) -> None:
     \b
     metastore member update 2 --priority 10
     """
-    with open_client(ctx) as client:
+    with open_client(ctx, CoreClient) as client:
         leader_id = client.admin.move_leader(node_id or 0, timeout_s=given_timeout(ctx))
     echo(f"node {leader_id} is the leader")
 

@@ -38,6 +38,7 @@ from metastore.client.cluster.status_client import (
     ask_statuses,
     replies_by_member,
 )
+from metastore.client.core_client import CoreClient
 from metastore.client.errors import Unavailable
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding
 from metastore.health.releases import judge_release
@@ -134,7 +135,7 @@ def _find_nodes(ctx: click.Context) -> tuple[dict[int, str], str | None]:
     error = Unavailable("no node responded at these URLs")
     if not all(text.startswith(("http://", "https://")) for text in endpoints):
         try:
-            with open_client(ctx) as client:
+            with open_client(ctx, CoreClient) as client:
                 nodes = client.admin.known_nodes(timeout_s=reply_timeout_s(ctx))
             return {node.node_id: node.status for node in nodes}, None
         except Unavailable as native_error:

@@ -20,9 +20,9 @@ from metastore.cli.terminal.printing import (
     table_text,
     write_document,
 )
-from metastore.client.client import Client
 from metastore.client.cluster.status_client import STATUS_TIMEOUT_S, ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
+from metastore.client.core_client import CoreClient
 from metastore.client.errors import MetastoreError
 from metastore.transport.addresses import address_for_client, folder_or_none
 from metastore.transport.encryption.curve_keys import new_keys
@@ -105,7 +105,7 @@ def create(
         )
     keys = new_keys()
     cluster_keys = tuple(curve.server_key for curve in reversed(security.curves()))
-    with open_client(ctx) as client:
+    with open_client(ctx, CoreClient) as client:
         nodes = client.admin.known_nodes()
         addresses = [
             own_address if folder_or_none(node.client) else address_for_client(node.client)
@@ -127,7 +127,7 @@ def create(
     echo(format_url(Token(keys, cluster_keys), addresses or find_endpoints(ctx)))
 
 
-def _secrets_of_nodes(client: Client, security: ClientSecurity | None) -> list[Sequence[str]]:
+def _secrets_of_nodes(client: CoreClient, security: ClientSecurity | None) -> list[Sequence[str]]:
     """Returns the fingerprints in the secret file of each node that answers, the newest last."""
     addresses = [node.status for node in client.admin.known_nodes()]
     replies = ask_statuses(zmq.Context.instance(), addresses, STATUS_TIMEOUT_S, security)
@@ -144,7 +144,7 @@ def _state_of(fingerprints: Collection[str], files: Collection[Sequence[str]]) -
     return _VALID if all(file[-1] in fingerprints for file in files) else _ENDING
 
 
-def _make_admin(client: Client, name: str) -> None:
+def _make_admin(client: CoreClient, name: str) -> None:
     """Gives the role root to a user. Creates the user, without a password, if necessary."""
     client.batch([UserAdd(name, b"")], return_errors=True)  # the user may already exist
     client.batch([UserGrant(name, ROOT)])
@@ -161,7 +161,7 @@ def list_(ctx: click.Context, output: str) -> None:
     \b
     metastore token list
     """
-    with open_client(ctx) as client:
+    with open_client(ctx, CoreClient) as client:
         found = client.admin.tokens()
         files = _secrets_of_nodes(client, find_security(ctx))
     rows = [
@@ -187,6 +187,6 @@ def revoke(ctx: click.Context, name: str, token_id: int | None) -> None:
     \b
     metastore token revoke web
     """
-    with open_client(ctx) as client:
+    with open_client(ctx, CoreClient) as client:
         for revoked in client.admin.token_revoke(name, token_id):
             echo(f"revoked token {revoked.id} of {revoked.user}")

@@ -22,6 +22,7 @@ from metastore.cli.options import (
 )
 from metastore.cli.streams import echo
 from metastore.cli.terminal.printing import TABLE, output_option, write_document
+from metastore.client.client import Client
 from metastore.client.cluster.certificates import certificate_expiries
 from metastore.client.errors import OperationalError
 from metastore.health import rules
@@ -127,7 +128,7 @@ def _check_cluster(ctx: click.Context) -> tuple[str, list[Finding]]:
 
 def _check_space(ctx: click.Context, endpoint: str | None, store: StoreStatus) -> list[Finding]:
     try:
-        with open_client(ctx, endpoint=endpoint) as client:
+        with open_client(ctx, Client, endpoint=endpoint) as client:
             key_bytes = KEY_BYTES if store.is_quota_derived else 0
             return [*check_space(client, key_bytes, command_for_same_store(ctx))]
     except OperationalError as error:
@@ -137,7 +138,7 @@ def _check_space(ctx: click.Context, endpoint: str | None, store: StoreStatus) -
 def _check_activity(ctx: click.Context, endpoint: str | None) -> list[Finding]:
     """Returns the findings of `metastore jobs`, `queues` and `locks`."""
     try:
-        with open_client(ctx, endpoint=endpoint) as client:
+        with open_client(ctx, Client, endpoint=endpoint) as client:
             activity = client.activity()
     except OperationalError as error:
         return [

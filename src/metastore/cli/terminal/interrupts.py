@@ -7,11 +7,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from metastore.base.stalled_output import RETRY_S, STANDARD_OUTPUT, is_writable
-from metastore.cli.streams import write_line_now
-from metastore.client.recipes.contender import Contender
-
-POLL_INTERVAL_S_MAX = 1.0  # maximum interval between two checks of a lease
+from metastore.base.stalled_output import STANDARD_OUTPUT
 
 
 def stop_signals() -> list[signal.Signals]:
@@ -71,20 +67,3 @@ def exit_on_closed_stdout() -> Iterator[None]:
         os.close(end_writer)
         thread.join()
         os.close(end_reader)
-
-
-def hold(held: Contender, line: bytes) -> None:
-    """Prints the line that tells other processes that the lock or leadership is held, and waits
-    until interrupted. Raises LeaseLost if it is lost."""
-    never = threading.Event()
-    # The block includes the printing, because a reader of the line may interrupt this process at
-    # once.
-    with until_interrupted():
-        # A slow reader still needs the line, but must not keep this process from noticing a loss.
-        while not is_writable(STANDARD_OUTPUT):
-            held.check()
-            never.wait(RETRY_S)
-        write_line_now(line)
-        while True:
-            held.check()
-            never.wait(min(held.remaining(), POLL_INTERVAL_S_MAX))

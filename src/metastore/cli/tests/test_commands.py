@@ -285,8 +285,22 @@ def test_help_does_not_import_rich_the_client_or_the_node() -> None:
         "import sys\n"
         "from metastore.cli.main import cli\n"
         "cli(['--help'], standalone_mode=False)\n"
-        "loaded = {'rich', 'metastore.client.client', 'metastore.node'} & set(sys.modules)\n"
+        "loaded = {'rich', 'metastore.client.base_client', 'metastore.node'} & set(sys.modules)\n"
         "sys.exit(f'loaded {loaded}' if loaded else 0)\n"
+    )
+    done = run_python("-c", script)
+    assert (done.returncode, done.stderr) == (0, b"")
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("command", ["get", "txn", "dump", "status", "backup"])
+def test_a_short_command_does_not_import_jobs_queues_or_recipes(command: str) -> None:
+    script = (
+        "import sys\n"
+        "from metastore.cli.main import cli\n"
+        f"cli([{command!r}, '--help'], standalone_mode=False)\n"
+        "names = {f'metastore.client.{name}' for name in ('jobs', 'queues', 'runs', 'machines')}\n"
+        "sys.exit(str(names & set(sys.modules)) if names & set(sys.modules) else 0)\n"
     )
     done = run_python("-c", script)
     assert (done.returncode, done.stderr) == (0, b"")

@@ -20,7 +20,6 @@ from click.testing import Result
 from integration.support.stalled_outputs import full_pipe
 from metastore.cli import lock
 from metastore.cli.process_tree import stop_tree, tree_of
-from metastore.cli.terminal import interrupts
 from metastore.client.recipes.acquisition import Acquisition
 from metastore.client.tests.fake_cluster import use_real_state
 from metastore.client.tests.scripted_watches import send_events, watches
@@ -382,7 +381,7 @@ def test_ctrl_c_right_after_the_first_output_line_ends_lock_and_elect_cleanly(
         assert line.split(b"\t")[0] in cluster.data
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(interrupts, "write_line_now", interrupt)
+    monkeypatch.setattr(lock, "write_line_now", interrupt)
     done = run(*arguments)
     assert (done.exit_code, done.stderr, cluster.data) == (0, "", {})
 

@@ -16,7 +16,7 @@ from integration.simulator.clients.agent import Agent
 from integration.simulator.recipes.backend import SimulatedBackend, SimulatedLoop
 from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, MetastoreError, OperationalError, Unavailable, aio
-from metastore.client.client import TIMEOUT_S
+from metastore.client.base_client import TIMEOUT_S
 from metastore.client.gate import EXTRA_PLACES_MAX, WAITERS_MAX, Gate, Place
 from metastore.client.jobs.once import Once
 from metastore.client.recipes.contender import TTL_S
