@@ -1,6 +1,6 @@
 """Reads many keys in pages of limited size."""
 
-from collections.abc import AsyncGenerator, Callable, Coroutine
+from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -78,7 +78,7 @@ async def scan_pages(
         if not page.more or not page.items:
             return
         key = key_after(page.items[-1].key)
-        limit = _next_limit(page, limit)
+        limit = next_limit([len(item.key) + len(item.value) for item in page.items], limit)
 
 
 async def read_all(read: ReadPage, key: bytes, range_end: bytes) -> tuple[int, list[KeyValue]]:
@@ -97,9 +97,9 @@ async def read_latest(read: ReadPage, key: bytes, range_end: bytes) -> list[KeyV
     return (await read_all(read_page, key, range_end))[1]
 
 
-def _next_limit(page: RangeResult, limit: int) -> int:
-    """Returns the number of keys to request in the next page. The limit at most doubles, but
-    shrinks at once, because large values may follow small ones."""
-    size_bytes = sum(len(kv.key) + len(kv.value) + KEY_OVERHEAD_BYTES for kv in page.items)
-    fitting = PAGE_BYTES * len(page.items) // size_bytes
+def next_limit(sizes_bytes: Sequence[int], limit: int) -> int:
+    """Returns the number of items to request next, given the sizes of the last page's items. The
+    limit at most doubles, but shrinks at once, because large values may follow small ones."""
+    count = len(sizes_bytes)
+    fitting = PAGE_BYTES * count // (sum(sizes_bytes) + KEY_OVERHEAD_BYTES * count)
     return max(1, min(fitting, limit * 2, PAGE_KEYS_MAX))

@@ -29,8 +29,7 @@ class RequestReader:
         self._requests = requests
 
     async def read(self, ranges: Sequence[Range]) -> list[Page]:
-        results = (decode_only([one], RangeResult) for one in await self.perform_all(ranges))
-        return [Page(list(map(item_of, one.items)), one.more, one.count) for one in results]
+        return list(map(page_of, await self.perform_all(ranges)))
 
     async def checkpoint(self) -> None:
         pass
@@ -47,6 +46,11 @@ class RequestReader:
                     raise
                 count = max(1, len(part) // 8)
         return results
+
+
+def page_of(result: BatchResult) -> Page:
+    found = decode_only([result], RangeResult)
+    return Page(list(map(item_of, found.items)), found.more, found.count)
 
 
 def item_of(found: KeyValue) -> Item:

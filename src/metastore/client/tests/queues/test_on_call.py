@@ -153,6 +153,37 @@ def test_a_listing_of_several_pages_ends_although_its_loop_sends_messages(
         queue.put("converted")
 
 
+def test_a_listing_has_each_message_although_others_lie_between_them(
+    simulated: SimulatedCluster,
+) -> None:
+    client = simulated.client()
+    options = [{}, {"priority": 5}, {"delay_s": DAY_S}, {"group": "customer"}]
+    client.batch([ops.enqueue("calls", str(n), **options[n % 4]) for n in range(800)])
+    queue = client.queue("calls")
+    held = queue.take_many(30, 0)
+    taken = {int(message.text) for message in held}
+
+    def listed(state):
+        return sorted(int(message.text) for message in queue.messages(state))
+
+    assert listed("taken") == sorted(taken)
+    assert listed("ready") == sorted({3, *range(0, 800, 4), *range(1, 800, 4)} - taken)
+    assert listed("delayed") == list(range(2, 800, 4))
+    assert listed("blocked") == list(range(7, 800, 4))
+    queue.done_many(held)
+
+
+def test_a_listing_continues_with_a_smaller_page_if_large_messages_follow_small_ones(
+    simulated: SimulatedCluster,
+) -> None:
+    client = simulated.client()
+    queue = client.queue("calls")
+    sizes = [1] * PAGE_MESSAGES + [1 << 20] * 70
+    for size in sizes:
+        queue.put(bytes(size))
+    assert [message.size_bytes for message in queue.messages("ready")] == sizes
+
+
 def test_retries_and_postponed_messages_become_ready_but_scheduled_ones_stay(
     simulated: SimulatedCluster,
 ) -> None:
