@@ -31,10 +31,9 @@ def freeze_long_lived() -> None:
     """Excludes the long-lived objects of a running node. Must be called after every snapshot.
 
     Objects that survive two collections usually exist for a long time. Nearly all of them are
-    versions of keys. Without this function, each full collection examined all objects created since
-    the start. Filling a node with 1 GB then took 26 s and stopped the loop for 209 ms. With this
-    function, filling takes 15 s and stops the loop for 44 ms. If an excluded reference cycle
-    becomes garbage later, the cycle is never freed. Code that ends a long-lived object, such as a
-    watch, must therefore break its cycles."""
+    versions of keys. Without this function, each full collection would examine all objects created
+    since the start, which slows writes down and stalls the loop of a large node. If an excluded
+    reference cycle becomes garbage later, the cycle is never freed. Code that ends a long-lived
+    object, such as a watch, must therefore break its cycles."""
     gc.collect(1)
     gc.freeze()

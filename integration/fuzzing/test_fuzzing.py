@@ -145,7 +145,7 @@ def test_the_decoder_accepts_some_of_the_modified_frames_and_refuses_most() -> N
 
 
 def test_a_log_whose_snapshot_has_the_highest_possible_index_is_refused_as_damaged() -> None:
-    """Found by the first long run: struct raised OverflowError instead of StorageDamaged."""
+    """The error must be StorageDamaged, and not an OverflowError from struct."""
     hard_state, _, *entries = TARGETS["rocksdb log"].seeds[0]
     assert not check(TARGETS["rocksdb log"], (hard_state, b"\xff" * 16, *entries))
 

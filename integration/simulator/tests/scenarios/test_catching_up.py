@@ -25,7 +25,7 @@ def test_a_follower_gets_its_entries_as_soon_as_the_leader_is_connected_to_it() 
 
 
 def test_a_leader_sends_a_large_backlog_in_small_portions() -> None:
-    """With 64 MiB at once, one turn of the leader took 0.7 s, and all clients waited."""
+    """Sending it at once would make one turn of the leader so long that all clients wait."""
     with SimulatedCluster(3) as cluster:
         leader = cluster.leader()
         behind = next(node_id for node_id in cluster.node_ids if node_id != leader)
