@@ -11,6 +11,7 @@ import metastore
 
 LOG = logging.getLogger("service")
 FOLDER = Path(__file__).with_name("data")
+CUSTOMERS = ("acme", "globex", "initech")
 
 
 class Service:
@@ -20,17 +21,19 @@ class Service:
         self.store = metastore.open(FOLDER)
         self.name = name
         self.store.every(interval_s, self.plan)
-        self.store.queue("tasks").consume(self.do_task)
+        self.store.queue("tasks").consume(self.do_task, concurrency=4)
 
     def plan(self) -> None:
         """Runs in only one of the processes."""
         number = self.store.counter("planned").add()
-        self.store.queue("tasks").put(f"task {number}")
+        customer = CUSTOMERS[number % len(CUSTOMERS)]
+        # The tasks of one group are done one at a time, and in order.
+        self.store.queue("tasks").put(json=number, group=customer)
         LOG.info("%s has planned task %d", self.name, number)
 
     def do_task(self, task: metastore.ConsumedMessage) -> None:
         """Runs in any process. If it fails or its process is killed, the task is retried."""
-        LOG.info("%s does %s", self.name, task.text)
+        LOG.info("%s does task %d for %s", self.name, task.json(), task.group)
         self.store.counter("done").add()
 
 

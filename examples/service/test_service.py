@@ -1,12 +1,13 @@
-"""The service goes on when one of its processes ends, and when a node of the cluster fails.
+"""The service keeps its tasks in order, and survives the loss of a process or of a node.
 
-The fixtures come with MetaStore. In these tests, `metastore.open` leads to `metastore_cluster`.
+The fixtures come with MetaStore. pytest redirects `metastore.open` to `metastore_cluster`.
 """
 
-from service import Service
+import pytest
+from service import CUSTOMERS, Service
 
-from metastore import Client
-from metastore.testing import LocalCluster
+from metastore import Client, ConsumedMessage, RetryAfter
+from metastore.testing import Clock, LocalCluster
 
 
 def running(name: str) -> Client:
@@ -17,6 +18,27 @@ def running(name: str) -> Client:
 def wait_for_new_tasks(store: Client, cluster: LocalCluster) -> None:
     goal = store.counter("planned").value() + 3
     cluster.wait_for("new tasks are done", lambda: store.counter("done").value() >= goal)
+
+
+def test_a_failing_task_holds_back_only_its_own_customer(
+    metastore_clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    done: list[int] = []
+
+    def do_task(service: Service, task: ConsumedMessage) -> None:
+        if task.json() == 1 and not task.postponements:
+            raise RetryAfter(600)
+        done.append(task.json())
+
+    monkeypatch.setattr(Service, "do_task", do_task)
+    service = Service("ann", interval_s=10**9)  # the test plans the tasks itself
+    for _ in range(2 * len(CUSTOMERS)):
+        service.plan()
+
+    metastore_clock.drain(raises=False)
+    assert sorted(done) == [2, 3, 5, 6]
+    metastore_clock.advance(600)
+    assert done[4:] == [1, 4]
 
 
 def test_another_process_takes_over(

@@ -15,7 +15,7 @@ def test_the_tests_of_the_service_pass(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
     tests = subprocess.run(command, cwd=tmp_path / "shop", capture_output=True, text=True)
     assert tests.returncode == 0, tests.stdout + tests.stderr
-    assert "2 passed" in tests.stdout
+    assert "3 passed" in tests.stdout
     assert not (tmp_path / "shop" / "data").exists()
 
 
@@ -25,7 +25,7 @@ def test_the_service_runs_without_a_cluster(tmp_path: Path) -> None:
     with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as service:
         try:
             assert service.stderr is not None
-            assert any("ann does task 1" in line for line in service.stderr)
+            assert any("ann does task 1 for globex" in line for line in service.stderr)
         finally:
             service.terminate()
             service.wait()
