@@ -225,7 +225,8 @@ def test_the_doctor_finds_what_the_monitoring_guide_shows(
 @pytest.mark.long
 def test_the_example_tests_of_the_testing_guide_pass(tmp_path: Path) -> None:
     """The examples run in a separate process of pytest, like the tests of a user."""
-    code = "\n\n".join(text for _, text in blocks("testing.md", "python"))
+    pages = ("testing.md", "reference/testing.md")
+    code = "\n\n".join(text for page in pages for _, text in blocks(page, "python"))
     (tmp_path / "test_program.py").write_text(code)
     (tmp_path / "pytest.ini").write_text("[pytest]\n")
     # Not by its entry point, because the package may not be installed.

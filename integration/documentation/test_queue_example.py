@@ -1,4 +1,4 @@
-"""The example of the queues guide that calls an HTTP API."""
+"""The program in examples/queues, which calls an HTTP API."""
 
 import asyncio
 import os
