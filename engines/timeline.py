@@ -3,7 +3,7 @@
 The old timeline may have continued after the backup was taken, and the same backup may have been
 restored before, so the backup cannot tell which revisions are already in use. The revision
 therefore jumps to the current time in microseconds, which is higher than all of them because no
-store creates a million revisions per second (docs/decisions/0030).
+store creates a million revisions per second (docs/internals/membership.md#timelines).
 """
 
 from typing import NamedTuple

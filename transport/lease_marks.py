@@ -1,10 +1,12 @@
-"""The record locks with which a process protects a lease in its folder (decision 0045).
+"""The record locks with which a process protects a lease in its folder.
 
     a lease         begins at the lease's ID. Its length is 1 if the protection has no time limit,
                     and otherwise 2 plus the limit, in seconds of base/clock.py
     a waiting key   one byte, at a hash of the key
 
 IDs and hashes are random numbers of 63 bits, so the ranges do not meet in practice.
+
+See docs/internals/client.md#protected-leases.
 """
 
 import math

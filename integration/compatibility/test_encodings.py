@@ -1,4 +1,4 @@
-"""No encoding changes without its version number. See docs/internals/compatibility.md."""
+"""No encoding changes without its version number. See docs/internals/extending.md."""
 
 import json
 from pathlib import Path
@@ -14,7 +14,7 @@ from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import InternalOperation, with_nested
 
 pytestmark = pytest.mark.smoke
-ADVICE = 'see "Changing a format" in docs/internals/compatibility.md'
+ADVICE = "see docs/internals/extending.md#changing-a-format"
 
 
 def contains(now: object, before: object) -> bool:

@@ -1,4 +1,4 @@
-"""The same log gives the same state in every release. See docs/internals/compatibility.md.
+"""The same log gives the same state in every release. See docs/internals/extending.md.
 
 test_encodings.py compares the values in rules.py with their golden file.
 """
@@ -16,7 +16,7 @@ from metastore.engines.snapshots.digests import DIGEST_FORMAT
 from metastore.transport.protocol import rules
 
 pytestmark = pytest.mark.smoke
-ADVICE = 'see "Changing a rule" in docs/internals/compatibility.md'
+ADVICE = "see docs/internals/extending.md#changing-a-rule"
 
 # The other numbers in the code of the state machine, by the reason why they are not in rules.py.
 NOT_RULES = {

@@ -45,7 +45,7 @@ def check_node(
 def test_this_release_has_golden_data() -> None:
     if metastore.__version__.replace(".", "").isdecimal():  # not a development version
         assert (GOLDEN / "data" / metastore.__version__).is_dir(), (
-            "add this release's golden data; see docs/internals/releasing.md"
+            "add this release's golden data; see docs/internals/development.md#releasing"
         )
 
 

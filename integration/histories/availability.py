@@ -1,5 +1,5 @@
 """Checks what a cluster must do while a gray fault lasts: make progress, stay calm, and report its
-health truthfully. docs/internals/failover.md states these bounds for operators.
+health truthfully. docs/internals/raft.md#failover states these bounds for operators.
 
 All times are seconds on one clock.
 """

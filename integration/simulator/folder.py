@@ -1,8 +1,10 @@
-"""A folder with one node, whose processes are starved while they hold locks (decision 0045).
+"""A folder with one node, whose processes are starved while they hold locks.
 
 The main property is: `is_held` is never true while another client may have the lock. It is also
 checked for starved processes, whose first act after waking could be to read it. Unless the run
 breaks the protection, no holder may lose its lock either.
+
+See docs/internals/client.md#protected-leases.
 """
 
 import asyncio

@@ -1,7 +1,9 @@
-"""Compares what a node counts with what the data directories have really done (decision 0047).
+"""Compares what a node counts with what the data directories have really done.
 
 A wrongly counted vote, acknowledgement or confirmation loses a write only if further faults follow.
 These checks fail at the first wrong step. checkers.py calls them.
+
+See docs/internals/membership.md#a-server-is-an-id-and-a-directory.
 """
 
 from collections import defaultdict

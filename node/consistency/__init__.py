@@ -6,5 +6,5 @@
 The leader proposes a ComputeDigest from time to time. Every node computes a digest of its state as
 of this entry, in the background, and sends the digest to the leader. The leader compares the
 digests and proposes the results. As a result, every replica has the list of quarantined replicas
-(engines/alarms.py). See docs/decisions/0018.
+(engines/alarms.py). See docs/internals/store.md#comparing-replicas.
 """

@@ -5,5 +5,6 @@
 
 The leader receives the public key of each forwarded client. So the leader also checks the client's
 permissions and limits. Each request is accepted at most once, and the requests of a client stay
-in order, even if the network loses or repeats messages. See docs/decisions/0020.
+in order, even if the network loses or repeats messages. See
+docs/internals/raft.md#redirects-and-forwarding.
 """

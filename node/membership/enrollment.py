@@ -9,7 +9,7 @@ list contains its data directory. This module handles these requests on the loop
   bootstrap.
 
 A single node makes this decision, and only once, because two nodes deciding independently could see
-different directories at the same address. See docs/decisions/0019.
+different directories at the same address. See docs/internals/membership.md#bootstrap.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence

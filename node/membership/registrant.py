@@ -2,7 +2,7 @@
 
 Copies of a data directory have the same IDs, and restores of one backup have the same origin. These
 functions keep such nodes from changing the member list. They have no side effects.
-Decision 0019 defines bootstrap, origin and seal.
+docs/internals/membership.md#bootstrap defines bootstrap, origin and seal.
 """
 
 from enum import Enum, auto

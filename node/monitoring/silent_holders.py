@@ -1,4 +1,7 @@
-"""Describes the processes that keep their leases without renewing them (decision 0045)."""
+"""Describes the processes that keep their leases without renewing them.
+
+See docs/internals/client.md#protected-leases.
+"""
 
 from collections import Counter
 from collections.abc import Iterable

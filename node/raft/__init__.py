@@ -32,5 +32,5 @@ correspond to each other:
     MsgStorageAppend, ...Resp        StorageAppend, ...Reply
     maybeSendAppend, bcastAppend     maybe_send_append, broadcast_append
 
-docs/internals/differences-from-the-paper.md lists where the core behaves differently.
+docs/internals/raft.md#differences-from-the-paper lists where the core behaves differently.
 """

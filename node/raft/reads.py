@@ -32,9 +32,11 @@ def on_read_index_as_leader(raft: ServerState, request: ReadIndex) -> None:
 
 
 def provisional_read_index_or_none(raft: ServerState) -> int | None:
-    """Returns the read index of a read whose client collects the quorum itself (decision 0040).
+    """Returns the read index of a read whose client collects the quorum itself.
 
-    Returns None if this node is not the leader, or has committed no entry of its term."""
+    Returns None if this node is not the leader, or has committed no entry of its term.
+
+    See docs/internals/raft.md#the-client-collects-the-quorum."""
     if raft.role is not RaftRole.LEADER or not raft.has_committed_in_term:
         return None
     return raft.log.commit_index

@@ -4,7 +4,7 @@ In plain Raft, each follower waits for a random time so that split votes are rar
 announces a succession order in its heartbeats. The first successor campaigns as soon as the leader
 is lost, and each of the others in a later campaign slot. The order affects only when a node
 campaigns, never the result. Without an announced order, this module has no effect. See
-docs/decisions/0027.
+docs/internals/raft.md#when-the-leader-fails.
 """
 
 from metastore.node.raft import elections

@@ -1,8 +1,9 @@
 """The node's part of a linearizable read whose client collects the quorum itself.
 
 The leader replies with a provisional result and with the fingerprint that it expects from each
-voter. At the same time, followers send their fingerprints to the client. Decision 0040 has the
-safety argument, and client/connections/quorum_reads.py is the client's part.
+voter. At the same time, followers send their fingerprints to the client.
+docs/internals/raft.md#the-client-collects-the-quorum has the safety argument, and
+client/connections/quorum_reads.py is the client's part.
 """
 
 import hashlib

@@ -2,7 +2,8 @@
 
 For the core, an ID means the directory in the applied member list. The sockets can be connected to
 a newer one, so that a node with an old list can follow it and vote for it (address_book.py). Such a
-directory is a server outside the core's configuration. See docs/decisions/0047.
+directory is a server outside the core's configuration. See
+docs/internals/membership.md#a-server-is-an-id-and-a-directory.
 """
 
 from collections.abc import Callable, Mapping

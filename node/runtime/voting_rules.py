@@ -106,7 +106,7 @@ class Failover:
 
     When a process exits, the kernel closes its connections at once. But a firewall or a proxy can
     also close one. So the core only holds a pre-vote, which the other followers ignore while they
-    receive heartbeats (decision 0027). `clock` returns seconds."""
+    receive heartbeats (docs/internals/raft.md#when-the-leader-fails). `clock` returns seconds."""
 
     def __init__(self, core: RaftCore, clock: Callable[[], float]) -> None:
         self._core = core

@@ -209,11 +209,13 @@ class LeaseClock:
 
 
 class Downtime:
-    """Counts the time in which a sole voter was stopped against the leases (decision 0009).
+    """Counts the time in which a sole voter was stopped against the leases.
 
     After each entry that grants or renews a lease, the node proposes a LeaseStamp with the readings
     of its clocks. Both entries reach the disk with the same sync. At its start, the node proposes a
-    LeaseResume. The store compares the readings, and revokes or shortens the leases."""
+    LeaseResume. The store compares the readings, and revokes or shortens the leases.
+
+    See docs/internals/store.md#leases."""
 
     def __init__(
         self, core: RaftCore, store: Store, stamp: Callable[[], Stamp], protected: ProtectedLeases

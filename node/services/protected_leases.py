@@ -1,7 +1,9 @@
-"""Delays the expiry of leases whose process is alive and working (decision 0045).
+"""Delays the expiry of leases whose process is alive and working.
 
 Only the sole voter of a folder does this. It looks at a lease only when the lease is due, so leases
 that are renewed in time cost nothing.
+
+See docs/internals/client.md#protected-leases.
 """
 
 from collections.abc import Callable, Iterable

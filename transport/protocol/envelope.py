@@ -146,7 +146,8 @@ class Quorum(NamedTuple):
 
 class ProvisionalResults(Frame, frozen=True):
     """The results of a read, which may be stale until all `quorums` have confirmed the leader in
-    reply to Confirm frames that were sent after the call began (decision 0040)."""
+    reply to Confirm frames that were sent after the call began
+    (docs/internals/raft.md#the-client-collects-the-quorum)."""
 
     kind = Kind.PROVISIONAL
     term: Unsigned  # `term`, `log_index` and `results` mean the same as in Results

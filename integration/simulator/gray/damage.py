@@ -25,7 +25,7 @@ class Damage:
         return math.inf if self._is_known_limit(sync_s) else sync_s
 
     def _is_known_limit(self, sync_s: float) -> bool:
-        """Returns whether two faults meet that docs/internals/failover.md lists under "Limits"."""
+        """Returns whether two faults meet that docs/internals/raft.md#limits-of-failover lists."""
         cluster = self._cluster
         has_cuts = any(cluster.links.is_cut(*link) for link in permutations(cluster.nodes, 2))
         if cluster.networks.clients.hanging:

@@ -81,7 +81,10 @@ class Clients:
         self.send(server, _READ_ALL, on_reply)
 
     def read_with_quorum(self, leader: Server) -> None:
-        """Collects the quorum itself (decision 0040), and asks every directory that runs."""
+        """Collects the quorum itself, and asks every directory that runs.
+
+        See docs/internals/raft.md#the-client-collects-the-quorum.
+        """
         expected, asked_step = set(self.written), self._fleet.simulation.steps
         confirmations: dict[bytes, Server] = {}  # by fingerprint
         held: list[ProvisionalResults] = []

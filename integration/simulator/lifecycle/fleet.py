@@ -161,7 +161,7 @@ class Fleet:
 
     def move(self, server: Server, machine: int) -> None:
         """Restarts the node at another address. Its other settings stay, except that a sole member
-        refuses `join` at a new address (decision 0029)."""
+        refuses `join` at a new address (docs/internals/membership.md#split-brain-protection)."""
         self.note(f"{server} moves to machine {machine}")
         self._kill(server)
         server.moved_s = self.simulation.now

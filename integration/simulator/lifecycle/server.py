@@ -1,4 +1,7 @@
-"""A Raft server: a node ID with one data directory (decision 0047), which can change machines."""
+"""A Raft server: a node ID with one data directory, which can change machines.
+
+See docs/internals/membership.md#a-server-is-an-id-and-a-directory.
+"""
 
 import math
 from collections.abc import Callable

@@ -1,10 +1,12 @@
-"""POSIX record locks, which show other processes that this one is alive (decision 0045).
+"""POSIX record locks, which show other processes that this one is alive.
 
 A record lock belongs to the process. It ends when the process does, and a child does not inherit
 it. It also ends when the process closes *any* descriptor of the file, so all users of a file share
 one descriptor here, whichever path they have used.
 
 A lock that cannot be set or tested counts as missing, so nothing here raises OSError.
+
+See docs/internals/client.md#protected-leases.
 """
 
 import fcntl

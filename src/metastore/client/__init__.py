@@ -33,5 +33,5 @@
     process_bound       objects that belong to one process, and what a fork does to them
 
 Applications import the public names from `metastore` and `metastore.aio`. See
-docs/internals/client-threads.md for threads, locks, signals and shutdown.
+docs/internals/client.md for threads, locks, signals and shutdown.
 """

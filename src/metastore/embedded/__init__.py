@@ -28,5 +28,5 @@ control_socket  the folder's socket, and the connections that carry control mess
 progress        how a node shows that it is loading its data, and how other processes wait for it
 permissions     who may use a folder, and the modes of its files
 
-See docs/decisions/0025 for the rationale.
+See docs/internals/runtime.md#the-node-of-a-folder for the rationale.
 """

@@ -1,8 +1,8 @@
 """Determines whether this release could take over from a node of a newer release.
 
 Nobody records whether a new operation or format has been used, and the cluster version can drop
-again (decision 0022). The answer therefore depends only on what the newer node is able to write,
-and it is either "can" or "may not be able to".
+again (docs/internals/extending.md#the-cluster-version). The answer therefore depends only on what
+the newer node is able to write, and it is either "can" or "may not be able to".
 """
 
 from collections.abc import Mapping

@@ -1,4 +1,7 @@
-"""Reads of a real client that collects the quorum itself (decision 0040), in simulated time."""
+"""Reads of a real client that collects the quorum itself, in simulated time.
+
+See docs/internals/raft.md#the-client-collects-the-quorum.
+"""
 
 from collections.abc import Callable, Iterator
 from unittest.mock import patch

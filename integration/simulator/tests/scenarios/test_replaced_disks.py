@@ -1,4 +1,7 @@
-"""A message never reaches another disk than the one for which it was made (decision 0047)."""
+"""A message never reaches another disk than the one for which it was made.
+
+See docs/internals/membership.md#a-server-is-an-id-and-a-directory.
+"""
 
 from dataclasses import replace
 

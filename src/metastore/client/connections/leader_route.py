@@ -1,7 +1,8 @@
 """Chooses the connection for requests that need the leader.
 
 Requests go directly to the leader. While the client cannot reach it, they go to one other node,
-which forwards them (decision 0020). Not thread-safe. No method blocks.
+which forwards them (docs/internals/raft.md#redirects-and-forwarding). Not thread-safe. No method
+blocks.
 """
 
 from metastore.client.connections.connection import Connection

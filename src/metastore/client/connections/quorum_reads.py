@@ -3,7 +3,8 @@
 The client sends a read to the leader and, at the same time, asks enough followers to confirm that
 leader. The leader's result is provisional until a quorum has replied with the fingerprints that the
 result names. In every other case, the read is sent again and waits at the leader's read barrier.
-Decision 0040 has the safety argument. Not thread-safe. No method blocks.
+docs/internals/raft.md#the-client-collects-the-quorum has the safety argument. Not thread-safe. No
+method blocks.
 """
 
 import math

@@ -6,5 +6,5 @@ record    the election of a job's processes, and the writes of its record
 schedule  intervals and cron expressions
 tick      the argument of a job's function
 
-See docs/decisions/0026-jobs.md for the design.
+See docs/internals/client.md#jobs for the design.
 """

@@ -42,7 +42,7 @@ class Step(Enum):
     """The steps of a lease task, the most urgent one first."""
 
     EXPIRE = auto()  # give up a lease that is in doubt
-    RESOLVE_DOUBT = auto()  # ask the node whether the lease still exists (decision 0045)
+    RESOLVE_DOUBT = auto()  # ask the node whether the lease still exists
     RENEW = auto()  # send a keep-alive, repeat unconfirmed releases, and sweep (sweep.py)
     FINISH_SWEEP = auto()  # sweep again, because the last sweep may have left a stray key
     REST = auto()  # pause until the next keep-alive is due, and check the keys of a long lease

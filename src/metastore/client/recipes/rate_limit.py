@@ -1,4 +1,4 @@
-"""Rate limits, which space out the calls of all processes (decision 0039).
+"""Rate limits, which space out the calls of all processes (docs/internals/queues.md#rate-limits).
 
     _rate_limits/permits/<name>                 a counter of Hit, whose window is one interval
     _rate_limits/permits~                       the start of Hit's index of these counters

@@ -4,7 +4,7 @@ Locks, semaphores, elections, rate limits and `once` all wait in this way. Each 
 *attempt*, which joins the store's queue once (waiter.py), and decides what to do at the front.
 A barrier has no gate, because all its parties must join.
 
-See docs/internals/client-threads.md for the steps of a wait, from the call to its end.
+See docs/internals/client.md for the steps of a wait, from the call to its end.
 """
 
 from collections.abc import Awaitable, Callable

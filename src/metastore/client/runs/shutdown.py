@@ -232,7 +232,7 @@ def owners_of(clients: Collection[LeaseRenewer]) -> list[RunOwner]:
 
 def must_close_later(renewer: LeaseRenewer, owners: list[RunOwner]) -> bool:
     """Returns whether this frame cannot wait for these owners, because it is one of their runs, or
-    a signal handler that holds a lock which they need (docs/internals/client-threads.md)."""
+    a signal handler that holds a lock which they need (docs/internals/client.md)."""
     is_in_run = any(one.is_calling_here for one in owners)
     return is_in_run or (bool(owners) and renewer.is_interrupted()) or renewer.holds_inner_lock()
 

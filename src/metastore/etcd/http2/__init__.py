@@ -6,6 +6,6 @@
     sending     streams, response frames and flow control
     connection  the connection itself, with its events and limits; parses frames with hyperframe
 
-No module here blocks, reads the system clock or depends on gRPC. Decision 0021 explains which parts
-are left to libraries.
+No module here blocks, reads the system clock or depends on gRPC. docs/internals/gateway.md#http2
+explains which parts are left to libraries.
 """

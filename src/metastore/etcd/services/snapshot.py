@@ -4,8 +4,9 @@ As in etcd, the snapshot comes from the member that received the call, and no le
 there is a leader, the snapshot contains every write acknowledged before the call. The backup and
 the snapshot are temporary files, and only one chunk is in memory at a time.
 
-Only the node's code may read a backup (docs/decisions/0017), so the file is created by
-`metastore convert`. That runs in a separate process while the gateway keeps serving.
+Only the node's code may read a backup (docs/internals/gateway.md#snapshots-in-etcds-format), so the
+file is created by `metastore convert`. That runs in a separate process while the gateway keeps
+serving.
 """
 
 import asyncio
