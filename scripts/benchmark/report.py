@@ -10,7 +10,7 @@ import statistics
 import subprocess
 import tempfile
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from datetime import UTC, datetime
 from importlib.metadata import version
 from pathlib import Path
@@ -18,8 +18,10 @@ from typing import Any
 
 import psutil
 from benchmark import comparison
+from benchmark.calls import rows as calls
+from benchmark.calls.rows import System
 from benchmark.comparison import EARLIER, Samples
-from benchmark.contenders import Contender, EarlierMetaStore, Gateways, MetaStore, Row
+from benchmark.contenders import Contender, EarlierMetaStore, Gateways, MetaStore
 from support.environment import ROOT
 
 from metastore.base.system import sync_data
@@ -43,13 +45,17 @@ def save(part: str, measured: Mapping[str, Any]) -> None:
     RESULTS.write_text(json.dumps(rounded, indent=1) + "\n")
 
 
-def gate(commit: str, rows: Sequence[Row], rounds: int, seconds: float) -> int:
-    """Returns 1 if a row is much slower than with this commit. If `commit` is empty, compares the
-    ratios to etcd with the stored ones."""
+def gate(commit: str, only: str, rounds: int, seconds: float) -> int:
+    """Returns 1 if a row of `speed` or `calls` is much slower than with this commit. If `commit` is
+    empty, compares the ratios to etcd with the stored ones."""
+    rows = comparison.rows_with(only, with_more=False)
     if commit:
-        with tempfile.TemporaryDirectory(prefix="metastore-bench-") as folder:
-            contenders = _with_earlier(commit, Path(folder))
-            worse = slower_rows(comparison.measure(contenders, rows, rounds, seconds))
+        with tempfile.TemporaryDirectory(prefix="metastore-bench-") as name:
+            tree = Path(name)
+            archive = subprocess.check_output(["git", "-C", ROOT, "archive", commit])
+            subprocess.run(["tar", "-x", "-C", tree], input=archive, check=True)
+            found = comparison.measure(_with_earlier(tree), rows, rounds, seconds) if rows else {}
+            worse = slower_rows(found | _speeds_of_calls(tree, rounds, only))
     else:
         found = comparison.measure(comparison.all_contenders(), rows, rounds, seconds)
         worse = worse_ratios(read()["speed"]["rows"], found)
@@ -57,16 +63,24 @@ def gate(commit: str, rows: Sequence[Row], rounds: int, seconds: float) -> int:
     return 1 if worse else 0
 
 
-def _with_earlier(commit: str, folder: Path) -> list[Contender]:
-    """Returns our systems, each from this checkout and from the commit."""
-    archive = subprocess.check_output(["git", "-C", ROOT, "archive", commit])
-    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
-    packages = folder / "src"
-    earlier = [*(EarlierMetaStore(name, folder) for name in ENGINES), Gateways(packages=packages)]
+def _with_earlier(tree: Path) -> list[Contender]:
+    """Returns our systems, each from this checkout and from the files of the earlier commit."""
+    earlier = [*(EarlierMetaStore(name, tree) for name in ENGINES), Gateways(packages=tree / "src")]
     for contender in earlier:
         contender.name = EARLIER + contender.name
     pairs = zip([*map(MetaStore, ENGINES), Gateways()], earlier, strict=True)
     return [contender for pair in pairs for contender in pair]
+
+
+def _speeds_of_calls(tree: Path, rounds: int, only: str) -> dict[str, Samples]:
+    """Returns the inverse of each cost, so that a larger figure is better, as for a rate."""
+    systems = {}
+    for engine in ENGINES:
+        systems |= {engine: System(engine), EARLIER + engine: System(engine, tree / "src")}
+    return {
+        row: {name: [1 / cost_ms for cost_ms in costs_ms] for name, costs_ms in samples.items()}
+        for row, samples in calls.measure(systems, rounds, only).items()
+    }
 
 
 def slower_rows(found: Mapping[str, Samples]) -> list[str]:

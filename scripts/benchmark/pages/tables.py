@@ -24,16 +24,7 @@ README_TITLES = {  # by the name of the servers
     "etcd": "etcd",
     "ZooKeeper": "ZooKeeper",
 }
-README_ROWS = (
-    programs.GET,
-    programs.PUT,
-    programs.PUT_BY_TASKS,
-    programs.LOCK,
-    programs.HIT,
-    programs.CELERY_WITH_RESULTS,
-    programs.CRASH,
-    programs.SILENCE,
-)
+README_ROWS = (programs.PUT, programs.PUT_BY_TASKS, programs.LOCK, programs.CRASH)
 README_TABLE = re.compile(r"(?<=<!-- scripts/bench pages writes this table -->\n\n)(\|.*\n)+")
 
 PAGE = """\
@@ -87,7 +78,7 @@ its worst round beats the best one of the others, and its median leads by more t
   smaller lead is not bold.
 * A silent leader is stopped with SIGSTOP. The default timeout for this is 1 s in MetaStore and in
   etcd, and 10 s in ZooKeeper.
-{queues}{groups}{crowds}{age}
+{calls}{queues}{groups}{crowds}{age}
 ## Failover
 
 {failover_context}
@@ -145,6 +136,18 @@ per second. The systems take turns, and the ratios are medians of the rounds.
 {size}
 
 The process of one gateway has {gateway_mb:.0f} MB.
+"""
+
+CALLS = """
+## Everyday calls
+
+{context}
+
+The milliseconds of CPU time in the program, the processes that it starts and its folder's node
+together. Rows that mostly wait show the elapsed time instead. Modules are compiled. The tests use
+the default cluster of the pytest plugin in both columns.
+
+{table}
 """
 
 QUEUES = """
@@ -219,6 +222,7 @@ def write(results: Results, root: Path) -> None:
         programs=_programs(results["programs"]["rows"]),
         versions=", ".join(results["programs"]["versions"]),
         skipped="".join(f"{sentence}\n" for sentence in results["programs"]["skipped"]),
+        calls=_calls(results["calls"]) if "calls" in results else "",
         queues=_queues(results["queues"]) if "queues" in results else "",
         groups=_groups(results["groups"]) if "groups" in results else "",
         crowds=_crowds(results["crowds"]) if "crowds" in results else "",
@@ -346,6 +350,13 @@ def _medians(systems: Mapping[str, Samples], titles: Mapping[str, str]) -> str:
         for row in next(iter(systems.values()))
     )
     return _table([titles[name] for name in systems], lines)
+
+
+def _calls(measured: Results) -> str:
+    rows = measured["rows"]
+    engines = next(iter(rows.values()))
+    table = _medians({one: {row: rows[row][one] for row in rows} for one in engines}, TITLES)
+    return CALLS.format(context=_context("calls", measured), table=table)
 
 
 def _queues(measured: Results) -> str:
