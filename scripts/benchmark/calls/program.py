@@ -94,6 +94,9 @@ class Calls:
     def get_model(self) -> None:
         self._store.get_json("product", kind=Product)
 
+    def take_permit(self) -> None:
+        self._store.rate_limit("api", 100_000, per_s=1).acquire()
+
     def read_range(self) -> None:
         _check(len(self._store.range("keys/", prefix=True)), KEYS)
 
@@ -144,6 +147,7 @@ ROWS = {
     ),
     f"`put(json=)` of {MODELS:,} pydantic models": Row(Calls.put_models, 50),
     "`get_json` of one pydantic model": Row(Calls.get_model, 2000),
+    "a permit of `rate_limit` that is due": Row(Calls.take_permit, 500),
     f"`range` of {KEYS:,} keys": Row(Calls.read_range, 3),
     f"`metastore backup` of {KEYS:,} keys and {LISTED:,} messages, elapsed": Row(
         Calls.back_up, is_elapsed=True
