@@ -128,6 +128,21 @@ def test_doctor_checks_the_queues_of_a_full_store() -> None:
     assert re.search("the queue 'mails' has .* dead letter", found.output)
 
 
+def test_doctor_tells_the_unique_names_of_an_empty_queue_from_messages() -> None:
+    with LocalCluster(1, settings={"quota_bytes": QUOTA_BYTES}) as cluster:
+        client = cluster.client()
+        names = map(str, range(QUOTA_BYTES // 200))
+        client.batch(
+            [ops.enqueue("mails", "", unique=name, unique_for_s=3600) for name in names],
+            return_errors=True,
+        )
+        client.queue("mails").purge()
+        wait_until_status_shows_alarm(client)
+        found = CliRunner().invoke(cli, ["--endpoints", cluster.endpoints[0], "doctor"])
+    assert re.findall("are used by (.*)", found.output) == ["the unique names of the queue 'mails'"]
+    assert "shorten unique_for_s" in found.output
+
+
 def test_doctor_names_what_fills_the_store() -> None:
     with LocalCluster(1, settings={"quota_bytes": QUOTA_BYTES}) as cluster:
         client = cluster.client()

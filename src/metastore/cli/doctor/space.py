@@ -13,6 +13,7 @@ from typing import NamedTuple
 from metastore.base.user_text import printable
 from metastore.client.client import Client
 from metastore.health.findings import NOTE, Finding, size
+from metastore.transport.protocol.group_keys import NAMES
 from metastore.transport.protocol.operations import prefix_end
 from metastore.transport.protocol.rules import RECORD_OVERHEAD_BYTES
 
@@ -49,6 +50,13 @@ _KINDS = (
         b"()",
         "rate limit counters",
         "lower counters_max, or use shorter windows",
+    ),
+    _Kind(
+        b"_queues/",
+        rb"(.+?)/#" + NAMES,
+        "the unique names of the queue {!r}",
+        "they stay until their windows end, so raise quota_bytes or shorten unique_for_s; "
+        "`{metastore} queues {name} --purge` deletes the expired names, and all waiting messages",
     ),
     _Kind(
         b"_queues/",
