@@ -407,7 +407,12 @@ def test_a_task_and_a_job_finish_after_sigterm_under_an_asgi_server(
     eventually("all workers serve", lambda: len(list(project.root.glob("up-*"))) == workers, WAIT_S)
     worker = store.job("report").info().leader.pid
     os.kill(server.pid if receiver == "main" else worker, signal.SIGTERM)
-    eventually("the job finishes while the task runs", lambda: store.get("report"), WAIT_S)
+
+    def has_reported():
+        assert store.job("report").info().leader or store.get("report"), "the worker has died"
+        return store.get("report")
+
+    eventually("the job finishes while the task runs", has_reported, WAIT_S)
     eventually("the consumers stop", lambda: not store.activity().queues[0].consumers, WAIT_S)
     (project.root / "end").touch()
     server.wait(WAIT_S)
