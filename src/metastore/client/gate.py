@@ -41,7 +41,6 @@ class Place:
     wake: Callable[[], None] = noop  # ends the wait of a caller that is held back
     state: PlaceState = PlaceState.HELD_BACK
     failure: str = ""
-    holds_back_others: bool = False  # while the first caller tries to do without the queue
     # The caller sets this with a plain assignment, which KeyboardInterrupt cannot prevent. If its
     # call of `leave` is interrupted, the next caller that comes or goes removes the place.
     has_left: bool = False
@@ -68,11 +67,11 @@ class Gate:
 
     def enter(self, place: Place) -> None:
         self.places[place] = None
-        self.admit()
+        self._admit()
 
     def leave(self, place: Place) -> None:
         self.places.pop(place, None)
-        self.admit()
+        self._admit()
 
     def widen(self) -> None:
         self._extra_places = min(self._extra_places + 1, EXTRA_PLACES_MAX)
@@ -86,12 +85,10 @@ class Gate:
                 place.failure = failure
                 _wake(place, PlaceState.FAILED)
 
-    def admit(self) -> None:
+    def _admit(self) -> None:
         """Admits the first callers. Repeats that after removing any that have left meanwhile."""
         while True:
             first = self.first(WAITERS_MAX + self._extra_places)
-            if first and first[0].holds_back_others:
-                del first[1:]
             for place in first:
                 if place.is_held_back:
                     _wake(place, PlaceState.ADMITTED)

@@ -5,11 +5,9 @@
     _rate_limits/waiters/<name>/<participant>   a queue, as for a lock (lock_queue.py)
 
 The hit that opens a window is a permit, so the counter alone enforces the rate. The queue makes
-waiting fair and cheap, because only its first waiter sends hits. A caller that finds nobody waiting
-sends one hit before it joins, so a permit that is due takes one write instead of three.
+waiting fair and cheap, because only its first waiter sends hits.
 """
 
-import math
 from datetime import timedelta
 from functools import partial
 
@@ -26,7 +24,6 @@ from metastore.client.arguments import (
 )
 from metastore.client.cancellation import check_wait
 from metastore.client.coroutine_runner import run
-from metastore.client.errors import ClientClosed, Unavailable
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import HasBackend
@@ -61,35 +58,15 @@ class _PermitRequest(KeyOwner):
         self._counter_key = prefix + b"/" + name
         # The consumers that empty a full store may need permits.
         self._hit = exempt(ops.hit(prefix, b"/" + name, window_s=interval_s))
-        # As of the last hit: the revision of the counter, and when the next permit is due.
-        self._revision, self._due_at = 0, -math.inf
 
     async def acquire(self, timeout_s: float | None) -> bool:
         """Returns whether the caller has got a permit."""
         deadline = self._backend.deadline(timeout_s)
-        wait = Wait(self._participant, deadline)
 
         async def attempt() -> bool:
-            with wait.holding_back_later_callers() as is_first:
-                if is_first and await self._ask_without_joining(deadline):
-                    return True
-            if deadline <= self._backend.now() < self._due_at:
-                return False  # joining could not change the answer
             return await self._use_key(self._participant.lease(), partial(self._queue_up, deadline))
 
-        return await wait.run(attempt)
-
-    async def _ask_without_joining(self, deadline: float) -> bool:
-        """Returns whether the queue is empty, and a hit is then a permit."""
-        participant = self._participant
-        self._renewer.check_open()
-        try:
-            is_empty = await participant.finds_empty_queue(deadline)
-            is_granted = is_empty and await self._ask(participant.first_limit_s(deadline))
-        except ClientClosed:
-            raise Unavailable("the client was closed") from None
-        check_wait()
-        return is_granted
+        return await Wait(self._participant, deadline).run(attempt)
 
     async def _queue_up(self, deadline: float, leased: LeasedKey) -> bool:
         """Joins the queue, asks for a permit at its front, and leaves."""
@@ -108,14 +85,13 @@ class _PermitRequest(KeyOwner):
 
     async def _wait_for_permit(self, waiter: Waiter, deadline: float) -> bool:
         keys = (self._counter_key, b"")
-        while True:
+        while not _is_permit(hit := await self._ask()):
+            due_at = self._backend.now() + hit.reset_in_s
             # Unlike a sleep, a watch also ends when the client closes or the lease is lost.
-            until = min(self._due_at, deadline)
-            is_reset = await waiter.watch(keys, self._revision, _is_deletion, until)
-            if self._due_at > deadline and not is_reset:
+            is_reset = await waiter.watch(keys, hit.revision, _is_deletion, min(due_at, deadline))
+            if due_at > deadline and not is_reset:
                 return False
-            if await self._ask():
-                return True
+        return True
 
     async def _ask_late(self, waiter: Waiter) -> bool:
         """Leaves the queue after the deadline. A waiter that has just become the first still asks
@@ -123,19 +99,20 @@ class _PermitRequest(KeyOwner):
         if await waiter.leave_unless_first():
             return False
         try:
-            is_granted = await self._ask()
+            hit = await self._ask()
         except LATE_ERRORS:
             waiter.give_up()
             return False
         await waiter.leave()
-        return is_granted
+        return _is_permit(hit)
 
-    async def _ask(self, limit_s: float | None = None) -> bool:
-        """Sends a hit, and returns whether it is a permit."""
+    async def _ask(self) -> HitResult:
         with naming_permission("write", self._participant.needed_prefix):
-            hit = decode_only(await self._backend.perform([self._hit], limit_s), HitResult)
-        self._revision, self._due_at = hit.revision, self._backend.now() + hit.reset_in_s
-        return hit.count == 1
+            return decode_only(await self._backend.perform([self._hit]), HitResult)
+
+
+def _is_permit(hit: HitResult) -> bool:
+    return hit.count == 1
 
 
 def _is_deletion(event: Event) -> bool:

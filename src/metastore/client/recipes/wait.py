@@ -7,8 +7,8 @@ A barrier has no gate, because all its parties must join.
 See docs/internals/client.md for the steps of a wait, from the call to its end.
 """
 
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from metastore.client.errors import ClientClosed, LeaseLost, OutcomeUnknown, Unavailable
 from metastore.client.gate import Gate, Place, PlaceState
@@ -68,19 +68,6 @@ class Wait:
         return self.has_succeeded
 
     # The gate
-
-    @contextmanager
-    def holding_back_later_callers(self) -> Iterator[bool]:
-        """Yields whether this is the client's only caller. If so, later ones stay at the gate
-        during the block, so that they cannot join the queue ahead of this one."""
-        try:
-            with self._renewer.lock:
-                self._place.holds_back_others = len(self._gate.places) == 1
-            yield self._place.holds_back_others
-        finally:
-            self._place.holds_back_others = False
-            with self._renewer.lock:
-                self._gate.admit()
 
     def _enter_gate(self) -> None:
         with self._renewer.lock:

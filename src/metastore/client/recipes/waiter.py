@@ -91,21 +91,6 @@ class Participant:
         process = self.backend.renewer.environment.process()
         return Label(self.role, self.holders_max, *process, wall_ms(self.backend)).encode()
 
-    def first_limit_s(self, deadline: float) -> float:
-        """Returns the timeout of a request that is sent even if the deadline has passed."""
-        return min(
-            self.backend.renewer.timeout_s, max(REQUEST_S_MIN, deadline - self.backend.now())
-        )
-
-    def read_keys(self, count: int) -> Operation:
-        queue = self.queue
-        return schema.range_(queue.start, queue.end, limit=count, keys_only=True, no_count=True)
-
-    async def finds_empty_queue(self, deadline: float) -> bool:
-        with naming_permission("write", self.needed_prefix):
-            results = await self.backend.perform([self.read_keys(1)], self.first_limit_s(deadline))
-            return not decode_only(results, RangeResult)
-
 
 class Waiter:
     """The requests of one attempt, whose key is `leased`. `check_running` can raise an error to
@@ -140,9 +125,8 @@ class Waiter:
         if self._backend.now() < deadline or self.leased.is_lost:
             return False
         queue = self._queue
-        count = min(self._holders_max + FIRST_READ_KEYS, COUNTED_KEYS_MAX)
-        reading = self._participant.read_keys(count)
-        limit_s = self._participant.first_limit_s(deadline)
+        reading = self._read_keys(min(self._holders_max + FIRST_READ_KEYS, COUNTED_KEYS_MAX))
+        limit_s = min(self._renewer.timeout_s, REQUEST_S_MIN)
         given_up = set(self._renewer.given_up.copy())  # `join` would delete these keys
         with suppress(ResponseTooLarge), naming_permission("write", self._needed_prefix):
             found = decode_only(await self._backend.perform([reading], limit_s), RangeResult)
@@ -162,10 +146,9 @@ class Waiter:
                 earlier.append(leased.key)
                 self.give_up()
             writing = self._write_new_key(value, label)
-            reading = self._participant.read_keys(FIRST_READ_KEYS)
-            return [writing, *map(schema.delete_range, earlier), reading]
+            return [writing, *map(schema.delete_range, earlier), self._read_keys(FIRST_READ_KEYS)]
 
-        limit_s = self._participant.first_limit_s(deadline)
+        limit_s = min(self._renewer.timeout_s, max(REQUEST_S_MIN, deadline - self._backend.now()))
         perform = partial(self._backend.perform, timeout_s=limit_s)
         with naming_permission("write", self._needed_prefix):
             written, *_, read = await self._renewer.write(leased, make, perform)
@@ -189,6 +172,10 @@ class Waiter:
         if leased.protects_work:
             lease.protection.add_waiter(leased, leased.key)
         return exempt(schema.put(leased.key, value, lease=lease.id))
+
+    def _read_keys(self, count: int) -> Operation:
+        queue = self._queue
+        return schema.range_(queue.start, queue.end, limit=count, keys_only=True, no_count=True)
 
     async def wait(self, view: QueueView, deadline: float) -> bool:
         """Returns True when this participant becomes a holder, and False at the deadline."""

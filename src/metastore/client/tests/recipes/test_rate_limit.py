@@ -61,21 +61,6 @@ def test_an_idle_time_allows_no_burst(simulated: SimulatedCluster, client: Clien
         assert simulated.now - granted_at == pytest.approx(2, abs=DELAY_S)
 
 
-@pytest.mark.parametrize(
-    ("idle_s", "blocking", "is_granted", "writes"),
-    [(3, True, True, 1), (3, False, True, 1), (0, False, False, 1), (0, True, True, 4)],
-)
-def test_a_caller_joins_the_queue_only_if_it_must_wait(
-    simulated, client, idle_s, blocking, is_granted, writes
-):
-    api = client.rate_limit("api", 1, per_s=2)
-    assert api.acquire()
-    simulated.run_for(idle_s)
-    revision = client.range("any").revision
-    assert api.acquire(blocking) == is_granted
-    assert client.range("any").revision - revision == writes
-
-
 def test_waiters_get_permits_in_order_at_a_constant_cost(
     simulated: SimulatedCluster, client: Client
 ) -> None:
