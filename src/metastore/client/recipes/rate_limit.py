@@ -6,6 +6,9 @@
 
 The hit that opens a window is a permit, so the counter alone enforces the rate. The queue makes
 waiting fair and cheap, because only its first waiter sends hits.
+
+The request that joins the queue also reads the counter. If the caller is first and a permit is due,
+nobody else can take that permit, so one more request sends the hit and leaves the queue.
 """
 
 from datetime import timedelta
@@ -31,7 +34,7 @@ from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.holder import KeyOwner
 from metastore.client.recipes.wait import Wait
 from metastore.client.recipes.waiter import LATE_ERRORS, Participant, Waiter, naming_permission
-from metastore.client.results import HitResult, decode_only
+from metastore.client.results import HitResult, decode_only, raise_if_refused
 from metastore.client.watch import Event
 from metastore.transport.protocol.rules import HIT_NAME_BYTES_MAX
 
@@ -58,39 +61,64 @@ class _PermitRequest(KeyOwner):
         self._counter_key = prefix + b"/" + name
         # The consumers that empty a full store may need permits.
         self._hit = exempt(ops.hit(prefix, b"/" + name, window_s=interval_s))
+        self._reading = ops.hit(prefix, b"/" + name, window_s=interval_s, amount=0)
+        # A permit that was due is missed if the leader's clock goes back, or an evicted waiter
+        # sends a late hit. The caller has then left the queue, and joins it again.
+        self._has_missed_permit = False
 
     async def acquire(self, timeout_s: float | None) -> bool:
         """Returns whether the caller has got a permit."""
         deadline = self._backend.deadline(timeout_s)
+        queue_up = partial(self._queue_up, deadline)
 
         async def attempt() -> bool:
-            return await self._use_key(self._participant.lease(), partial(self._queue_up, deadline))
+            while not await self._use_key(self._participant.lease(), queue_up):
+                if not self._has_missed_permit or self._backend.now() >= deadline:
+                    return False
+            return True
 
         return await Wait(self._participant, deadline).run(attempt)
 
     async def _queue_up(self, deadline: float, leased: LeasedKey) -> bool:
         """Joins the queue, asks for a permit at its front, and leaves."""
-        waiter = Waiter(self._participant, leased)
+        waiter, self._has_missed_permit = Waiter(self._participant, leased), False
         if await waiter.is_turned_away(deadline):
             return False
         with waiter:
-            view = await waiter.join(b"", deadline)
-            if await waiter.wait(view, deadline):
-                is_granted = await self._wait_for_permit(waiter, deadline)
+            view = await waiter.join(b"", deadline, also=[self._reading])
+            counter = decode_only(waiter.other_results, HitResult)
+            is_first = waiter.is_holder_in(view)
+            if is_first and counter.count == 0:
+                is_granted = await self._ask_and_leave(leased)
+                self._has_missed_permit = not is_granted
+            elif await waiter.wait(view, deadline):
+                hit = counter if is_first else None
+                is_granted = await self._wait_for_permit(waiter, deadline, hit)
                 await waiter.leave()
             else:
                 is_granted = await self._ask_late(waiter)
             check_wait()
         return is_granted
 
-    async def _wait_for_permit(self, waiter: Waiter, deadline: float) -> bool:
+    async def _ask_and_leave(self, leased: LeasedKey) -> bool:
+        with naming_permission("write", self._participant.needed_prefix):
+            hit, left = await self._backend.perform([self._hit, ops.delete(leased.key)])
+            raise_if_refused(left)
+            leased.forget()
+            return _is_permit(decode_only([hit], HitResult))
+
+    async def _wait_for_permit(
+        self, waiter: Waiter, deadline: float, hit: HitResult | None
+    ) -> bool:
+        """`hit` is the counter, if the caller has just seen that no permit is due."""
         keys = (self._counter_key, b"")
-        while not _is_permit(hit := await self._ask()):
+        while hit is not None or not _is_permit(hit := await self._ask()):
             due_at = self._backend.now() + hit.reset_in_s
             # Unlike a sleep, a watch also ends when the client closes or the lease is lost.
             is_reset = await waiter.watch(keys, hit.revision, _is_deletion, min(due_at, deadline))
             if due_at > deadline and not is_reset:
                 return False
+            hit = None
         return True
 
     async def _ask_late(self, waiter: Waiter) -> bool:

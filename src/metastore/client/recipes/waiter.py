@@ -8,7 +8,7 @@ gets the lock, even after its deadline (`leave_unless_first`). That fills only o
 semaphore, so a caller that does not wait also stays out of a full queue (`is_turned_away`).
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 
@@ -23,7 +23,14 @@ from metastore.client.leases.lease_state import LeasedKey, LeaseState
 from metastore.client.recipes.backend import Backend, wall_ms
 from metastore.client.recipes.lease import BaseLease
 from metastore.client.recipes.lock_queue import LockQueue, QueueView
-from metastore.client.results import PutResult, RangeResult, decode_only, raise_if_refused
+from metastore.client.results import (
+    BatchResult,
+    KeyValue,
+    PutResult,
+    RangeResult,
+    decode_only,
+    raise_if_refused,
+)
 from metastore.client.watch import Event
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import Operation
@@ -103,6 +110,7 @@ class Waiter:
         self, participant: Participant, leased: LeasedKey, check_running: Callable[[], None] = noop
     ) -> None:
         self.leased = leased
+        self.other_results: list[BatchResult] = []  # see `join`
         self._participant = participant
         self._backend = participant.backend
         self._renewer = participant.backend.renewer
@@ -134,8 +142,11 @@ class Waiter:
             return len(keys - given_up) >= self._holders_max
         return False
 
-    async def join(self, value: bytes, deadline: float) -> QueueView:
-        """Writes the key, and returns the queue."""
+    async def join(
+        self, value: bytes, deadline: float, also: Sequence[Operation] = ()
+    ) -> QueueView:
+        """Writes the key, and returns the queue. The same request performs the operations in
+        `also`, whose results are then in `other_results`."""
         queue, leased, given_up = self._queue, self.leased, self._renewer.given_up
         label = self._participant.label()
         # A barrier would count the keys of earlier attempts, and a lock would wait for them.
@@ -146,12 +157,14 @@ class Waiter:
                 earlier.append(leased.key)
                 self.give_up()
             writing = self._write_new_key(value, label)
-            return [writing, *map(schema.delete_range, earlier), self._read_keys(FIRST_READ_KEYS)]
+            deletions = map(schema.delete_range, earlier)
+            return [writing, *also, *deletions, self._read_keys(FIRST_READ_KEYS)]
 
         limit_s = min(self._renewer.timeout_s, max(REQUEST_S_MIN, deadline - self._backend.now()))
         perform = partial(self._backend.perform, timeout_s=limit_s)
         with naming_permission("write", self._needed_prefix):
-            written, *_, read = await self._renewer.write(leased, make, perform)
+            written, *others, read = await self._renewer.write(leased, make, perform)
+        self.other_results = others[: len(also)]
         for key in earlier:
             with suppress(ValueError):  # another thread may have removed the key already
                 given_up.remove(key)
@@ -177,6 +190,12 @@ class Waiter:
         queue = self._queue
         return schema.range_(queue.start, queue.end, limit=count, keys_only=True, no_count=True)
 
+    def is_holder_in(self, view: QueueView) -> bool:
+        return len(self._ahead_in(view)) < self._holders_max
+
+    def _ahead_in(self, view: QueueView) -> Sequence[KeyValue]:
+        return view.before(self.leased.key, self.leased.revision, self.leased.lease.id)
+
     async def wait(self, view: QueueView, deadline: float) -> bool:
         """Returns True when this participant becomes a holder, and False at the deadline."""
         queue, leased = self._queue, self.leased
@@ -185,7 +204,7 @@ class Waiter:
             return event.item.key in awaited and not queue.is_participant(event.item)
 
         while True:
-            before = view.before(leased.key, leased.revision, leased.lease.id)
+            before = self._ahead_in(view)
             if len(before) < self._holders_max:
                 return True
             keys = (before[-1].key, b"") if self._holders_max == 1 else (queue.start, queue.end)

@@ -12,10 +12,11 @@ from integration.simulator.clients.agent import Agent
 from integration.simulator.machine import environment
 from integration.simulator.recipes.backend import SimulatedBackend, SimulatedLoop
 from integration.simulator.simulated import SimulatedCluster
-from metastore import Client, InvalidRequest, RequestRefused, aio
+from metastore import Client, InvalidRequest, RequestRefused, aio, ops
 from metastore.client.activity.locks import read_locks
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.tests.failing_requests import keys_of
+from metastore.transport.protocol.operations import Hit, Range
 
 HOUR_S = 3600
 DELAY_S = 0.1  # enough for the requests of one call
@@ -59,6 +60,46 @@ def test_an_idle_time_allows_no_burst(simulated: SimulatedCluster, client: Clien
     assert not api.acquire(timeout_s=timedelta(seconds=1))
     with api:
         assert simulated.now - granted_at == pytest.approx(2, abs=DELAY_S)
+
+
+@pytest.mark.parametrize(
+    ("idle_s", "blocking", "is_granted", "writes"),
+    [(3, True, True, 2), (3, False, True, 2), (0, False, False, 2), (0, True, True, 3)],
+)
+def test_a_caller_that_finds_nobody_waiting_needs_few_writes(
+    simulated, client, monkeypatch, idle_s, blocking, is_granted, writes
+):
+    api = client.rate_limit("api", 1, per_s=2)
+    assert api.acquire()
+    simulated.run_for(idle_s)
+    perform, requests = client._perform, []
+
+    def counted(operations, *options):
+        requests.extend([operations] * any(not isinstance(one, Range) for one in operations))
+        return perform(operations, *options)
+
+    monkeypatch.setattr(client, "_perform", counted)
+    assert (api.acquire(blocking), len(requests)) == (is_granted, writes)
+    assert not client.range("_rate_limits/waiters/", prefix=True).items
+
+
+@pytest.mark.parametrize("blocking", [True, False])
+def test_a_caller_gets_no_permit_that_a_late_hit_has_taken_after_it_has_joined(
+    simulated, client, monkeypatch, blocking
+):
+    perform, late = client._perform, [ops.hit("_rate_limits/permits", "/api", window_s=2)]
+
+    def with_late_hit(operations, *options):
+        request = perform(operations, *options)
+        if late and any(isinstance(one, Hit) for one in operations):
+            perform([late.pop()])
+        return request
+
+    monkeypatch.setattr(client, "_perform", with_late_hit)
+    began_at = simulated.now
+    assert client.rate_limit("api", 1, per_s=2).acquire(blocking) == blocking
+    assert (simulated.now - began_at >= 2) == blocking
+    assert not client.range("_rate_limits/waiters/", prefix=True).items
 
 
 def test_waiters_get_permits_in_order_at_a_constant_cost(
