@@ -184,6 +184,29 @@ def test_a_listing_continues_with_a_smaller_page_if_large_messages_follow_small_
     assert [message.size_bytes for message in queue.messages("ready")] == sizes
 
 
+def test_a_listing_continues_with_a_smaller_page_if_its_request_is_too_large(simulated):
+    client, name = simulated.client(), "n" * 8000
+    for _ in range(40):
+        client.batch([ops.enqueue(name, "", priority=number % 2) for number in range(40)])
+    assert len(list(client.queue(name).messages("ready"))) == 1600
+
+
+def test_a_listing_does_not_read_the_bodies_of_other_states(simulated, monkeypatch):
+    client = simulated.client()
+    client.batch([ops.enqueue("calls", "listed", delay_s=DAY_S), ops.enqueue("calls", "other")] * 9)
+    perform, values = client._do, set()
+
+    def recording(*arguments):
+        results = perform(*arguments)
+        values.update(item.value for result in results for item in result)
+        return results
+
+    monkeypatch.setattr(client, "_do", recording)
+    assert len(list(client.queue("calls").messages("delayed"))) == 9
+    assert b"listed" in values
+    assert b"other" not in values
+
+
 def test_retries_and_postponed_messages_become_ready_but_scheduled_ones_stay(
     simulated: SimulatedCluster,
 ) -> None:
