@@ -344,6 +344,31 @@ def test_a_run_cannot_succeed_after_a_shutdown_has_ended_its_once_in_another_thr
     assert [one.attempts for one in queue.messages("ready")] == [0]
 
 
+def test_a_run_cannot_succeed_after_a_shutdown_has_ended_the_once_that_it_awaits(
+    node, second, monkeypatch
+):
+    async def main():
+        client, have_begun = node.aio_client(), asyncio.Barrier(3)
+
+        async def migrate(tick):
+            await have_begun.wait()
+            await tick.stop.wait()
+
+        async def consume(_):
+            await have_begun.wait()
+            await asyncio.gather(migration, return_exceptions=True)
+
+        migration = asyncio.create_task(client.once("job", migrate))
+        client.queue("q", ttl_s=600).consume(consume)
+        await have_begun.wait()
+        await client.close(0)
+
+    monkeypatch.setattr(shutdown, "UNWIND_S", WAIT_S)
+    second.queue("q").put("")
+    asyncio.run(main())
+    assert [one.attempts for one in second.queue("q").messages("ready")] == [0]
+
+
 def test_a_once_that_gives_up_inside_a_run_lets_an_unrelated_run_succeed(
     first: Client, second: Client
 ) -> None:

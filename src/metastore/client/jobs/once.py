@@ -199,15 +199,20 @@ class Once(RunOwner):
         if failure is not None and not is_replaced:
             raise failure
 
+    @property
+    def _may_have_unknown_caller(self) -> bool:
+        """A thread of a pool does not show which run it works for."""
+        return self._thread is not threading.main_thread()
+
     def _pass_stop_on(self, call: Call, failure: BaseException) -> None:
         """Keeps a run that has called this `once` from succeeding, even if it swallows the failure.
 
-        A thread of a pool does not show which run it works for. Then all jobs and consumers that
-        are still running count as having given up; they have no time left anyway."""
+        If an unknown run may be waiting for it, all jobs and consumers that are still running count
+        as having given up; they have no time left anyway."""
         owners = owners_of([self.renewer])
         callers = [one for owner in owners for one in owner.calls if one in call.enclosing]
         is_nested = bool(callers)
-        if not is_nested and self._thread is not threading.main_thread():
+        if not is_nested and self._may_have_unknown_caller:
             callers = [one for owner in owners if not owner.stops_last for one in owner.calls]
         for other in callers:
             other.stop.was_seen = True
@@ -276,6 +281,11 @@ class AsyncOnce(Once):
     def is_calling_here(self) -> bool:
         """Other tasks of the caller's thread can wait for the run."""
         return any(call.is_calling_here for call in self.calls)
+
+    @property
+    def _may_have_unknown_caller(self) -> bool:
+        """A task does not show who awaits it."""
+        return True
 
     async def _make(self, call: Call) -> BaseException | None:
         loop, finished, cancellation = asyncio.get_running_loop(), AsyncSignal(), None
