@@ -55,8 +55,9 @@ _KINDS = (
         b"_queues/",
         rb"(.+?)/#" + NAMES,
         "the unique names of the queue {!r}",
-        "they stay until their windows end, so raise quota_bytes or shorten unique_for_s; "
-        "`{metastore} queues {name} --purge` deletes the expired names, and all waiting messages",
+        "they stay while their messages wait and until their windows end, so add workers, shorten "
+        "unique_for_s or raise quota_bytes; `{metastore} queues {name} --purge` deletes the "
+        "expired names, and all waiting messages",
     ),
     _Kind(
         b"_queues/",
