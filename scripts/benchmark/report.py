@@ -55,10 +55,13 @@ def gate(commit: str, only: str, rounds: int, seconds: float) -> int:
             archive = subprocess.check_output(["git", "-C", ROOT, "archive", commit])
             subprocess.run(["tar", "-x", "-C", tree], input=archive, check=True)
             found = comparison.measure(_with_earlier(tree), rows, rounds, seconds) if rows else {}
-            worse = slower_rows(found | _speeds_of_calls(tree, rounds, only))
+            found |= _speeds_of_calls(tree, rounds, only)
+            worse = slower_rows(found)
     else:
         found = comparison.measure(comparison.all_contenders(), rows, rounds, seconds)
         worse = worse_ratios(read()["speed"]["rows"], found)
+    if not found:
+        raise SystemExit(f"no row contains {only!r}; the rows of `calls` need a COMMIT")
     print("\n" + ("\n".join(worse) or f"no row is below {WORSE:g} of its earlier speed"))
     return 1 if worse else 0
 
