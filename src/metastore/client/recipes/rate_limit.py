@@ -92,8 +92,9 @@ class _PermitRequest(KeyOwner):
                 is_granted = await self._ask_and_leave(leased)
                 self._has_missed_permit = not is_granted
             elif await waiter.wait(view, deadline):
-                hit = counter if is_first else None
-                is_granted = await self._wait_for_permit(waiter, deadline, hit)
+                is_granted = await self._wait_for_permit(
+                    waiter, deadline, counter if is_first else None
+                )
                 await waiter.leave()
             else:
                 is_granted = await self._ask_late(waiter)
@@ -108,18 +109,21 @@ class _PermitRequest(KeyOwner):
             return _is_permit(decode_only([hit], HitResult))
 
     async def _wait_for_permit(
-        self, waiter: Waiter, deadline: float, hit: HitResult | None
+        self, waiter: Waiter, deadline: float, counter: HitResult | None
     ) -> bool:
-        """`hit` is the counter, if the caller has just seen that no permit is due."""
-        keys = (self._counter_key, b"")
-        while hit is not None or not _is_permit(hit := await self._ask()):
-            due_at = self._backend.now() + hit.reset_in_s
-            # Unlike a sleep, a watch also ends when the client closes or the lease is lost.
-            is_reset = await waiter.watch(keys, hit.revision, _is_deletion, min(due_at, deadline))
-            if due_at > deadline and not is_reset:
+        """`counter` is the result of a read that has just shown that no permit is due."""
+        if counter is not None and not await self._wait_until_due(waiter, deadline, counter):
+            return False
+        while not _is_permit(hit := await self._ask()):
+            if not await self._wait_until_due(waiter, deadline, hit):
                 return False
-            hit = None
         return True
+
+    async def _wait_until_due(self, waiter: Waiter, deadline: float, hit: HitResult) -> bool:
+        keys, due_at = (self._counter_key, b""), self._backend.now() + hit.reset_in_s
+        # Unlike a sleep, a watch also ends when the client closes or the lease is lost.
+        is_reset = await waiter.watch(keys, hit.revision, _is_deletion, min(due_at, deadline))
+        return is_reset or due_at <= deadline
 
     async def _ask_late(self, waiter: Waiter) -> bool:
         """Leaves the queue after the deadline. A waiter that has just become the first still asks
