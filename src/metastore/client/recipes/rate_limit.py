@@ -87,14 +87,12 @@ class _PermitRequest(KeyOwner):
         with waiter:
             view = await waiter.join(b"", deadline, also=[self._reading])
             counter = decode_only(waiter.other_results, HitResult)
-            is_first = waiter.is_holder_in(view)
-            if is_first and counter.count == 0:
+            if waiter.is_holder_in(view) and counter.count == 0:
                 is_granted = await self._ask_and_leave(leased)
                 self._has_missed_permit = not is_granted
             elif await waiter.wait(view, deadline):
-                is_granted = await self._wait_for_permit(
-                    waiter, deadline, counter if is_first else None
-                )
+                # This begins with a hit, because only a hit stores that the clock has gone back.
+                is_granted = await self._wait_for_permit(waiter, deadline)
                 await waiter.leave()
             else:
                 is_granted = await self._ask_late(waiter)
@@ -108,22 +106,15 @@ class _PermitRequest(KeyOwner):
             leased.forget()
             return _is_permit(decode_only([hit], HitResult))
 
-    async def _wait_for_permit(
-        self, waiter: Waiter, deadline: float, counter: HitResult | None
-    ) -> bool:
-        """`counter` is the result of a read that has just shown that no permit is due."""
-        if counter is not None and not await self._wait_until_due(waiter, deadline, counter):
-            return False
+    async def _wait_for_permit(self, waiter: Waiter, deadline: float) -> bool:
+        keys = (self._counter_key, b"")
         while not _is_permit(hit := await self._ask()):
-            if not await self._wait_until_due(waiter, deadline, hit):
+            due_at = self._backend.now() + hit.reset_in_s
+            # Unlike a sleep, a watch also ends when the client closes or the lease is lost.
+            is_reset = await waiter.watch(keys, hit.revision, _is_deletion, min(due_at, deadline))
+            if due_at > deadline and not is_reset:
                 return False
         return True
-
-    async def _wait_until_due(self, waiter: Waiter, deadline: float, hit: HitResult) -> bool:
-        keys, due_at = (self._counter_key, b""), self._backend.now() + hit.reset_in_s
-        # Unlike a sleep, a watch also ends when the client closes or the lease is lost.
-        is_reset = await waiter.watch(keys, hit.revision, _is_deletion, min(due_at, deadline))
-        return is_reset or due_at <= deadline
 
     async def _ask_late(self, waiter: Waiter) -> bool:
         """Leaves the queue after the deadline. A waiter that has just become the first still asks

@@ -64,7 +64,7 @@ def test_an_idle_time_allows_no_burst(simulated: SimulatedCluster, client: Clien
 
 @pytest.mark.parametrize(
     ("idle_s", "blocking", "is_granted", "writes"),
-    [(3, True, True, 2), (3, False, True, 2), (0, False, False, 2), (0, True, True, 3)],
+    [(3, True, True, 2), (3, False, True, 2), (0, False, False, 3), (0, True, True, 4)],
 )
 def test_a_caller_that_finds_nobody_waiting_needs_few_writes(
     simulated, client, monkeypatch, idle_s, blocking, is_granted, writes
@@ -181,6 +181,17 @@ def test_a_clock_jump_delays_a_permit_by_at_most_one_interval(
     assert api.acquire()
     assert simulated.now - granted_at == pytest.approx(wait_s, abs=DELAY_S)
     assert not api.acquire(blocking=False)
+
+
+def test_a_clock_that_went_back_before_the_call_delays_it_by_one_interval(
+    simulated, client, monkeypatch
+):
+    api = client.rate_limit("api", 1, per_s=5)
+    assert api.acquire()
+    granted_at = simulated.now
+    monkeypatch.setattr(environment, "WALL_START_MS", environment.WALL_START_MS - HOUR_S * 1000)
+    assert api.acquire()
+    assert simulated.now - granted_at == pytest.approx(5, abs=DELAY_S)
 
 
 def test_later_permits_delete_unused_names(simulated: SimulatedCluster, client: Client) -> None:
