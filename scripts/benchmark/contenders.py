@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
+import psutil
 import zmq
 from benchmark import fan_out, h2, load
 from benchmark.servers import LOOPBACK, Member, Servers
@@ -28,6 +29,7 @@ from metastore.transport.encryption.tokens import Token, format_url
 from metastore.transport.free_ports import random_ports
 
 RESTART_S = 120.0
+SETTLE_S_MAX = 5.0
 
 
 @dataclass(frozen=True)
@@ -283,7 +285,8 @@ class PySyncObj(Contender):
 
 
 def settle() -> None:
-    """Waits between two measurements, so that the disk syncs of one system do not slow down the
-    next one.
-    """
-    time.sleep(0.3)
+    """Waits between two measurements until less than half a processor is busy, so that the syncs,
+    snapshots and compactions of one system do not slow down the next one."""
+    deadline = time.monotonic() + SETTLE_S_MAX
+    while sum(psutil.cpu_percent(0.3, percpu=True)) > 50 and time.monotonic() < deadline:
+        pass
