@@ -133,6 +133,7 @@ def test_cancelling_the_beginning_of_a_block_closes_its_watch(cluster: Any) -> N
     async def body(client: aio.Client) -> None:
         watch = client.watch("a")
         entering = asyncio.create_task(watch.__aenter__())
+        await asyncio.sleep(0)  # a task that is cancelled before its start runs no code at all
         await eventually(lambda: len(watches(node)) == 1)
         entering.cancel()
         await asyncio.wait([entering])
