@@ -123,6 +123,24 @@ if __name__ == "__main__":
     assert len(notes_in(tmp_path)) == 1, errors
 
 
+def test_a_message_that_the_end_of_its_program_breaks_uses_no_attempt(start, first, tmp_path):
+    first.queue("work").put("")
+    program = start("""
+from concurrent.futures import ThreadPoolExecutor
+
+def work(message):
+    open("begun", "w").close()
+    message.stop.wait()
+    ThreadPoolExecutor(1).submit(print)
+
+store.queue("work").consume(work)
+threading.Thread(target=lambda: (threading.main_thread().join(), sys.stdin.read())).start()
+""")
+    eventually("the run begins", (tmp_path / "begun").exists)
+    program.communicate(timeout=WAIT_S)
+    assert [message.attempts for message in first.queue("work").messages("ready")] == [0]
+
+
 def test_a_run_that_the_end_of_its_program_breaks_is_repeated(
     start: Start, first: Client, tmp_path: Path
 ) -> None:
