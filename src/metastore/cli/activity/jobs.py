@@ -10,6 +10,7 @@ from metastore.activity.job_listing import FOLDER_OF, JobInfo, JobKind, RunInfo
 from metastore.activity.names import shown_name
 from metastore.activity.participants import Participant
 from metastore.cli.activity.listing import (
+    brief,
     find_all,
     list_all,
     name_of,
@@ -30,7 +31,6 @@ from metastore.client.client import Client
 
 WAITERS_SHOWN = 3  # the table of all jobs lists at most this many waiters per job
 DONE_SHOWN = 20
-ERROR_CHARACTERS_SHOWN = 120
 # For each flag: the action, and what the command then prints about the job
 ACTIONS = {
     "run_now": (Job.run_now, "will run now"),
@@ -217,7 +217,7 @@ def _run_row(run: RunInfo) -> tuple[object, ...]:
         f"{run.host}:{run.pid}",
         "-" if run.duration_s is None else f"{run.duration_s:g} s",
         run.outcome,
-        _short(run.error),
+        brief(run.error),
     )
 
 
@@ -236,8 +236,4 @@ def _processes(processes: Sequence[Participant]) -> str:
 def _result(run: RunInfo) -> str:
     took = "" if run.duration_s is None else f", took {run.duration_s:g} s"
     text = f"{run.outcome} {when(run.started)} on {run.host}:{run.pid}{took}"
-    return f"{text}\n{_short(run.error)}" if run.error else text
-
-
-def _short(error: str) -> str:
-    return error.partition("\n")[0][:ERROR_CHARACTERS_SHOWN]
+    return f"{text}\n{brief(run.error)}" if run.error else text

@@ -24,6 +24,7 @@ from metastore.client.activity.reading import Requests, read_activity
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import PermissionDenied
 
+REASON_CHARACTERS_SHOWN = 120
 _UNITS = ((86400, "d"), (3600, "h"), (60, "min"))
 T = TypeVar("T")
 
@@ -121,6 +122,12 @@ def when(time: datetime | None, past: str = "ago") -> str:
     size_s, unit = next((one for one in _UNITS if abs(seconds) >= 2 * one[0]), (1, "s"))
     amount = f"{abs(seconds) / size_s:.0f} {unit}"
     return f"in {amount}" if seconds > 0 else f"{amount} {past}"
+
+
+def brief(reason: str) -> str:
+    """Returns the start of an error or a failure reason, for a cell of a table."""
+    line = reason.partition("\n")[0]
+    return line if len(line) <= REASON_CHARACTERS_SHOWN else f"{line[:REASON_CHARACTERS_SHOWN]}..."
 
 
 def name_of(listed: JobInfo | QueueInfo) -> str:

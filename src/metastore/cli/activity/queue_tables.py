@@ -9,6 +9,7 @@ from metastore.activity.queue_listing import (
 )
 from metastore.base.user_text import printable
 from metastore.cli.activity.listing import (
+    brief,
     display_name,
     name_of,
     when,
@@ -19,8 +20,7 @@ from metastore.cli.activity.listing import (
 )
 from metastore.cli.streams import echo
 
-# Tables cut a message body to this length, and a failure reason to twice this length.
-CHARACTERS_SHOWN = 60
+CHARACTERS_SHOWN = 60  # tables cut a message body to this length
 
 
 def show_queues(queues: Sequence[QueueInfo]) -> None:
@@ -37,7 +37,7 @@ def show_queues(queues: Sequence[QueueInfo]) -> None:
     ]
     write_rows(columns, rows, "no queues with messages or consumers found")
     for queue in queues:
-        if reason := printable(_brief(queue.retry_reason)):
+        if reason := printable(brief(queue.retry_reason)):
             echo(f"{name_of(queue)}: a message is waiting for a retry: {reason}")
 
 
@@ -80,7 +80,7 @@ def show_state(state: MessageState, listed: Iterable[MessageInfo]) -> None:
             message.attempts,
             who(message.claim) if message.claim else when(message.due),
             _summary(message),
-            _brief(message.reason),
+            brief(message.reason),
         )
         for message in messages
     ]
@@ -100,7 +100,7 @@ def show_message(message: MessageInfo) -> None:
     if message.postponements:
         facts["postponements"] = message.postponements
     if message.reason:
-        facts["reason"] = _brief(message.reason)
+        facts["reason"] = brief(message.reason)
     if message.claim:
         facts["worker"] = f"{who(message.claim)}, which took it {when(message.claim.since)}"
     elif message.due:
@@ -134,7 +134,7 @@ def _show_messages(title: str, messages: Sequence[MessageInfo]) -> None:
     if messages:
         echo()
     rows = [
-        (one.id, one.attempts, one.postponements, _summary(one), _brief(one.reason))
+        (one.id, one.attempts, one.postponements, _summary(one), brief(one.reason))
         for one in messages
     ]
     columns = (title, "attempts", "postponed", "body", "reason")
@@ -158,10 +158,6 @@ def _group_cells(message: MessageInfo) -> tuple[str, object]:
         return "-", "-"
     is_first = message.state not in ("blocked", "dead")
     return display_name(encode_name(message.group)), message.blocked_count if is_first else "-"
-
-
-def _brief(reason: str) -> str:
-    return reason.partition("\n")[0][: 2 * CHARACTERS_SHOWN]
 
 
 def _summary(message: MessageInfo) -> str:
