@@ -11,7 +11,7 @@ class QuotaSource(StrEnum):
     """The limit that has determined a quota. The values appear in the status and the log."""
 
     SETTING = "setting"
-    DEFAULT = "default"  # the fixed default, used for RocksDB on a large volume
+    DEFAULT = "default"  # the fixed maximum, if the memory and the volume allow more
     DISK = "disk"
     # The remaining values name the tightest memory limit, as in `MemoryLimit.source`.
     RAM = "RAM"
