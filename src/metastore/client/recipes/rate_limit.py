@@ -7,8 +7,9 @@
 The hit that opens a window is a permit, so the counter alone enforces the rate. The queue makes
 waiting fair and cheap, because only its first waiter sends hits.
 
-The request that joins the queue also reads the counter. If the caller is first and a permit is due,
-nobody else can take that permit, so one more request sends the hit and leaves the queue.
+The request that joins the queue also reads the counter. If the caller is first and a permit is due
+at the same revision, nobody else can take that permit, so one more request sends the hit and leaves
+the queue.
 """
 
 from datetime import timedelta
@@ -87,7 +88,9 @@ class _PermitRequest(KeyOwner):
         with waiter:
             view = await waiter.join(b"", deadline, also=[self._reading])
             counter = decode_only(waiter.other_results, HitResult)
-            if waiter.is_holder_in(view) and counter.count == 0:
+            # `join` reads a long queue again, and an earlier waiter may take the permit meanwhile.
+            is_due = counter.count == 0 and counter.revision == view.revision
+            if is_due and waiter.is_holder_in(view):
                 is_granted = await self._ask_and_leave(leased)
                 self._has_missed_permit = not is_granted
             elif await waiter.wait(view, deadline):

@@ -15,6 +15,7 @@ from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, InvalidRequest, RequestRefused, aio, ops
 from metastore.client.activity.locks import read_locks
 from metastore.client.recipes.contender import TTL_S
+from metastore.client.recipes.waiter import FIRST_READ_KEYS, Waiter
 from metastore.client.tests.failing_requests import keys_of
 from metastore.transport.protocol.operations import Hit, Range
 
@@ -100,6 +101,25 @@ def test_a_caller_gets_no_permit_that_a_late_hit_has_taken_after_it_has_joined(
     assert client.rate_limit("api", 1, per_s=2).acquire(blocking) == blocking
     assert (simulated.now - began_at >= 2) == blocking
     assert not client.range("_rate_limits/waiters/", prefix=True).items
+
+
+def test_a_caller_keeps_its_place_if_a_long_queue_takes_the_permit_while_it_is_read(
+    client, monkeypatch
+):
+    earlier, later = client.lease(60, 7), client.lease(60, 8)
+    for number in range(FIRST_READ_KEYS + 1):
+        client.put(f"_rate_limits/waiters/api/7-{number:x}", "", lease=earlier)
+    read = Waiter._read
+
+    async def read_after_the_others_have_moved(waiter):
+        monkeypatch.setattr(Waiter, "_read", read)
+        client.batch([ops.hit("_rate_limits/permits", "/api", window_s=2)])
+        earlier.revoke()
+        client.put("_rate_limits/waiters/api/8", "", lease=later)
+        return await read(waiter)
+
+    monkeypatch.setattr(Waiter, "_read", read_after_the_others_have_moved)
+    assert client.rate_limit("api", 1, per_s=2).acquire(timeout_s=10)
 
 
 def test_waiters_get_permits_in_order_at_a_constant_cost(
