@@ -6,6 +6,8 @@ import pytest
 
 from integration import ROOT
 from integration.support.opened_folders import next_line
+from metastore.integrations.counter_budget import counters_that_fit
+from metastore.transport.protocol.detailed_status import StoreStatus
 
 PAGE = ROOT / "docs" / "operations" / "full-store.md"
 QUOTA_BYTES = 112 << 20  # in a container of 512 MiB
@@ -39,6 +41,11 @@ print((used_after(range(1000, 1100)) - before) / 100)
 UNIQUE = 'queue.put("17", unique=f"item {number}", unique_for_s=3600); queue.take().done()'
 
 
+def counts_of(item):
+    (cell,) = re.findall(rf"^\|[^|]*{item}[^|]*\|([^|]*)\|", PAGE.read_text("utf-8"), re.MULTILINE)
+    return [int(count.replace(",", "")) for count in re.findall(r"\d+,\d+", cell)]
+
+
 @pytest.mark.parametrize(
     ("item", "position", "statement"),
     [
@@ -52,7 +59,12 @@ UNIQUE = 'queue.put("17", unique=f"item {number}", unique_for_s=3600); queue.tak
     ],
 )
 def test_as_many_items_fit_as_the_table_says(programs, item, position, statement):
-    (cell,) = re.findall(rf"^\|[^|]*{item}[^|]*\|([^|]*)\|", PAGE.read_text("utf-8"), re.MULTILINE)
-    documented = int(re.findall(r"\d+,\d+", cell)[position].replace(",", ""))
     item_bytes = float(next_line(programs.start(PROGRAM.format(statement=statement))))
-    assert documented == pytest.approx(QUOTA_BYTES / item_bytes, rel=0.1)
+    assert counts_of(item)[position] == pytest.approx(QUOTA_BYTES / item_bytes, rel=0.1)
+
+
+def test_a_storage_of_limits_keeps_as_many_counters_as_the_table_says():
+    store = StoreStatus(quota_bytes=QUOTA_BYTES, supported_bytes=QUOTA_BYTES, quota_source="cgroup")
+    assert counts_of("Rate limit counter") == [
+        pytest.approx(counters_that_fit(store, b""), rel=0.1)
+    ]
