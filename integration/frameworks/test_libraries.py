@@ -120,10 +120,11 @@ def test_apscheduler_keeps_the_time_of_the_first_run_at_a_restart(programs: Prog
     def first_run_after_start(marker: str, trigger: str, **options: object) -> datetime:
         scheduler = BackgroundScheduler(jobstores={"default": LeaderJobStore(store)})
         scheduler.add_job(print, trigger, id="report", **options)
-        scheduler.add_job(store.put, args=[marker, ""], misfire_grace_time=None)
+        # With an ID, the marker waits for its assignment, which never precedes that of the report.
+        scheduler.add_job(store.put, args=[marker, ""], id=marker, misfire_grace_time=None)
         scheduler.start()
         try:
-            eventually("the scheduler leads", lambda: store.get(marker))
+            eventually("the scheduler has taken its jobs", lambda: store.get(marker))
             return scheduler.get_job("report").next_run_time
         finally:
             scheduler.shutdown()
