@@ -69,11 +69,15 @@ def check_names(cluster: GatewayCluster, nodes: list[str]) -> None:
     )
     if not hasattr(os, "eventfd"):  # prometheus_client measures a process only on Linux
         of_processes = set()
-    # The free space of the disk is known after the first second.
-    eventually("all metrics are served", lambda: "disk_free" in read(f"{nodes[0]}/metrics"))
-    assert names(read(f"{nodes[0]}/metrics")) - of_queues == of_nodes | of_processes
-    gateway = read(f"{cluster.etcd_endpoints[0]}/metrics")
-    assert names(gateway) == of_nodes | of_processes | of_gateways
+
+    def served(url: str) -> Set[str]:
+        """The free space of the disk is known after the first second."""
+        text = eventually("all are served", lambda: "disk_free" in (text := read(url)) and text)
+        return names(text)
+
+    assert served(f"{nodes[0]}/metrics") - of_queues == of_nodes | of_processes
+    gateway = served(f"{cluster.etcd_endpoints[0]}/metrics")
+    assert gateway == of_nodes | of_processes | of_gateways
 
 
 def check_measurements(cluster: GatewayCluster, nodes: list[str]) -> None:
@@ -86,12 +90,15 @@ def check_measurements(cluster: GatewayCluster, nodes: list[str]) -> None:
     url = nodes[leader - 1]
     follower = f"{cluster.others(leader)[0]:x}"
     trips = "etcd_network_peer_round_trip_time_seconds"
-    eventually(
-        "a round trip is measured",
-        lambda: value(samples(read(f"{url}/metrics")), f"{trips}_count", To=follower),
-    )
-    found = samples(read(f"{url}/metrics"))
     requests = "metastore_request_duration_seconds"
+
+    def measured() -> Samples | None:
+        """The metrics can be older than the last reply."""
+        found = samples(read(f"{url}/metrics"))
+        has_puts = value(found, f"{requests}_count", kind="put") >= 20
+        return found if has_puts and value(found, f"{trips}_count", To=follower) else None
+
+    found = eventually("the puts and a round trip are measured", measured)
     assert value(found, f"{requests}_count", kind="put") == 20
     assert 0 < value(found, f"{requests}_sum", kind="put") < 20 * 10
     assert value(found, f"{trips}_sum", To=follower) > 0

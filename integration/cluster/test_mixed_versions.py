@@ -97,7 +97,7 @@ def test_a_new_operation_is_refused_until_every_member_supports_it(
         with pytest.raises(InvalidRequest, match=r"unknown operation.*upgrade the nodes"):
             put_as_next_release(client, b"k", b"refused")
         cluster.move_leader(client, 1)
-        with pytest.raises(Unavailable, match=r"first upgrade and start these nodes: .*3$"):
+        with pytest.raises(Unavailable, match=r"first upgrade and start these nodes.*: .*3$"):
             put_as_next_release(client, b"k", b"refused", timeout_s=3)
         wait_for_same_hash(cluster, client.put("more", "all nodes still run").revision)
 

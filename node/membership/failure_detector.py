@@ -56,6 +56,10 @@ class FailureDetector:
             None if tick is None or self._tick - tick > self._timeout_ticks else self._tick - tick
         )
 
+    def unheard_ticks(self, node_id: int) -> int:
+        """Returns the ticks since a peer last took part, or since the start."""
+        return self._tick - self._last_work_ticks.get(node_id, 0)
+
     def silence(self) -> dict[int, int]:
         """Returns the ticks since the last message, for each member from which this node expects
         messages. The count starts when this node begins to expect messages. So the real silence may

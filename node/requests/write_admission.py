@@ -234,12 +234,15 @@ class WriteAdmission:
     def _why_too_new(self, operations: Sequence[Operation]) -> str:
         """Returns the error text if a member could not apply the operations, otherwise ""."""
         needed = versions.version_needed(operations)
-        if needed <= self._members.cluster_version:
+        # A member that cannot load the state gains nothing from a refusal.
+        in_use = TaggedEnqueue.cluster_version if self._store.has_tags else 0
+        if needed <= max(self._members.cluster_version, in_use):
             return ""
         node_ids = ", ".join(map(str, self._members.membership.ids_below(needed)))
         return (
             f"the request requires cluster version {needed}, but the cluster is at version "
-            f"{self._members.cluster_version}; first upgrade and start these nodes: {node_ids}"
+            f"{self._members.cluster_version}; first upgrade and start these nodes, or remove them "
+            f"with `metastore member remove`: {node_ids}"
         )
 
 

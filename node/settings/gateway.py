@@ -113,16 +113,15 @@ class EtcdSettings:
         "The URLs on which this node serves etcd clients, each as http://HOST:PORT, "
         "https://HOST:PORT, unix://PATH or unixs://PATH (with TLS). The node starts and "
         "supervises a gateway process for them. Requires the `[etcd]` extra.",
-        "If a port is in use, a new node fails to start (exit code 5). A node with data keeps "
-        "retrying, logs each failure, and does not become ready.",
         (),
         item="URL",
+        wrong="If a port is in use, a new node fails to start (exit code 5). A node with data "
+        "keeps retrying, logs each failure, and does not become ready.",
     )
     etcd_advertise: tuple[str, ...] = setting(
         parse_advertised_urls,
         "The client URLs advertised to etcd clients in the member list. Defaults to `etcd`, using "
         "the host of the node's address if `etcd` listens on all interfaces.",
-        "With wrong URLs, clients that use the member list cannot connect.",
         (),
         item="URL",
     )
@@ -131,62 +130,56 @@ class EtcdSettings:
         "The peer URLs advertised to etcd clients in the member list, unless `etcdctl member add` "
         "or `member update` specified others. One of them must have the host and port of "
         "`address`. Defaults to that address with http. Set by `metastore etcd`.",
-        "If no URL matches the address, the default applies. kubeadm identifies its member by "
-        "this URL.",
         (),
         item="URL",
+        wrong="If no URL matches the address, the default applies. kubeadm identifies its member "
+        "by this URL.",
     )
     etcd_metrics: tuple[str, ...] = setting(
         parse_gateway_urls,
         "Additional URLs on which the gateway serves /metrics and /health.",
-        "See `etcd`.",
         (),
         item="URL",
+        wrong="See `etcd`.",
     )
     etcd_cert_file: Path | None = setting(  # noqa: RUF009 - setting() returns a field()
         parse_path_or_nothing,
         "The gateway's TLS certificate for https. It is reloaded when the file changes.",
-        "Clients that do not trust the certificate cannot connect.",
         None,
     )
     etcd_key_file: Path | None = setting(  # noqa: RUF009 - setting() returns a field()
         parse_path_or_nothing,
         "The private key for `etcd_cert_file`.",
-        "See `etcd_cert_file`.",
         None,
     )
     etcd_trusted_ca_file: Path | None = setting(  # noqa: RUF009 - setting() returns a field()
         parse_path_or_nothing,
         "The CA certificates used to verify client certificates. If it is set, every TLS client "
         "needs a certificate.",
-        "With the wrong file, all clients are rejected, or unintended ones accepted.",
         None,
     )
     etcd_client_cert_auth: bool = setting(
         parse_flag,
         "Requires clients to present a certificate signed by a CA in `etcd_trusted_ca_file`. The "
         "certificate's common name is used as the user name.",
-        "If it is false, a certificate names no user. Either way, a trusted certificate has full "
-        "access until you run `etcdctl auth enable`, even if the cluster has a secret.",
         False,
+        wrong="If it is false, a certificate names no user. Either way, a trusted certificate has "
+        "full access until you run `etcdctl auth enable`, even if the cluster has a secret.",
     )
     etcd_tls_min_version: str = setting(
         Choice(*etcd_options.TLS_VERSIONS),
         "The minimum TLS version that the gateway accepts: `TLS1.2` or `TLS1.3`.",
-        "Clients that do not support an accepted version cannot connect.",
         etcd_options.TLS_VERSIONS[0],
     )
     etcd_tls_max_version: str = setting(
         Choice(*etcd_options.TLS_VERSIONS),
         "The maximum TLS version that the gateway accepts.",
-        "See `etcd_tls_min_version`.",
         etcd_options.TLS_VERSIONS[-1],
     )
     etcd_cipher_suites: str = setting(
         parse_cipher_suites,
         "A comma-separated list of the cipher suites that the gateway accepts for TLS 1.2, by "
         "their standard names. Defaults to the suites that Python considers secure.",
-        "Clients without one of these suites cannot connect.",
         "",
     )
     etcd_insecure_anonymous: bool = setting(
@@ -194,66 +187,64 @@ class EtcdSettings:
         "Allows the gateway to serve clients without a token, password or certificate, as etcd "
         "does. It is needed for that if the cluster has a secret, and also for an https URL that "
         "other machines can reach.",
-        "Until you run `etcdctl auth enable`, anyone who can reach the gateway is an "
-        "administrator. `status`, `doctor` and the dashboard report this setting.",
         False,
+        wrong="Until you run `etcdctl auth enable`, anyone who can reach the gateway is an "
+        "administrator. `status`, `doctor` and the dashboard report this setting.",
     )
     etcd_auth_token: str = setting(
         parse_auth_token,
         "The type of authentication token for users of the etcd API: `simple`, or "
         "`jwt,pub-key=FILE,priv-key=FILE,sign-method=NAME`.",
-        "If the nodes have different values, they refuse each other's tokens.",
         "simple",
+        wrong="If the nodes have different values, they refuse each other's tokens.",
     )
     etcd_auth_token_ttl_s: int = setting(
         number_from(1, 1 << 31),
         "The number of seconds after which an unused simple token expires.",
-        "A short TTL forces idle clients to log in again. A long TTL keeps a stolen token valid "
-        "for longer.",
         etcd_options.TOKEN_TTL_S,
     )
     etcd_bcrypt_cost: int = setting(
         number_from(etcd_options.BCRYPT_COST_MIN, etcd_options.BCRYPT_COST_MAX),
         "The bcrypt cost for hashing new passwords. Each increment doubles the time that a login "
         "takes.",
-        "With a low cost, passwords are easier to crack from a backup.",
         etcd_options.BCRYPT_COST,
     )
     etcd_version: str = setting(
         etcd_options.parse_version,
         "The etcd version that the gateway reports. This does not affect which features the "
         "gateway provides.",
-        "If the version is too old, tools such as kubeadm refuse to work, and others disable "
-        "features.",
         etcd_options.ETCD_VERSION,
+        wrong="If the version is too old, tools such as kubeadm refuse to work, and others "
+        "disable features.",
     )
     etcd_watch_progress_ms: int = setting(
         number_from(1, 1 << 40),
         "The interval between progress notifications for idle watches that request them. Use 5000 "
         "for Kubernetes.",
-        "With a long interval, an idle watch may find its revision compacted when it reconnects. "
-        "With a short interval, many idle watches cost CPU time.",
         etcd_options.PROGRESS_MS,
+        wrong="With a long interval, an idle watch may find its revision compacted when it "
+        "reconnects. With a short interval, many idle watches cost CPU time.",
     )
     etcd_learners_max: int = setting(
         number_from(0, MEMBERS_MAX),
         "The maximum number of learners that `etcdctl member add --learner` allows.",
-        "Many learners catching up at the same time put load on the leader.",
         etcd_options.LEARNERS_MAX,
+        wrong="Many learners catching up at the same time put load on the leader.",
     )
     etcd_force_member_changes: bool = setting(
         parse_flag,
         "Allows etcd clients to change the membership while some members are down or have not "
         "started, like etcd's `--strict-reconfig-check=false`.",
-        "After such a change, the running voters may no longer form a majority, which makes the "
-        "cluster unavailable.",
         False,
+        wrong="After such a change, the running voters may no longer form a majority, which makes "
+        "the cluster unavailable.",
     )
     etcd_streams_max: int = setting(
         number_from(1, etcd_options.STREAMS_SETTING_MAX),
         "The maximum number of concurrent calls on one HTTP/2 connection.",
-        "With a small value, a client's calls block until its watches and other calls finish.",
         etcd_options.STREAMS_MAX,
+        wrong="With a small value, a client's calls block until its watches and other calls "
+        "finish.",
     )
 
     def public_etcd_urls(self, scheme: str) -> list[str]:

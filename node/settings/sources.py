@@ -210,13 +210,12 @@ def settings_page() -> str:
         "Generated from the schema in `node/settings/schema.py`: "
         "`python -m metastore.node.settings.sources > docs/operations/settings.md`.",
         "",
-        "You can specify a setting in the TOML file (`--config FILE`), in the environment as "
-        f"`{PREFIX}NAME`, or as a flag. Flags take precedence over the environment, and the "
-        "environment over the file. An unknown name or an invalid value prevents the node from "
-        "starting (exit code 2), and the error reports the source, the key, the value and what "
-        "was expected. There are two exceptions: an empty variable counts as unset, and a "
-        "variable with an unknown name is logged and ignored, because Kubernetes sets such "
-        "variables.",
+        "You can specify a setting such as `data_dir` in the TOML file (`--config FILE`), in the "
+        f"environment as `{PREFIX}DATA_DIR`, or as the flag `{flag_name('data_dir')}`. Flags take "
+        "precedence over the environment, and the environment over the file. An unknown name or an "
+        "invalid value prevents the node from starting (exit code 2). There are two exceptions: an "
+        "empty variable counts as unset, and a variable with an unknown name is logged and "
+        "ignored, because Kubernetes sets such variables.",
         "",
         "A setting with `bytes` in its name takes a number of bytes, or a size in KiB, MiB, GiB or "
         'TiB: `--quota-bytes 512MiB`, or `quota_bytes = "1.5 GiB"` in the file.',
@@ -239,9 +238,9 @@ def settings_page() -> str:
             f"{entry.metadata['help']}",
             "",
             f"* Type: {kind}; default: {_default_text(entry)}",
-            f"* Flag `{flag_name(entry.name)}`, variable `{PREFIX}{entry.name.upper()}`",
-            f"* If misconfigured: {entry.metadata['wrong']}",
         ]
+        if entry.metadata["wrong"]:
+            lines.append(f"* If misconfigured: {entry.metadata['wrong']}")
     return "\n".join(lines) + "\n"
 
 

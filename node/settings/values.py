@@ -197,9 +197,15 @@ def parse_members(value: object) -> tuple[ListedMember, ...]:
 
 
 def setting(
-    parse: Callable[[object], Any], help: str, wrong: str, default: Any = MISSING, item: str = ""
+    parse: Callable[[object], Any],
+    help: str,
+    default: Any = MISSING,
+    *,
+    wrong: str = "",
+    item: str = "",
 ) -> Any:
-    """Returns a dataclass field for a setting. `wrong` describes what a wrong value does. `item` is
-    the format of one item if the setting is a list. The flag of a list can be repeated."""
+    """Returns a dataclass field for a setting. `wrong` describes what a wrong value does, unless
+    that follows from `help`. `item` is the format of one item if the setting is a list. The flag of
+    a list can be repeated."""
     metadata = {"parse": parse, "help": help, "wrong": wrong, "item": item}
     return field(default=default, metadata=metadata)

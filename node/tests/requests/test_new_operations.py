@@ -2,6 +2,7 @@
 
 import pytest
 
+from metastore.engines.store import Store
 from metastore.node.tests.driven_node import Runtime, ask, errors, put, results
 from metastore.transport.protocol import schema, versions
 from metastore.transport.protocol.envelope import ErrorCode
@@ -33,10 +34,22 @@ def test_an_operation_of_a_later_cluster_version_does_not_reach_the_log(
     [refused] = errors(alone)
     assert (refused.code, alone.core.last_index) == (ErrorCode.UNAVAILABLE, last_index)
     assert "requires cluster version 2" in refused.message
-    assert refused.message.endswith("these nodes: 1")
+    assert refused.message.endswith("`metastore member remove`: 1")
 
 
 def test_earlier_operations_are_served_during_an_upgrade(alone: Runtime) -> None:
     ask(alone, 1, put(1))
     alone.settle()
     assert results(alone) == [1]
+
+
+@pytest.mark.parametrize(("needed", "is_refused"), [(2, False), (3, True)])
+def test_a_store_that_has_tags_admits_their_version_and_no_later_one(
+    alone: Runtime, monkeypatch: pytest.MonkeyPatch, needed: int, is_refused: bool
+) -> None:
+    monkeypatch.setattr(Store, "has_tags", True)
+    monkeypatch.setattr(DeleteRange, "cluster_version", needed)
+    last_index = alone.core.last_index
+    ask(alone, 1, schema.encode_request([DELETE]))
+    alone.settle()
+    assert (alone.core.last_index == last_index) == is_refused

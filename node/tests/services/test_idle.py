@@ -63,6 +63,7 @@ def test_the_recent_past_shows_that_a_frozen_node_did_not_lead(bench: Bench) -> 
     idle(bench, 5)
     *_, frozen, thawed = bench.node.status_board.answer("time_series")["situations"]
     assert (frozen.leader_id, thawed.leader_id) == (0, 1)
+    assert (frozen.is_frozen, thawed.is_frozen) == (True, False)
     assert thawed.uptime_s - frozen.uptime_s == pytest.approx(33, abs=2)
 
 

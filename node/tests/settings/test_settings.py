@@ -204,7 +204,9 @@ def test_a_node_ignores_the_environment_variables_of_the_client() -> None:
 def test_every_documented_variable_sets_its_setting(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sources, "_parse", lambda source, key, raw: raw)
     monkeypatch.setattr(sources, "complete", lambda settings, origins: settings)
-    documented = re.findall(r"variable `(\w+)`", settings_page())
+    page = settings_page()
+    assert "`METASTORE_DATA_DIR`" in page  # the example from which a reader derives the others
+    documented = [f"METASTORE_{name.upper()}" for name in re.findall(r"(?m)^## `(\w+)`", page)]
     settings = load([], {name: f"value of {name}" for name in documented})
     assert [getattr(settings, entry.name) for entry in schema()] == [
         f"value of {name}" for name in documented
@@ -267,10 +269,10 @@ def test_a_secret_in_place_of_a_flag_is_not_repeated_in_the_error() -> None:
     assert "<secret>" in str(refusal("ab" * 32))
 
 
-def test_every_setting_has_a_description_and_the_effect_of_wrong_values() -> None:
+def test_every_setting_is_described_in_whole_sentences() -> None:
     for entry in schema():
         assert entry.metadata["help"].endswith("."), entry.name
-        assert entry.metadata["wrong"].endswith("."), entry.name
+        assert not entry.metadata["wrong"] or entry.metadata["wrong"].endswith("."), entry.name
 
 
 def test_the_settings_page_of_the_documentation_is_current() -> None:

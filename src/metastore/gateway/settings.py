@@ -37,39 +37,34 @@ class GatewaySettingsInvalid(Exception):
 class GatewaySettings(EtcdSettings):
     """The settings of a gateway. Raises GatewaySettingsInvalid if they are inconsistent."""
 
-    node: str = setting(str, "Address of the node, as HOST or HOST:PORT.", "")
+    node: str = setting(str, "Address of the node, as HOST or HOST:PORT.")
     etcd: tuple[str, ...] = setting(
         parse_gateway_urls,
         "URLs to listen on for etcd clients.",
-        "",
         ("http://127.0.0.1:2379",),
-        "URL",
+        item="URL",
     )
     secret_file: Path | None = setting(  # noqa: RUF009 - setting() returns a dataclass field
         parse_path_or_nothing,
         "Path of the cluster's secret file. [env METASTORE_SECRET_FILE]",
-        "",
         None,
     )
     connections_max: int = setting(
-        number_from(1, 1 << 31), "Maximum number of concurrent connections.", "", CONNECTIONS_MAX
+        number_from(1, 1 << 31), "Maximum number of concurrent connections.", CONNECTIONS_MAX
     )
     insecure: bool = setting(
         parse_flag,
         "Allow other machines to use plain http and, without a secret, to connect anonymously.",
-        "",
         False,
     )
-    log_level: str = setting(
-        Choice(*log_lines.LEVELS), "Minimum level of log messages.", "", "info"
-    )
-    log_format: str = setting(Choice(*log_lines.FORMATS), "Format of the log.", "", "console")
-    until_stdin_ends: bool = setting(parse_flag, "Exit when the node exits.", "", False)
+    log_level: str = setting(Choice(*log_lines.LEVELS), "Minimum level of log messages.", "info")
+    log_format: str = setting(Choice(*log_lines.FORMATS), "Format of the log.", "console")
+    until_stdin_ends: bool = setting(parse_flag, "Exit when the node exits.", False)
     ready_fd: int = setting(
-        number_from(0, 1 << 31), "File descriptor of a pipe for heartbeats to the node.", "", -1
+        number_from(0, 1 << 31), "File descriptor of a pipe for heartbeats to the node.", -1
     )
     private_id: str = setting(
-        str, "Client ID to use with a node that serves only this gateway.", "", ""
+        str, "Client ID to use with a node that serves only this gateway.", ""
     )
 
     @property

@@ -30,7 +30,8 @@ class ClusterState(NamedTuple):
     """The cluster as one node saw it, from `uptime_s` until the next record. `silent` contains the
     members from which the node expected messages but received none. `is_stalled` means that
     entries have waited for too long, as in the rule `stalled` of health/rules.py. `leader_id` is 0
-    if the node receives no messages of a leader."""
+    if the node receives no messages of a leader. `is_frozen` means that the node's own loop did not
+    run; release 0.2.0 does not record it."""
 
     uptime_s: float
     term: int
@@ -39,3 +40,4 @@ class ClusterState(NamedTuple):
     alarms: Sequence[int]
     is_stalled: bool
     voters: Sequence[int]
+    is_frozen: bool = False
