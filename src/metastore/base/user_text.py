@@ -2,6 +2,7 @@
 
 import logging
 import re
+import shlex
 from contextlib import suppress
 
 LAYOUT = "\n\t"
@@ -13,6 +14,16 @@ def printable(text: str) -> str:
     """Escapes all characters that are not printable, as `repr` does, so that names which differ
     also look different."""
     return "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)
+
+
+def shell_word(name: bytes) -> str:
+    """Quotes a name for a command that the user can paste. The result is printable and has no
+    backtick, because messages put commands between backticks."""
+    text = name.decode(errors="surrogateescape")
+    if text.isprintable() and "`" not in text:
+        return shlex.quote(text)
+    escaped = re.sub(rb"[^\w ./-]", lambda found: b"\\x%02x" % ord(found[0]), name)
+    return f"$'{escaped.decode()}'"
 
 
 def without_controls(text: str, keep: str = "") -> str:

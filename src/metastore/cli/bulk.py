@@ -14,11 +14,11 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import IO
+from typing import IO, NamedTuple
 
 import click
 
-from metastore.activity.queues import split_key
+from metastore.activity.queues import split_key, tagged_queue
 from metastore.cli.addresses import open_client
 from metastore.cli.exit_codes import warn
 from metastore.cli.keys import level_option, scan_one_revision
@@ -35,14 +35,13 @@ from metastore.client.pipeline import Future, Pipeline
 from metastore.client.results import (
     BatchResult,
     ErrorResult,
-    RangeResult,
-    decode_only,
+    decode_get,
     raise_if_refused,
 )
 from metastore.transport.protocol import schema
-from metastore.transport.protocol.group_keys import GROUPS, TAGS, Group, Tag
+from metastore.transport.protocol.group_keys import GROUPS, Group
 from metastore.transport.protocol.operations import Requeue
-from metastore.transport.protocol.queue_keys import is_message_id
+from metastore.transport.protocol.queue_keys import INDEX_KINDS
 from metastore.transport.protocol.results import Code
 
 BATCH_KEYS_MAX = 128
@@ -62,6 +61,12 @@ class LineBatch:
     size_bytes: int = 0
     pairs: list[tuple[bytes, bytes]] = field(default_factory=list)
     line_numbers: list[int] = field(default_factory=list)
+
+
+class _Line(NamedTuple):
+    number: int
+    key: bytes
+    value: bytes
 
 
 class LoadFailed(InvalidRequest):
@@ -119,6 +124,8 @@ class Loader:
         self.has_queues = False
         self._backend = client._make_backend()
         self._has_tags = False
+        # By queue, the groups that were sent before any of its index keys.
+        self._unstarted_groups: dict[bytes, list[_Line]] = {}
         self._on_stored = on_stored
         self._timeout_s = timeout_s
         self._stored_at = time.monotonic()
@@ -165,26 +172,48 @@ class Loader:
         """A store ignores the keys of groups until an operation has used them, so a loaded group
         would stay stuck. A Requeue without a message has only this effect."""
         for key, value in batch.pairs:
-            message_id = b"" if self._has_tags else _after(TAGS, key)
-            if is_message_id(message_id) and Tag.parse(message_id, value):
-                queue = key.removesuffix(TAGS + message_id)
+            if not self._has_tags and (queue := tagged_queue(key, value)):
                 raise_if_refused(run(self._backend.perform([Requeue(queue, b"")]))[0])
                 self._has_tags = True
 
     def _check_groups(self, batch: LineBatch) -> None:
         """Overwriting a group would strand its blocked messages. A dump has the groups of a queue
         before its other keys, so none of its messages has been loaded yet."""
+        started = {queue for key, _ in batch.pairs if (queue := _queue_of(key, INDEX_KINDS))}
+        for queue in started & self._unstarted_groups.keys():
+            self._check_unchanged(self._unstarted_groups.pop(queue))
         groups = [
-            (number, key, value)
+            _Line(number, key, value)
             for number, (key, value) in zip(batch.line_numbers, batch.pairs, strict=True)
-            if _after(GROUPS, key) and Group.parse(value)
+            if _queue_of(key, GROUPS) and Group.parse(value)
         ]
-        reads = [ops.get(key) for _, key, _ in groups]
-        results = run(self._backend.perform(reads)) if reads else []
-        for (number, _, value), result in zip(groups, results, strict=True):
-            if any(item.value != value for item in decode_only([result], RangeResult)):
+        for line, stored in self._with_stored_values(groups):
+            if stored not in (None, line.value):
                 text = "the queue already has messages of this group; drain or purge it first"
-                raise LoadFailed(number, text)
+                raise LoadFailed(line.number, text)
+            if (queue := _queue_of(line.key, GROUPS)) not in started:
+                self._unstarted_groups.setdefault(queue, []).append(line)
+
+    def _check_unchanged(self, groups: list[_Line]) -> None:
+        """A put into a half-loaded group strands its messages. Until the queue has an index key, no
+        worker can have changed a group."""
+        while self._under_way:
+            self._settle_first()
+        for line, stored in self._with_stored_values(groups):
+            if stored != line.value:
+                raise LoadFailed(
+                    line.number,
+                    "a message was sent to this group during the load; stop the producers, drain "
+                    "and then purge the queue, and load it again",
+                )
+
+    def _with_stored_values(self, lines: list[_Line]) -> Iterator[tuple[_Line, bytes | None]]:
+        for start in range(0, len(lines), BATCH_KEYS_MAX):
+            some = lines[start : start + BATCH_KEYS_MAX]
+            results = run(self._backend.perform([ops.get(line.key) for line in some]))
+            for line, result in zip(some, results, strict=True):
+                item = decode_get([result])
+                yield line, None if item is None else item.value
 
     def _settle_first(self) -> None:
         """Waits for the oldest batch until it is stored. Repeats the batch if necessary. Raises an
@@ -222,10 +251,10 @@ class Loader:
             raise type(error)(f"{text}; it is safe to run the same load again") from error
 
 
-def _after(kind: bytes, key: bytes) -> bytes:
-    """Returns the end of a queue's key of this kind, or b"" for any other key."""
+def _queue_of(key: bytes, kinds: bytes | tuple[bytes, ...]) -> bytes:
+    """Returns the prefix of the queue for a key of these kinds, or b"" for any other key."""
     _, _, rest = split_key(key) or (b"", b"", b"")
-    return rest.removeprefix(kind) if rest.startswith(kind) else b""
+    return key.removesuffix(rest) if rest.startswith(kinds) else b""
 
 
 @click.command()

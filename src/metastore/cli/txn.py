@@ -194,8 +194,10 @@ def txn(
     \b
     put KEY VALUE [--lease ID]    get KEY [--prefix]    del KEY [--prefix]
 
-    Quote values that contain spaces. Without options, the command reads the transaction from
-    standard input, where each line starts with if, then or else.
+    Quote values that contain spaces, as in a shell. A word in braces or brackets, such as
+    {"a":1}, keeps its quotes, and a backslash before a letter or a digit is kept. Without options,
+    the command reads the transaction from standard input, where each line starts with if, then or
+    else.
 
     The command prints "succeeded" or "failed" and the result of each operation. It exits with 1 if
     a condition was false.

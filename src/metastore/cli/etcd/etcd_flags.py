@@ -227,17 +227,27 @@ _SECTIONS: Mapping[str, Mapping[str, str]] = {
 _EMPTY: tuple[object, ...] = (None, "", [])
 _BRACKETS_MAX = 32  # how deeply a configuration file can nest them
 _EXPONENT = re.compile(r"[0-9]+(\.[0-9]*)?[eE]\+?[0-9]+")  # PyYAML parses 8e9 as a string
+_GUESSED_TYPES = ("bool", "int", "float", "timestamp")  # what YAML can see in an unquoted word
+
+
+class _Unquoted(str):
+    """A word of the configuration file as it was written. YAML takes it for `guessed`, such as 8
+    for 010, which is right only for a flag that is a number or a switch."""
+
+    guessed: object
 
 
 @dataclass(slots=True)
 class EtcdFlags:
     """The values by flag name, and warnings for the operator. `has_keys` means that the node has
-    MetaStore keys for the traffic between nodes."""
+    MetaStore keys for the traffic between nodes. `guessed` has the text that release 0.2 made of
+    each unquoted word in the file that YAML takes for another type."""
 
     values: dict[str, str] = field(default_factory=dict)
     given: set[str] = field(default_factory=set)
     warnings: list[str] = field(default_factory=list)
     has_keys: bool = False
+    guessed: dict[str, str] = field(default_factory=dict)
 
     def __getitem__(self, name: str) -> str:
         return self.values[name]
@@ -317,6 +327,13 @@ def _take_file(flags: EtcdFlags, path: Path) -> None:
                 raise RecursionError
             super().fetch_more_tokens()
 
+        def construct_unquoted(self, node: Any) -> _Unquoted:
+            word = _Unquoted(node.value)
+            word.guessed = yaml.SafeLoader.yaml_constructors[node.tag](self, node)
+            return word
+
+    for kind in _GUESSED_TYPES:
+        ShallowLoader.add_constructor(f"tag:yaml.org,2002:{kind}", ShallowLoader.construct_unquoted)
     try:
         document = yaml.load(read_text(path), ShallowLoader)
     except RecursionError:
@@ -337,6 +354,8 @@ def _take_file(flags: EtcdFlags, path: Path) -> None:
             flags.warnings.append(f"{path}: {name} is not an etcd setting and has no effect")
         elif value not in _EMPTY:
             _set_flag(flags, name, _to_text(name, value), f"{path}: {name}")
+            if isinstance(value, _Unquoted):
+                flags.guessed[name] = _to_text(name, value.guessed)
 
 
 def _take_discovery(flags: EtcdFlags, section: object, source: str) -> None:
@@ -373,9 +392,13 @@ def _to_text(name: str, value: object) -> str:
     """Converts a value of the configuration file to the format of its flag."""
     if isinstance(value, list):
         return ",".join(map(str, value))
+    is_numeric = name in DURATIONS or USED.get(name, "").isdecimal()
+    if isinstance(value, _Unquoted) and (is_numeric or name in SWITCHES):
+        # For etcd, the retention is text, in which 010 is ten.
+        is_text = name == "auto-compaction-retention" and value.isdecimal()
+        value = value if is_text else value.guessed
     if isinstance(value, bool):
         return str(value).lower()
-    is_numeric = name in DURATIONS or USED.get(name, "").isdecimal()
     if is_numeric and isinstance(value, str) and _EXPONENT.fullmatch(value):
         value = float(value)
     if isinstance(value, float) and value.is_integer():  # Helm writes large integers as floats

@@ -23,6 +23,10 @@ FACTS = ("version", "create_revision", "mod_revision", "lease")
 LINE_BYTES_MAX = 64 << 20  # a value of 10 MiB, in which each byte can need six characters
 
 _FORM = 'an object such as {"key": "a", "value": "1"}'
+_FROM_ETCD = (
+    "this looks like JSON from etcd, whose keys and values are base64; import etcd's data with "
+    "`etcdctl snapshot save` and `metastore restore`, or with `etcdctl make-mirror`"
+)
 # Millions of small objects would need gigabytes. This decoder stops at the first one.
 _UNCHECKED_CHARACTERS_MAX = 64 << 10
 _check_flat = msgspec.json.Decoder(
@@ -62,6 +66,8 @@ def encode_fields(fields: Mapping[str, Any]) -> bytes:
 def decode_line(line: bytes) -> tuple[bytes, bytes, int]:
     """Returns (key, value, lease ID or 0). Raises BadLine if the line is invalid."""
     fields = _parse_object(line)
+    if _is_from_etcd(fields):
+        raise BadLine(_FROM_ETCD)
     unknown = sorted(set(fields) - {*FIELDS, *FACTS})
     if unknown:
         name = shortened(unknown[0])
@@ -70,6 +76,13 @@ def decode_line(line: bytes) -> tuple[bytes, bytes, int]:
     if not key:
         raise BadLine("the key is empty")
     return key, _decode_field(fields, "value"), _decode_lease(fields)
+
+
+def _is_from_etcd(fields: dict[str, Any]) -> bool:
+    """Our `get -o json` always prints the lease, and the revisions as numbers. etcd's HTTP API
+    prints all numbers as text, and etcdctl none."""
+    has_own_types = type(fields.get("mod_revision")) is int and type(fields.get("lease")) is str
+    return "mod_revision" in fields and not has_own_types and "key_base64" not in fields
 
 
 def _parse_object(line: bytes) -> dict[str, Any]:
@@ -81,6 +94,8 @@ def _parse_object(line: bytes) -> dict[str, Any]:
         raise BadLine(f"not UTF-8 at byte {error.start + 1}; save the file as UTF-8") from None
     if text.startswith("["):
         raise BadLine(f"expected {_FORM} on each line, not an array; convert it with jq -c '.[]'")
+    if text.startswith('{"header":'):  # a whole reply can be too long to be parsed below
+        raise BadLine(_FROM_ETCD)
     try:
         if len(text) > _UNCHECKED_CHARACTERS_MAX:
             _check_flat(text)

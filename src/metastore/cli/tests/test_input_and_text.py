@@ -86,7 +86,7 @@ def test_an_error_of_txn_does_not_repeat_a_long_word(run: Run, start: str) -> No
     assert (done.exit_code, len(done.stderr) < 600) == (2, True)
 
 
-@given(st.text(" \t\n'\"\\a#é\x0c", max_size=12))
+@given(st.text(" \t\n'\"\\-#€\x0c", max_size=12))
 def test_words_are_split_as_by_shlex(text: str) -> None:
     def words_or_none(split: Callable[[str], Any]) -> list[str] | None:
         try:
@@ -95,6 +95,27 @@ def test_words_are_split_as_by_shlex(text: str) -> None:
             return None
 
     assert words_or_none(split_words) == words_or_none(shlex.split)
+
+
+@given(st.lists(st.text(" '\"\\a1{}[]", max_size=8), max_size=3))
+def test_words_that_are_quoted_for_a_shell_are_restored(words: list[str]) -> None:
+    escaped = [re.sub(r"\W", r"\\\g<0>", word) or "''" for word in words]
+    assert list(split_words(shlex.join(words))) == list(split_words(" ".join(escaped))) == words
+
+
+@pytest.mark.parametrize(
+    "word",
+    [
+        '{"a":"b c"}',
+        r'["a\"","b"]',
+        r"C:\data\new",
+        r"C:\_old\été",
+        r"\\server\share",
+        r"^\d+\.\d$",
+    ],
+)
+def test_json_and_paths_stay_as_they_were_typed(word: str) -> None:
+    assert list(split_words(f"put {word} {word}")) == ["put", word, word]
 
 
 def test_edited_files_may_begin_with_a_byte_order_mark(

@@ -410,3 +410,17 @@ def test_several_grants_of_one_range_are_combined(tmp_path: Path) -> None:
     make(snapshot, tmp_path / "data")
     with opened(tmp_path / "data") as store:
         assert store._state.auth.roles["r"] == ((auth.Permission.READWRITE, b"a", b"b"),)
+
+
+@pytest.mark.parametrize(("name", "has_tags"), [(b"0" * 20, True), (b"python", False)])
+def test_a_restored_store_respects_tags_if_the_etcd_snapshot_has_one(
+    tmp_path: Path, name: bytes, has_tags: bool
+) -> None:
+    tag = record(b"_queues/mails/#attributes/" + name, 2, value=b"0 0  ann")
+    header = SnapshotHeader(SnapshotMeta(40, 4, Membership().encode()), 3, 0)
+    rows = State(MemoryRecords()).meta_rows()
+    write_snapshot(tmp_path / "backup", Files(), header, [tag, record(b"later", 3)], [], rows)
+    export_snapshot(tmp_path / "backup", tmp_path / "etcd", quiet)
+    make(tmp_path / "etcd", tmp_path / "node")
+    with opened(tmp_path / "node") as store:
+        assert store.has_tags == has_tags

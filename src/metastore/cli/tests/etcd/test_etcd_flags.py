@@ -11,9 +11,16 @@ import pytest
 
 from metastore.cli.etcd.etcd import etcd
 from metastore.cli.etcd.etcd_flags import EtcdFlags, read_flags
-from metastore.cli.etcd.etcd_mapping import MemberLayout, PeerHostPort, layout_of, node_settings
+from metastore.cli.etcd.etcd_mapping import (
+    MemberLayout,
+    PeerHostPort,
+    data_dir,
+    layout_of,
+    node_settings,
+)
 from metastore.node.settings.schema import NodeSettingsInvalid, Settings
 from metastore.node.settings.sources import from_flags
+from metastore.node.storage.identity import IDENTITY_FILE
 
 THREE = "a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380"
 
@@ -435,6 +442,46 @@ def test_a_whole_number_in_the_file_may_be_written_as_a_float(tmp_path: Path, nu
     flags = flags_of_file(tmp_path, text)
     assert (flags["quota-backend-bytes"], flags["name"]) == ("8500000000", "1e3")
     assert flags["corrupt-check-time"] == "8500000000ns"
+
+
+@pytest.mark.parametrize("word", ["010", "no", "True", "1.10", "0x1f", "1_0", "1:30", "2025-01-02"])
+def test_text_in_the_file_stays_as_it_was_written(tmp_path: Path, word: str) -> None:
+    flags = flags_of_file(
+        tmp_path,
+        f"name: {word}\ndata-dir: {word}\ninitial-cluster-token: {word}\n"
+        f"cipher-suites:\n- {word}\nclient-transport-security:\n  cert-file: {word}",
+    )
+    names = ("name", "data-dir", "initial-cluster-token", "cipher-suites", "cert-file")
+    assert {flags[name] for name in names} == {word}
+
+
+def test_numbers_and_switches_in_the_file_follow_yaml(tmp_path: Path) -> None:
+    text = "snapshot-count: 0x10\nauto-compaction-retention: 010\nauto-tls: yes\nproxy: off"
+    flags = flags_of_file(tmp_path, text)
+    assert (flags["snapshot-count"], flags["auto-compaction-retention"]) == ("16", "010")
+    assert flags.is_on("auto-tls")
+
+
+@pytest.mark.parametrize(
+    ("line", "former", "path"),
+    [
+        ("name: 010", "8.etcd", "010.etcd"),
+        ("name: no", "false.etcd", "no.etcd"),
+        ("name: 2.0", "2.etcd", "2.0.etcd"),
+        ("data-dir: 1.10", "1.1", "1.10"),
+    ],
+)
+def test_a_directory_that_an_earlier_release_has_derived_is_not_abandoned(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line: str, former: str, path: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert data_dir(flags_of_file(tmp_path, line)) == path
+    Path(former).mkdir()
+    Path(former, IDENTITY_FILE).touch()
+    with pytest.raises(click.UsageError, match="has a member's data") as refusal:
+        data_dir(flags_of_file(tmp_path, line))
+    _, *advised = re.findall("`(.*?)`", refusal.value.message)
+    assert [data_dir(flags_of_file(tmp_path, one)) for one in advised] == [former, path]
 
 
 # Traffic between nodes

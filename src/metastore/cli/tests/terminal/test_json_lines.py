@@ -4,8 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from metastore.cli.terminal.json_lines import BadLine, decode_line, encode_line
+from metastore.cli.terminal.json_lines import BadLine, decode_line, encode_fields, encode_line
+from metastore.cli.terminal.printing import item_fields
 from metastore.client.arguments import prefix_range
+from metastore.client.results import KeyValue
 
 
 @given(st.binary(min_size=1), st.binary(), st.integers())
@@ -68,3 +70,27 @@ def test_the_range_of_a_prefix_holds_exactly_the_keys_that_start_with_it(
 def test_a_lease_can_also_be_a_number() -> None:
     line = b'{"key": "a", "value": "1", "lease": %s}'
     assert decode_line(line % b"255") == decode_line(line % b'"ff"') != decode_line(line % b"0")
+
+
+ETCD_KEY = '{"key":"Zm9v","create_revision":2,"mod_revision":2,"version":1,"value":"YmFy"}'
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        ETCD_KEY,
+        ETCD_KEY.replace("}", ',"lease":7587}'),
+        ETCD_KEY.replace(',"value":"YmFy"', ""),
+        '{"key":"Zm9v","mod_revision":"2","value":"YmFy","lease":"7587"}',
+        '{"header":{"revision":2},"kvs":[' + ETCD_KEY + '],"count":1}',
+        pytest.param('{"header":{},"kvs":[' + ",".join([ETCD_KEY] * 2000) + "]}", id="long"),
+    ],
+)
+def test_the_json_of_etcd_is_refused_with_the_way_to_import_it(line: str) -> None:
+    with pytest.raises(BadLine, match=r"base64.*metastore restore"):
+        decode_line(line.encode())
+
+
+def test_a_line_of_our_own_get_is_not_mistaken_for_one_of_etcd() -> None:
+    line = encode_fields(item_fields(KeyValue(b"Zm9v", b"YmFy", 2, 2, 1, 0)))
+    assert decode_line(line) == (b"Zm9v", b"YmFy", 0)
