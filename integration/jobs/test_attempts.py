@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 from integration.jobs.job_runs import WAIT_S, Clock, job_of, revoke_leader, stored, wait_for_stop
-from metastore import Client, LeaseLost, Tick
+from metastore import Client, LeaseLost, OutcomeUnknown, Tick, Unavailable
 from metastore.client.jobs import periodic
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
@@ -82,6 +82,37 @@ def test_the_delay_before_the_fourth_attempt_keeps_nothing_waiting(
     expected = [1, 2, 3, 4] if cause == "test clock" else [1, 2, 3, 4, 1]
     assert runs.wait_for_runs(len(expected))[3] == "ok"
     assert runs.attempts == expected
+
+
+def after_outage(link: str) -> Exception:
+    error = ValueError("no report")
+    setattr(error, link, Unavailable("no leader"))
+    return error
+
+
+@pytest.mark.parametrize(
+    ("error", "at_most_once", "outcomes"),
+    [
+        (Unavailable("no leader"), False, ["interrupted", "ok"]),
+        (OutcomeUnknown("no reply"), False, ["interrupted", "ok"]),
+        (ExceptionGroup("", [Unavailable("no leader")]), False, ["interrupted", "ok"]),
+        (ExceptionGroup("", [Unavailable("no leader"), ValueError()]), False, ["failed"]),
+        (after_outage("__cause__"), False, ["interrupted", "ok"]),
+        (after_outage("__context__"), False, ["failed"]),
+        (OutcomeUnknown("no reply"), True, ["failed"]),
+    ],
+)
+def test_a_tick_that_an_outage_has_failed_is_repeated(
+    first: Client, error: Exception, at_most_once: bool, outcomes: list[str]
+) -> None:
+    def work(tick: Tick) -> None:
+        if tick.attempt == 1:
+            raise error
+
+    first.every("@yearly", work, name="job", at_most_once=at_most_once)
+    first.job("job").run_now()
+    eventually("the tick is settled", lambda: stored(first).settled_tick_ms, WAIT_S)
+    assert [run.outcome for run in reversed(first.job("job").info().runs)] == outcomes
 
 
 def test_a_check_that_is_swallowed_after_a_lost_lease_does_not_complete_the_tick(

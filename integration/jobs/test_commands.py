@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from integration.support.tenants import add_token, url_of
 from metastore import Client, aio
 from metastore.activity.jobs import Record
 from metastore.activity.queues import NO_RESULT
+from metastore.cli import bulk
 from metastore.cli.main import cli
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
@@ -187,6 +189,26 @@ def test_a_group_continues_in_the_store_that_has_loaded_it(
         queue = other.client().queue("mails")
         queue.take().done()
         assert [message.text for message in queue.messages("ready")] == ["2"]
+
+
+def test_a_load_fails_if_a_producer_changes_a_half_loaded_group(
+    node: LocalCluster, first: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def batches() -> Iterator[bulk.LineBatch]:
+        group, *others = bulk.read_batches(lines)
+        yield group
+        eventually("the group is stored", lambda: first.range("_queues/", prefix=True))
+        queue.put("new", group="ann")
+        yield from others
+
+    monkeypatch.setattr(bulk, "BATCH_KEYS_MAX", 1)
+    queue = first.queue("mails")
+    for text in "12":
+        queue.put(text, group="ann")
+    lines = command(node, "dump").stdout_bytes.splitlines()
+    queue.purge()
+    with pytest.raises(bulk.LoadFailed, match="during the load"):
+        bulk.Loader(first, lambda _: None, 60).load(batches())
 
 
 def test_a_taken_message_is_shown_with_its_process(node: LocalCluster, first: Client) -> None:

@@ -1,17 +1,20 @@
 """`consume` on a real node: batches, failures, time limits, stops, and processes that die."""
 
 import asyncio
+import contextvars
 import gc
 import logging
 import shutil
 import threading
 import weakref
+from contextlib import suppress
 from functools import partial
 from typing import Any
+from unittest import mock
 
 import pytest
 
-from integration.jobs.job_runs import WAIT_S, wait_for_stop
+from integration.jobs.job_runs import WAIT_S, job_of, wait_for_stop
 from metastore import (
     Client,
     ConsumedMessage,
@@ -26,9 +29,11 @@ from metastore import (
     ops,
 )
 from metastore.client.coroutine_runner import run
+from metastore.client.leases.lease_state import LeasedKey, LeaseInDoubt
 from metastore.client.queues import consumer as consumers
 from metastore.client.queues import poison
 from metastore.client.queues.advancing import advance_messages
+from metastore.client.runs import shutdown
 from metastore.client.runs.runner import RunnerBackend
 from metastore.testing import LocalCluster
 from metastore.testing.clock import is_idle, refresh
@@ -191,7 +196,7 @@ def test_a_call_that_exceeds_its_time_limit_fails_and_is_repeated_with_a_higher_
     queue.consume(calls, time_limit_s=0.05)
     (dead,) = eventually("it is dead", queue.dead_letters)
     calls.wait_for(2)
-    earlier, later = calls.messages
+    earlier, later = sorted(calls.messages, key=lambda one: one.attempts)  # threads can overtake
     assert (earlier.stop.is_set(), earlier.fencing_token < later.fencing_token) == (True, True)
     assert TimedOut.__name__ in dead.reason
     calls.gate.set()
@@ -489,6 +494,51 @@ def test_failures_in_a_full_store_have_short_notes() -> None:
         assert len(dead.value) <= 340
 
 
+def test_a_consumer_can_write_to_a_full_store_up_to_its_ceiling() -> None:
+    def forward(message: ConsumedMessage) -> None:
+        client.queue("next").put("1")
+        client.txn([], [ops.put("a", ""), ops.enqueue("next", "2", group="ann")])
+        client.batch([ops.put("b", ""), ops.enqueue("next", "3")])
+        for number in range(100):
+            client.put(f"results/{number}", bytes(200_000))
+
+    with LocalCluster(1, settings={"quota_bytes": 1 << 20}) as cluster:
+        client = cluster.client(timeout_s=WAIT_S)
+        queue = client.queue("mails", max_attempts=1)
+        queue.put("x")
+        client.put("big", bytes(1_100_000))
+        eventually("the store is full", client.admin.alarms)
+        with queue.consume(forward):
+            (dead,) = eventually("a write is refused", queue.dead_letters)
+        assert "RequestRefused" in dead.reason
+        assert (client.queue("next").count(), len(client.range("results/", prefix=True))) == (3, 5)
+        with pytest.raises(RequestRefused, match="space exceeded"):
+            queue.put("new work")
+
+
+def test_only_a_running_consumer_can_write_to_a_full_store() -> None:
+    def work(_: ConsumedMessage) -> None:
+        contexts.append(contextvars.copy_context())  # as a task that outlives the function has it
+
+    def tick() -> None:
+        client.put("from a job", "")
+
+    contexts: list[contextvars.Context] = []
+    with LocalCluster(1, settings={"quota_bytes": 1 << 20}) as cluster:
+        client = cluster.client(timeout_s=WAIT_S)
+        queue = client.queue("mails")
+        queue.put("x")
+        client.put("big", bytes(1_100_000))
+        eventually("the store is full", client.admin.alarms)
+        with queue.consume(work):
+            eventually("the message is done", lambda: not queue.count())
+        with pytest.raises(RequestRefused, match="space exceeded"):
+            contexts[0].run(client.put, "later", "")
+        with client.every(0.05, tick, name="job"):
+            last = eventually("a tick has ended", lambda: job_of(client).last_run)
+        assert "space exceeded" in last.error
+
+
 @pytest.mark.parametrize("is_coroutine", [False, True])
 def test_a_message_returns_if_its_function_returns_after_it_has_seen_stop(
     first: Client, second: Client, is_coroutine: bool
@@ -544,3 +594,35 @@ def test_a_message_with_one_attempt_is_not_repeated_after_an_early_return(
     first.close()
     assert second.queue("q").count() == 0
     assert len(second.range("_queues/q/#dead/", prefix=True)) == 1
+
+
+@pytest.mark.parametrize("checks_again", [False, True])
+def test_a_function_has_failed_if_it_returns_after_a_check_in_doubt(
+    first: Client, checks_again: bool
+) -> None:
+    def work(message: ConsumedMessage) -> None:
+        with mock.patch.object(LeasedKey, "verify", side_effect=LeaseInDoubt), suppress(Exception):
+            message.check()
+        if checks_again:
+            message.check()
+
+    fill(first, 1)
+    queue = first.queue("q", max_attempts=1)
+    with queue.consume(work):
+        eventually("it has ended", lambda: not queue.count())
+    reasons = [one.reason for one in queue.dead_letters()]
+    assert ["not confirmed" in one for one in reasons] == ([] if checks_again else [True])
+
+
+def test_a_timeout_of_close_counts_after_a_with_block_has_stopped_waiting(
+    first: Client, second: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shutdown, "FINISH_S", 0)
+    monkeypatch.setattr(shutdown, "UNWIND_S", 0)
+    calls = Calls()
+    fill(first, 1)
+    with first.queue("q").consume(calls):
+        calls.wait_for(1)
+    threading.Timer(0.2, calls.gate.set).start()
+    first.close(WAIT_S)
+    assert second.queue("q").count() == 0

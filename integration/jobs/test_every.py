@@ -422,8 +422,8 @@ def test_a_job_without_permission_reports_it_and_runs_in_a_permitted_namespace(
         keys = add_token(operator, "shop", read="shop/", write="shop/")
         with client_of(cluster, keys) as client:
             runs = Runs()
-            client.every(PERIOD_S, runs, name="job")
             began_at = time.monotonic()
+            client.every(PERIOD_S, runs, name="job")
             eventually("it has tried twice", lambda: len(caplog.messages) >= 2)
             assert time.monotonic() - began_at > 0.9
             assert "may not write '_jobs/every/job/" in caplog.messages[0]

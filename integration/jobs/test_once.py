@@ -357,6 +357,7 @@ def test_a_run_cannot_succeed_after_a_shutdown_has_ended_the_once_that_it_awaits
         async def consume(_):
             await have_begun.wait()
             await asyncio.gather(migration, return_exceptions=True)
+            await asyncio.sleep(0.2)  # the shutdown must also wait for this cleanup
 
         migration = asyncio.create_task(client.once("job", migrate))
         client.queue("q", ttl_s=600).consume(consume)
@@ -426,3 +427,23 @@ def test_a_close_inside_once_still_waits_for_the_other_runs(first: Client, secon
     first.queue("q").consume(consume)
     assert has_begun.wait(WAIT_S)
     assert first.once("job", close)
+
+
+def test_a_run_cannot_succeed_after_the_once_of_another_client_has_given_up(
+    first: Client, second: Client
+) -> None:
+    def migrate(tick: Tick) -> None:
+        has_begun.set()
+        wait_for_stop(tick)
+        tick.check()
+
+    def consume(_: object) -> None:
+        with suppress(Exception):
+            second.once("job", migrate)
+
+    has_begun, queue = threading.Event(), first.queue("q", max_attempts=1)
+    queue.put("")
+    with queue.consume(consume):
+        assert has_begun.wait(WAIT_S)
+        second.close()
+    assert len(queue.dead_letters()) == 1

@@ -12,6 +12,7 @@ import pytest
 from metastore.client.runs.servers import REIMPORTED_WARNING, SKIPPED_WARNING
 from metastore.testing import LocalCluster
 
+pytestmark = pytest.mark.private_hooks
 SHOP = """
 import metastore
 

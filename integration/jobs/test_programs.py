@@ -18,6 +18,7 @@ from metastore import Client
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
+pytestmark = pytest.mark.private_hooks
 HEAD = """
 import multiprocessing, os, sys, threading, time, warnings
 from metastore import Client
@@ -358,3 +359,19 @@ asyncio.run(main())
 
 def test_stopping_an_inherited_asyncio_leader_does_nothing(start: Start) -> None:
     assert start(STOP_IN_A_CHILD).wait(WAIT_S) == 0
+
+
+def test_a_thread_can_load_the_clients_after_the_main_thread_has_ended(node: LocalCluster) -> None:
+    program = """
+import sys, threading, metastore
+
+def work():
+    threading.main_thread().join()
+    metastore.open, metastore.aio.Client
+    with metastore.Client(sys.argv[1], timeout_s=30) as store:
+        store.once("job", lambda: print("done"))
+
+threading.Thread(target=work).start()
+"""
+    command = [sys.executable, "-c", program, node.endpoints[0]]
+    assert subprocess.check_output(command, text=True, timeout=WAIT_S) == "done\n"

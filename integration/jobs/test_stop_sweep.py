@@ -305,9 +305,13 @@ def end_around_the_wins(
     worker: ThreadedWorker | AsyncWorker, runs: list[Run], ending: str, rng: random.Random
 ) -> None:
     """Ends the waits and the runs at about the same time, in a random order."""
-    for run in runs:
-        if run.kind == "once" and not run.may_end.is_set():
-            run.owner.stop()  # or the shutdown would stop it last, and then wait UNWIND_S in vain
+    # The shutdown would wait UNWIND_S in vain for work that outlasts it: for a `once` that it stops
+    # last, and for a run that has given up because it might have awaited a `once`.
+    for run in (one for one in runs if not one.may_end.is_set()):
+        if run.kind == "once":
+            run.owner.stop()
+        for call in run.owner.calls:
+            call.is_left = True
     if isinstance(worker, AsyncWorker):
         worker.slow_down()
     spread_s = SPREAD_S + 4 * worker.turn_s

@@ -11,6 +11,7 @@ from integration.support.opened_folders import Programs, next_line
 from metastore import Client, ClientMisused, InvalidRequest
 from metastore.testing.waiting import eventually
 
+pytestmark = pytest.mark.private_hooks
 HEAD = """
 import asyncio, multiprocessing, os, signal, sys, threading, time, warnings
 import metastore

@@ -19,6 +19,16 @@
     seeds       runs many seeds, and makes a failing run smaller
     simulated   SimulatedCluster: a simulated cluster that a test drives with a blocking client
 
+Each line of this diagram uses only the lines below it, and ">" means the same within a line:
+
+    seeds > run, lifecycle/, gray/
+    recipes/ > clients/
+    recovery, nemesis > mistaken_node
+    cluster > checkers
+    machine/
+    options, snapshot_network > network
+    simulation
+
 The same seed always gives the same run. The simulator never waits, opens no sockets and reads no
 real clock. scripts/simulate runs thousands of seeds.
 """

@@ -13,10 +13,10 @@ from metastore.client.aio.watch import Watch
 from metastore.client.jobs.periodic import AsyncPeriodicJob as PeriodicJob
 from metastore.client.jobs.tick import AsyncTick as Tick
 from metastore.client.machines.replicated import AsyncReplicatedMachine as ReplicatedMachine
+from metastore.client.queues.async_queue import AsyncQueue as Queue
 from metastore.client.queues.consumed import AsyncConsumedMessage as ConsumedMessage
 from metastore.client.queues.consumer import AsyncConsumer as Consumer
 from metastore.client.queues.message import AsyncQueueMessage as QueueMessage
-from metastore.client.queues.queue import AsyncQueue as Queue
 from metastore.client.recipes.acquisition import AsyncAcquisition as Acquisition
 from metastore.client.recipes.barrier import AsyncBarrier as Barrier
 from metastore.client.recipes.counter import AsyncCounter as Counter

@@ -2,7 +2,16 @@
 
 The disk offers two interfaces: files.py for the memory engine and snapshots, and rocks.py for the
 RocksDB engine. node.py creates one disk for each machine. The disk takes all random numbers from
-the stream that it receives.
+the stream that it receives. After each event, this remains:
+
+    kill           everything written; a database loses unflushed writes that bypassed its log
+    power loss     of a file, what was synced, and of the rest nothing, a prefix, or any pages (512
+                   or 4096 bytes); of a database, what was synced or flushed, and the first few
+                   later batches; files.py has the rules for padding and names
+    failed sync    not the data that it should have written, which are lost at once or at the next
+                   power loss; the next sync succeeds
+    full disk      a write up to where the space ends
+    bit rot        durable data with one flipped bit
 """
 
 import math

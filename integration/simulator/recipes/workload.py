@@ -24,7 +24,7 @@ from metastore.client.errors import (
     TimedOut,
 )
 from metastore.client.machines.replicated import AsyncReplicatedMachine
-from metastore.client.queues.queue import AsyncQueue
+from metastore.client.queues.async_queue import AsyncQueue
 from metastore.client.recipes.barrier import AsyncBarrier
 from metastore.client.recipes.counter import AsyncCounter
 from metastore.client.recipes.leader import AsyncCampaign, AsyncLeadership

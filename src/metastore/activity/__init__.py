@@ -9,8 +9,9 @@ reports        the expiring keys in which a process reports repeated failures or
 locks          the keys of locks, semaphores, elections and barriers, and who holds them
 search         finds the namespaces that have jobs, queues or locks
 job_listing    reads the jobs of a namespace
-groups         reads the groups of a queue, and how long its oldest blocked message has waited
+groups         reads the groups of a queue
 messages       reads the messages of a queue, with their claims and workers
+blocked_groups finds the stuck groups, the largest ones, and the oldest blocked message
 backlog        finds how long the oldest ready message of a queue has waited
 queue_listing  reads the queues of a namespace
 findings       the rules that decide which jobs, queues and locks need attention

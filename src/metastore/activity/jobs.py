@@ -90,6 +90,7 @@ class Record(Stored, frozen=True, kw_only=True):
     next_tick_ms: int = 0
     resumed_ms: int = 0  # when the job was resumed; 0 once its next run has been scheduled
     settled_tick_ms: int = 0  # the latest scheduled time whose run has succeeded or failed
+    covered_ms: int = 0  # `Tick.due_times` yields only the scheduled times after this one
     usual_ms: int = 0  # the duration of the last run that has succeeded
     is_paused: bool = False
     is_requested: bool = False  # True while a run requested with `run_now` is waiting to start

@@ -25,7 +25,7 @@ import msgspec
 from msgspec.structs import replace
 
 from metastore.activity.jobs import Stored, parse_json
-from metastore.transport.protocol.group_keys import BLOCKED
+from metastore.transport.protocol.group_keys import BLOCKED, TAGS, Tag
 from metastore.transport.protocol.operations import prefix_end
 from metastore.transport.protocol.queue_keys import (
     DEAD,
@@ -33,6 +33,7 @@ from metastore.transport.protocol.queue_keys import (
     READY,
     TAKEN,
     TIMED,
+    is_message_id,
     parse_index_key,
     split_value,
     timed_key,
@@ -183,6 +184,14 @@ def split_key(key: bytes) -> tuple[bytes, bytes, bytes] | None:
     namespace, _, rest = key.partition(QUEUES)
     name, is_found, rest = rest.partition(NAME_END)
     return (namespace, name, rest) if is_found and name else None
+
+
+def tagged_queue(key: bytes, value: bytes) -> bytes:
+    """Returns the prefix of the queue if these are the key and the value of a Tag, or else b""."""
+    _, _, rest = split_key(key) or (b"", b"", b"")
+    message_id = rest.removeprefix(TAGS)
+    is_tag = rest.startswith(TAGS) and is_message_id(message_id) and Tag.parse(message_id, value)
+    return key.removesuffix(rest) if is_tag else b""
 
 
 def counted_ranges(prefix: bytes, now_ms: int) -> list[tuple[bytes, bytes]]:

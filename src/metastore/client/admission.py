@@ -1,5 +1,6 @@
 """Marks the writes that a full store still admits. node/services/quota.py has the rule."""
 
+from collections.abc import Sequence
 from typing import Any
 
 from msgspec import structs
@@ -32,3 +33,8 @@ def admitted_as(admission: int, operation: Operation) -> Operation:
 def exempt(operation: Operation) -> Operation:
     """For small writes whose number is bounded by the processes, locks, jobs or messages."""
     return admitted_as(Flag.EXEMPT, operation)
+
+
+def as_accepted_work(operations: Sequence[Operation]) -> list[Operation]:
+    """Lets the writes that a full store would refuse continue up to the ceiling."""
+    return [admitted_as(Flag.ACCEPTED_WORK, one) if one.grows_store else one for one in operations]

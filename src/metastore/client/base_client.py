@@ -10,10 +10,12 @@ from weakref import WeakValueDictionary
 import zmq
 
 from metastore.base import redirection
+from metastore.client.admission import as_accepted_work
 from metastore.client.arguments import (
     to_default_timeout,
     to_timeout,
 )
+from metastore.client.cancellation import CALLING
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
@@ -135,6 +137,8 @@ class BaseClient(ProcessBound):
         self, operations: Sequence[Operation], timeout_s: float | timedelta | None, level: ReadLevel
     ) -> PendingRequest:
         deadline = self._driver.now() + self._limit(timeout_s)
+        if (runs := CALLING.get()) and any(one.is_accepted_work for one in runs):
+            operations = as_accepted_work(operations)
         return make_request(operations, deadline, level, use_sessions=self._use_sessions)
 
 

@@ -70,6 +70,11 @@ class Cancellable:
         return self.state >= RunState.ABANDONED
 
     @property
+    def is_accepted_work(self) -> bool:
+        """Whether a full store admits the writes of its function (admission.py)."""
+        return False
+
+    @property
     def is_waiting(self) -> bool:
         """Whether the run's own thread or task is in a wait, and therefore not at work."""
         scope = self.cancel_scope

@@ -1,6 +1,7 @@
 """Encodes the argument `json=`. base/values.py reverses it."""
 
 import json
+import math
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import EnumType
@@ -17,6 +18,7 @@ _MASKED = "*" * 10  # how pydantic shows a SecretStr or SecretBytes
 _BINARY = (bytes, bytearray, memoryview)
 _SCALARS = (str, int, float, bool, NoneType, date, datetime, time, timedelta, Decimal, UUID)
 _CONTAINERS = (list, tuple, set, frozenset, dict, Union, UnionType)
+_NAN_OPTION = "ser_json_inf_nan"
 _DUMP_OPTIONS = ("ser_json_", "polymorphic_serialization", "json_encoders")  # of a model's config
 
 
@@ -50,9 +52,33 @@ def _convert_other(value: object) -> object:
     if (dump := getattr(value, "model_dump", None)) is None:
         raise TypeError(f"the type {type(value).__name__} is not supported")
     plain = dump(mode="json", by_alias=True, round_trip=True)
-    if _MASKED in repr(plain) and f"('{_MASKED}')" in repr(dump()).replace("(b'", "('"):
+    text = repr(plain)
+    if _MASKED in text and f"('{_MASKED}')" in repr(dump()).replace("(b'", "('"):
         raise TypeError("pydantic would store a secret as asterisks; add a field_serializer for it")
-    return plain if _is_simple_model(type(value)) else with_readable_names(value, plain)
+    if _is_simple_model(type(value)):
+        return plain
+    if "None" in text and _has_usual_dump(type(value)):
+        _check_numbers(value)
+    return with_readable_names(value, plain)
+
+
+def _check_numbers(model: Any) -> None:
+    """Raises ValueError for a NaN that pydantic turns into None without having been asked to. It
+    does so wherever no type says `float`."""
+    if _NAN_OPTION not in model.model_config:
+        kind: Any = type(model)
+        serializer = _keeping_nan(kind, kind.__pydantic_validator__)
+        kept = serializer.to_python(model, mode="json", by_alias=True, round_trip=True)
+        json.dumps(kept, allow_nan=False)
+
+
+@lru_cache(maxsize=256)
+def _keeping_nan(model: Any, _validator: object) -> Any:
+    from pydantic_core import SchemaSerializer
+
+    given = model.model_config.items()
+    config: Any = {name: one for name, one in given if name.startswith(_DUMP_OPTIONS)}
+    return SchemaSerializer(model.__pydantic_core_schema__, config | {_NAN_OPTION: "constants"})
 
 
 def _list_adapter_or_none(value: Any) -> Any:
@@ -93,7 +119,10 @@ def _is_simple_type(kind: Any, seen: set[type]) -> bool:
         return all(one is ... or _is_simple_type(one, seen) for one in arguments)
     if not isinstance(kind, type):
         return origin is Literal
-    if kind in _SCALARS or kind in seen or isinstance(kind, EnumType):
+    if isinstance(kind, EnumType):
+        members: list[Any] = list(kind)
+        return all(math.isfinite(one.value) for one in members if isinstance(one.value, float))
+    if kind in _SCALARS or kind in seen:
         return True
     seen.add(kind)
     return _has_usual_dump(kind) and _has_simple_fields(kind, seen)

@@ -158,7 +158,7 @@ def _wait_for_end(stopped: list[Dispatcher]) -> None:
 def _rewind(dispatcher: Dispatcher) -> None:
     """Lets a dispatcher that has ended be started again."""
     dispatcher.is_stopped, dispatcher._runner, dispatcher._is_woken = False, None, False
-    dispatcher.awaited_until = math.inf
+    dispatcher.awaited_until = dispatcher.awaited_by_default_until = math.inf
     dispatcher.idleness.mark_not_idle()
     dispatcher._calls.clear()
     dispatcher.declare()

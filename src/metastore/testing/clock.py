@@ -17,7 +17,7 @@ from metastore.client.jobs.periodic import Scheduler
 from metastore.client.jobs.schedule import Schedule, to_datetime
 from metastore.client.queues.advancing import advance_messages, advance_names, delayed_messages
 from metastore.client.queues.retries import Failure
-from metastore.client.runs.calls import Call
+from metastore.client.runs.calls import Call, Outcome
 from metastore.client.runs.dispatcher import Dispatcher
 from metastore.client.runs.execution import RUN_CONTEXTS
 from metastore.client.runs.idleness import CALL_OBSERVERS
@@ -142,7 +142,8 @@ class Clock:
         self._application.frozen_s = (now_ms + 0.5) / 1000
 
     def _on_call_end(self, call: Call, failure: BaseException | None) -> None:
-        if failure is not None and not call.was_interrupted_by(failure):
+        has_failed = call.outcome(failure) in (Outcome.FAILED, Outcome.FAILED_AFTER_STOP)
+        if has_failed and failure is not None:
             self._failures.append(failure)
         self._runs_count += 1
         # A postponement is not progress, because it can repeat forever.

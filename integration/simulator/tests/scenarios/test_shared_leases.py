@@ -13,7 +13,7 @@ from integration.simulator.network import OUTSIDE
 from integration.simulator.recipes.backend import SimulatedBackend, SimulatedLoop
 from integration.simulator.simulation import Simulation
 from metastore.client.errors import Unavailable
-from metastore.client.queues.queue import AsyncQueue
+from metastore.client.queues.async_queue import AsyncQueue
 from metastore.client.recipes.barrier import AsyncBarrier
 from metastore.client.recipes.lock import AsyncLock
 from metastore.client.recipes.registry import AsyncRegistry

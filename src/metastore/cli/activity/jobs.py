@@ -235,5 +235,6 @@ def _processes(processes: Sequence[Participant]) -> str:
 
 def _result(run: RunInfo) -> str:
     took = "" if run.duration_s is None else f", took {run.duration_s:g} s"
-    text = f"{run.outcome} {when(run.started)} on {run.host}:{run.pid}{took}"
+    started = ", started" if run.duration_s is None else ""  # no record shows its end
+    text = f"{run.outcome}{started} {when(run.started)} on {run.host}:{run.pid}{took}"
     return f"{text}\n{brief(run.error)}" if run.error else text

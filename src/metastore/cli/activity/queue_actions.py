@@ -54,10 +54,11 @@ class QueueActions:
 
     def show_overview(self, ctx: click.Context, limit: int | None) -> None:
         reader = RequestReader(self._requests)
-        queue = run(with_messages(reader, self._read_info(), limit or MESSAGES_SHOWN))
+        limit = limit or MESSAGES_SHOWN
+        queue = run(with_messages(reader, self._read_info(), limit))
         findings = judge_queue(queue, datetime.now(UTC))
         if self._output == TABLE:
-            show_queue(queue)
+            show_queue(queue, limit)
         else:
             write_document(to_json(queue) | {"findings": to_json(findings)}, self._output)
         report_findings(ctx, findings)
@@ -66,6 +67,9 @@ class QueueActions:
         message = run(self._lookup.message(message_id))
         if message is None:
             fail(f"message {message_id} of {self._title} is {_condition(None)}")
+        self._show(message)
+
+    def _show(self, message: MessageInfo) -> None:
         if self._output == TABLE:
             show_message(message)
         else:
@@ -73,13 +77,24 @@ class QueueActions:
         if message.state in ("ready", "blocked", "delayed"):
             self._warn_if_paused()
 
-    def show_state(self, state: MessageState, limit: int | None) -> None:
-        messages = self._messages(Cursor(state))
+    def show_group(self, group: bytes) -> None:
+        where = f"in the group {display_name(group)}"
+        if first := run(self._lookup.first_of(group)):
+            self._show(first[0])
+        elif run(self._lookup.count(group)):
+            fail(f"the first message {where} is gone; list the others with --state blocked")
+        else:
+            fail(f"{self._title} has no waiting or taken messages {where}")
+
+    def show_state(self, state: MessageState, limit: int | None, group: bytes = b"") -> None:
+        messages = self._messages(Cursor(state, group=group))
         if self._output == TABLE:
-            show_state(state, islice(messages, limit or MESSAGES_SHOWN))
+            owner = "group" if group else "queue"
+            show_state(state, islice(messages, limit or MESSAGES_SHOWN), owner)
             if next(messages, None) is not None:
                 echo("and more; raise --limit, or export all of them with -o json")
-        elif sys.stdout.isatty():  # no progress bar here, because it would overwrite the output
+            return
+        if sys.stdout.isatty():  # no progress bar here, because it would overwrite the output
             for message in islice(messages, limit):
                 write_item(to_json(message), self._output)
         else:
@@ -87,6 +102,8 @@ class QueueActions:
                 for count, message in enumerate(islice(messages, limit), 1):
                     write_item(to_json(message), self._output)
                     show(f"exported {count} messages", count, 0)
+        if next(messages, None) is not None:
+            warn("there are more messages; omit --limit to export all of them")
 
     def pause(self) -> None:
         is_changed = run(self._control.pause())
@@ -130,6 +147,15 @@ class QueueActions:
         with progress_bar() as show:
             count = run(self._control.purge(lambda done: show("purging", done, total)))
         self._report(f"purged {_counted(count, 'message')}", {"purged": count})
+
+    def purge_group(self, group: bytes, *, is_confirmed: bool) -> None:
+        if not is_confirmed:
+            amount = _counted(run(self._lookup.count(group)), "message")
+            self._confirm_deletion(f"up to {amount} in the group {display_name(group)}")
+        count = run(self._control.purge_group(group))
+        self._report(f"purged {_counted(count, 'message')}", {"purged": count})
+        if left := run(self._lookup.count(group)):
+            warn(f"the group still has {_counted(left, 'taken or new message')}; purge it again")
 
     def requeue(self, ids: Sequence[str]) -> None:
         self._end_dead_letters(ids, is_requeued=True)

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
+from metastore.activity.blocked_groups import GROUPS_SHOWN, BlockedGroup
 from metastore.activity.messages import BODY_BYTES_MAX, MESSAGE_STATES, MessageInfo, MessageState
 from metastore.activity.names import encode_name
 from metastore.activity.queue_listing import (
@@ -30,7 +31,7 @@ def show_queues(queues: Sequence[QueueInfo]) -> None:
             name_of(queue),
             *_counts(queue),
             when(queue.waiting_since),
-            len(queue.consumers),
+            f"{len(queue.consumers)}+" if queue.has_more_consumers else len(queue.consumers),
             _state(queue),
         )
         for queue in queues
@@ -41,7 +42,8 @@ def show_queues(queues: Sequence[QueueInfo]) -> None:
             echo(f"{name_of(queue)}: a message is waiting for a retry: {reason}")
 
 
-def show_queue(queue: QueueInfo) -> None:
+def show_queue(queue: QueueInfo, limit: int) -> None:
+    """`limit` is the length at which the lists of messages were cut."""
     write_facts(
         {
             "name": name_of(queue),
@@ -58,11 +60,17 @@ def show_queue(queue: QueueInfo) -> None:
         for one in queue.consumers
     ]
     write_rows(("consumer", "function", "concurrency", "queue limit", "since"), rows)
+    if queue.has_more_consumers:
+        echo("and more consumers")
+    _show_groups(queue)
     _show_taken(queue.taken_messages)
+    if queue.taken_count > limit:
+        _show_omitted(queue.taken_count - len(queue.taken_messages))
     _show_messages("to be retried", queue.retried_messages)
+    if queue.are_retries_sampled:
+        echo("more messages may be waiting for a retry; raise --limit, or use --state delayed")
     _show_messages("dead letter", queue.dead_letters)
-    if (hidden := queue.dead_letter_count - len(queue.dead_letters)) > 0:
-        echo(f"and {hidden} more; use --limit to show them")
+    _show_omitted(queue.dead_letter_count - len(queue.dead_letters))
     shown = set()  # print each traceback once, because many messages fail in the same way
     for message in (*queue.dead_letters, *queue.retried_messages, *queue.taken_messages):
         text = next((one.traceback for one in reversed(message.failures) if one.traceback), "")
@@ -71,7 +79,7 @@ def show_queue(queue: QueueInfo) -> None:
             write_section(f"message {message.id} failed:", text)
 
 
-def show_state(state: MessageState, listed: Iterable[MessageInfo]) -> None:
+def show_state(state: MessageState, listed: Iterable[MessageInfo], owner: str) -> None:
     messages = list(listed)
     columns = ("id", "attempts", "process" if state == "taken" else "due", "body", "reason")
     rows = [
@@ -84,7 +92,7 @@ def show_state(state: MessageState, listed: Iterable[MessageInfo]) -> None:
         )
         for message in messages
     ]
-    write_rows(*_with_groups(columns, rows, messages), f"the queue has no {state} messages")
+    write_rows(*_with_groups(columns, rows, messages), f"the {owner} has no {state} messages")
 
 
 def show_message(message: MessageInfo) -> None:
@@ -109,6 +117,8 @@ def show_message(message: MessageInfo) -> None:
     if message.task_id:
         facts["task"] = f"{message.task_name} {message.task_id}"
     write_facts(facts)
+    if message.failures and (first := message.failures[0].attempt) > 1:
+        write_section(f"the failures before attempt {first} are no longer stored")
     for failure in message.failures:
         time = f" {when(failure.time)}" if failure.time else ""
         process = f" on {failure.host}:{failure.pid}" if failure.host else ""
@@ -116,6 +126,41 @@ def show_message(message: MessageInfo) -> None:
         write_section(title, failure.traceback or failure.reason)
     body = message.body.decode(errors="backslashreplace")
     write_section(f"body ({message.size_bytes} bytes):", body)
+
+
+def _show_groups(queue: QueueInfo) -> None:
+    if queue.blocked_groups:
+        echo()
+    rows = [
+        (
+            display_name(encode_name(one.name)),
+            one.blocked_count,
+            when(one.blocked_since),
+            one.first_id,
+            _first_state(one),
+            brief(one.first_reason),
+        )
+        for one in queue.blocked_groups
+    ]
+    write_rows(("group", "blocked", "since", "first message", "state", "reason"), rows)
+    if count := queue.unlisted_blocked_count:
+        # Stuck groups come first, so some can be missing only if they fill the list.
+        is_cut = sum(bool(one.first_reason) for one in queue.blocked_groups) >= GROUPS_SHOWN
+        others = "other groups, which can be stuck too" if is_cut else "other groups"
+        echo(f"and {count} more blocked in {others}; Queue.groups() lists all groups")
+    if queue.are_groups_sampled:
+        echo("these groups are from a sample, so another one can be stuck, larger or older")
+
+
+def _first_state(group: BlockedGroup) -> str:
+    if group.first_state == "delayed":
+        return f"delayed, due {when(group.first_due)}"
+    return group.first_state or "unknown"
+
+
+def _show_omitted(count: int) -> None:
+    if count > 0:
+        echo(f"and {count} more; use --limit to show them")
 
 
 def _show_taken(messages: Sequence[MessageInfo]) -> None:

@@ -27,7 +27,7 @@ from metastore.cli.exit_codes import fail, warn
 from metastore.cli.terminal.printing import TABLE, output_option, write_document
 from metastore.client.activity.dead_letters import to_message_id
 from metastore.client.activity.reading import RequestReader, Requests, readable_namespaces
-from metastore.client.arguments import to_queue_prefix
+from metastore.client.arguments import to_queue_prefix, to_tag
 from metastore.client.client import Client
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest, PermissionDenied
@@ -49,6 +49,13 @@ def _checked_id(given: str) -> str:
         return public_id(to_message_id(given))
     except InvalidRequest as error:
         raise click.BadParameter(str(error)) from None
+
+
+def _checked_group(given: str) -> bytes:
+    try:
+        return to_tag(os.fsencode(given), "a group")
+    except InvalidRequest as error:
+        raise click.BadParameter(str(error).partition(";")[0]) from None
 
 
 def _checked_id_or_all(given: str) -> str:
@@ -94,6 +101,12 @@ def _ids_option(name: str, text: str, *, allows_all: bool = True) -> Callable[[A
     help="List the messages in this state. With -o json, export all of them as JSON lines with "
     "whole bodies.",
 )
+@click.option(
+    "--group",
+    type=_checked_group,
+    metavar="GROUP",
+    help="Show the first message of this group, or limit --state or --purge to the group.",
+)
 @_ids_option("--retry-now", "End the wait for a retry of this message, or of `all` messages.")
 @_ids_option("--cancel", "Delete this ready, blocked or delayed message.", allows_all=False)
 @click.option(
@@ -127,19 +140,22 @@ def queues(
     namespace: str,
     yes: bool,
     limit: int | None,
+    group: bytes | None,
     output: str,
     **options: Any,
 ) -> None:
     """List the queues, and report any problems.
 
-    With NAME, show that queue's consumers and its taken and failed messages, pause it, or find,
-    retry or delete its messages. NAME can begin with the queue's namespace.
+    With NAME, show that queue's consumers, its most blocked groups, and its taken and failed
+    messages, pause it, or find, retry or delete its messages. NAME can begin with the queue's
+    namespace.
 
     \b
     metastore queues
     metastore queues mails
     metastore queues mails --pause
     metastore queues mails --message 12070000
+    metastore queues mails --group ann --state blocked
     metastore queues mails --retry-now all
     metastore queues mails --state dead -o json > dead.jsonl
     metastore queues mails --requeue all
@@ -155,10 +171,13 @@ def queues(
     given = [f"--{option.replace('_', '-')}" for option, value in options.items() if value]
     if len(given) > 1:
         ctx.fail(f"{' and '.join(given)} are mutually exclusive")
-    if name is None and (given or limit):
+    if name is None and (given or limit or group):
         ctx.fail("specify the NAME of a queue")
-    if limit and given and not options["state"]:
-        ctx.fail(f"--limit only shortens listings, and cannot be combined with {given[0]}")
+    if group and given and not (options["state"] or options["purge"]):
+        ctx.fail(f"--group cannot be combined with {given[0]}")
+    if limit and (given or group) and not options["state"]:
+        other = given[0] if given else "--group alone"
+        ctx.fail(f"--limit only shortens listings, and cannot be combined with {other}")
     with open_client(ctx, Client) as client:
         requests = client._make_backend()
         if name is None:
@@ -174,7 +193,14 @@ def queues(
                     "undo this with --resume, and pass the queue's namespace as --namespace"
                 )
         queue = QueueActions(requests, found.namespace, found.name, output)
-        _act(ctx, queue, options, limit, yes=yes)
+        if not group:
+            _act(ctx, queue, options, limit, yes=yes)
+        elif options["purge"]:
+            queue.purge_group(group, is_confirmed=yes)
+        elif options["state"]:
+            queue.show_state(options["state"], limit, group)
+        else:
+            queue.show_group(group)
 
 
 def _act(

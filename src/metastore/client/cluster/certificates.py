@@ -3,7 +3,7 @@
 import socket
 import ssl
 from collections.abc import Iterable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent import futures
 from datetime import datetime
 
 from metastore.base.certificates import not_after
@@ -16,7 +16,7 @@ def certificate_expiries(urls: Iterable[str], timeout_s: float) -> dict[str, dat
     """Returns when the certificate of each URL ends. URLs without https are left out, and also URLs
     at which no certificate was received within `timeout_s` seconds."""
     secure = [url for url in dict.fromkeys(urls) if url.startswith("https://")]
-    with ThreadPoolExecutor(THREADS_MAX) as threads:
+    with futures.ThreadPoolExecutor(THREADS_MAX) as threads:
         ends = threads.map(lambda url: _end_or_none(url, timeout_s), secure)
         return {url: end for url, end in zip(secure, ends, strict=True) if end is not None}
 

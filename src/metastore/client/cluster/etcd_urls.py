@@ -8,7 +8,7 @@ module, which therefore also tries etcd's convention that the peer port follows 
 import http.client
 import ssl
 from collections.abc import Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent import futures
 from contextlib import closing, suppress
 from functools import partial
 
@@ -65,7 +65,7 @@ def find_by_urls(
         if address in guessed and port in _ports_of(guessed[address])
     }
     if not found:
-        with ThreadPoolExecutor(THREADS_MAX) as threads:
+        with futures.ThreadPoolExecutor(THREADS_MAX) as threads:
             named = list(filter(None, threads.map(partial(_named_by_gateway, timeout_s), urls)))
         statuses = parse_statuses(ask(named))
         found = without_errors(statuses)

@@ -33,11 +33,11 @@ from metastore.client.recipes.backend import HasBackend, wall_ms
 from metastore.client.recipes.leader import start_task, wait_despite_cancellation
 from metastore.client.recipes.wait import Wait
 from metastore.client.recipes.waiter import REQUEST_S_MIN
-from metastore.client.runs.calls import Call
+from metastore.client.runs.calls import Call, Outcome
 from metastore.client.runs.dispatcher import LOG, RETRY_S
 from metastore.client.runs.execution import run_here, start_call
 from metastore.client.runs.function import Function
-from metastore.client.runs.owner import RunOwner
+from metastore.client.runs.owner import RunOwner, run_owners
 from metastore.client.runs.shutdown import end_runs_before_executors, owners_of
 from metastore.client.runs.threads import Threads
 
@@ -118,7 +118,8 @@ class Once(RunOwner):
     def _make_tick(self, run: Run, token: int, call: Call, stop: object) -> object:
         if self._is_stopped:  # read after `has_begun` is set; `stop` does it in the other order
             self.stop()
-        return make_tick(to_datetime(run.tick_ms), token, run.attempt, call, stop)
+        time = to_datetime(run.tick_ms)
+        return make_tick(time, lambda: iter([time]), token, run.attempt, call, stop)
 
     # The steps of `ensure`
 
@@ -163,10 +164,12 @@ class Once(RunOwner):
         cancellation = await self._make(call)
         check_process(process_id)  # raises if the function forked and returned in the child
         failure = call.take_failure()
-        if not call.has_begun:
-            failure = LeaseLost(leased.lease.id, "it was lost before the run started")
-        result = result_of(run, call, failure)
-        if failure is None and cancellation is None:
+        outcome = call.outcome(failure)
+        result = result_of(run, call, outcome, failure)
+        if outcome is Outcome.NOT_BEGUN:  # its lease is lost, so the caller campaigns again
+            if cancellation is not None:
+                raise cancellation
+        elif outcome is Outcome.SUCCEEDED and cancellation is None:
             self._run = run
             await self._retry(partial(self._store, result), at_least_while=leased)
         else:
@@ -181,22 +184,20 @@ class Once(RunOwner):
     ) -> None:
         """Ends a run that has failed, or whose caller was cancelled. Raises the cancellation or the
         failure, but returns after a lost lease, so that the caller campaigns again."""
-        is_replaced = not call.has_begun or (result.outcome == INTERRUPTED and call.leased.is_lost)
-        if call.has_begun:
-            # Try only once, so that the caller's exception is not delayed.
-            try:
-                await self._store(result)
-            except MetastoreError:
-                pass
-            except asyncio.CancelledError as error:
-                cancellation = error
+        is_replaced = result.outcome == INTERRUPTED and call.leased.is_lost
+        try:
+            await self._store(result)  # only once, so that the caller's exception is not delayed
+        except MetastoreError:
+            pass
+        except asyncio.CancelledError as error:
+            cancellation = error
         if cancellation is not None:
-            if call.has_begun and result.outcome == FAILED:  # the caller gets only its cancellation
+            if result.outcome == FAILED:  # the caller gets only its cancellation
                 LOG.error("job failed: name=%r", self._name, exc_info=failure)
             raise cancellation
-        if failure is not None and not is_replaced and self._is_stopped and call.stop.is_requested:
-            self._pass_stop_on(call, failure)
         if failure is not None and not is_replaced:
+            if self._is_stopped and call.stop.is_requested:
+                self._pass_stop_on(call, failure)
             raise failure
 
     @property
@@ -210,7 +211,7 @@ class Once(RunOwner):
         If an unknown run may be waiting for it, all jobs and consumers that are still running count
         as having given up; they have no time left anyway."""
         owners = owners_of([self.renewer])
-        callers = [one for owner in owners for one in owner.calls if one in call.enclosing]
+        callers = [one for owner in run_owners() for one in owner.calls if one in call.enclosing]
         is_nested = bool(callers)
         if not is_nested and self._may_have_unknown_caller:
             callers = [one for owner in owners if not owner.stops_last for one in owner.calls]

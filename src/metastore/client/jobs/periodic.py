@@ -18,14 +18,21 @@ from msgspec.structs import replace
 
 from metastore.activity.jobs import AHEAD_MS_MAX, EVERY, FAILED, INTERRUPTED, OK, Record, Run
 from metastore.client.arguments import NOT_GIVEN, check_flag, to_name
-from metastore.client.errors import Compacted, InvalidRequest, LeaseLost
+from metastore.client.errors import (
+    Compacted,
+    InvalidRequest,
+    LeaseLost,
+    OutcomeUnknown,
+    Unavailable,
+)
+from metastore.client.exception_groups import stems_from
 from metastore.client.jobs.record import Election, StoredRecord, result_of
-from metastore.client.jobs.schedule import Schedule, to_datetime, to_schedule
+from metastore.client.jobs.schedule import Schedule, times_between, to_datetime, to_schedule
 from metastore.client.jobs.tick import make_tick
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.recipes.backend import Backend, HasBackend, wall_ms
 from metastore.client.runs import signals
-from metastore.client.runs.calls import Call
+from metastore.client.runs.calls import Call, Outcome
 from metastore.client.runs.dispatcher import LOG, RETRY_S, Dispatcher
 from metastore.client.runs.function import Function
 from metastore.client.runs.handles import AsyncHandle, BaseHandle, Handle
@@ -227,13 +234,15 @@ class Scheduler(Dispatcher):
         # After a change of the schedule, a tick of the old one runs only if it is overdue.
         is_kept = record.schedule == self.schedule.text or record.next_tick_ms <= now_ms
         record = replace(record, next_tick_ms=record.next_tick_ms if is_kept else 0)
+        due_ms = self._due_ms(record, now_ms)
         return replace(
             record,
+            covered_ms=_covered_ms(record, min(now_ms, due_ms - 1)),
             writer=leased.revision,
             function=self.function.origin,
             schedule=self.schedule.text,
             leading_since_ms=now_ms,
-            next_tick_ms=self._due_ms(record, now_ms),
+            next_tick_ms=due_ms,
         )
 
     async def _update(self, leased: LeasedKey, change: Callable[[Record], Record | None]) -> bool:
@@ -265,11 +274,13 @@ class Scheduler(Dispatcher):
         try:
             if self.can_begin and await self._update(leased, claim):
                 call, failure = await self._call(election, leased, run)
-                if not call.has_begun:
+                outcome = call.outcome(failure)
+                result = result_of(run, call, outcome, failure)
+                if outcome is Outcome.NOT_BEGUN:
                     await self._store_end(leased, give_back, None)
-                elif (result := result_of(run, call, failure)).outcome == INTERRUPTED:
+                elif outcome.is_interruption:
                     await self._store_interruption(leased, result)
-                elif failure is not None and await self._may_be_broken_by_stop(call):
+                elif failure is not None and await self._may_be_transient(call, outcome, failure):
                     await self._store_interruption(leased, result, failure)
                 else:
                     await self._store_result(leased, result, failure)
@@ -278,14 +289,17 @@ class Scheduler(Dispatcher):
             leased.protects_work = election.call is not None  # a call can outlast `close`
             leased.unprotect()
 
-    async def _may_be_broken_by_stop(self, call: Call) -> bool:
-        """Returns whether a stop may have caused the call's error, for example by closing its
-        connections, or by a signal that has also ended its child process."""
+    async def _may_be_transient(self, call: Call, outcome: Outcome, error: BaseException) -> bool:
+        """Returns whether a failed tick counts as interrupted, because it would otherwise never be
+        repeated. Its error must come from an outage of the store, or possibly from a stop: that can
+        close its connections, and a signal can also end its child process."""
         if call in self._timed_out:
             return False
+        if stems_from(error, Unavailable, OutcomeUnknown):  # Celery, for one, wraps them
+            return True
         if signals.is_catching() and not signals.has_caught():
             await self.rest(SIGNAL_LAG_S)
-        return signals.has_caught() or (self.is_stopped and bool(call.has_failed_after_stop))
+        return signals.has_caught() or (self.is_stopped and outcome is Outcome.FAILED_AFTER_STOP)
 
     def _late_after_ms(self, record: Record, now_ms: int) -> int:
         if self.time_limit_s != math.inf:
@@ -297,7 +311,10 @@ class Scheduler(Dispatcher):
         self, election: Election, leased: LeasedKey, run: Run
     ) -> tuple[Call, BaseException | None]:
         time = to_datetime(run.tick_ms, self.schedule.zone)
-        argument = partial(make_tick, time, self._stored.revision, run.attempt)
+        # A run covers its own tick, even if the clock has gone back or the record was removed.
+        covered_ms = min(self._stored.record.covered_ms or run.tick_ms, run.tick_ms - 1)
+        times = partial(times_between, self.schedule, covered_ms, run.tick_ms)
+        argument = partial(make_tick, time, times, self._stored.revision, run.attempt)
         election.call = Call(self.function, argument, leased)
         self.begin(election.call, (run.late_after_ms or 0) / 1000)
         while not (ended := self.ended_calls()):
@@ -311,7 +328,14 @@ class Scheduler(Dispatcher):
         def change(record: Record) -> Record | None:
             last = record.last
             is_stored = run.is_same(last) and last is not None and last.duration_ms is not None
-            return None if is_stored or not record.writer else record.with_result(run)
+            if is_stored or not record.writer:
+                return None
+            record = record.with_result(run)
+            if run.outcome == OK and run.is_same(record.last):
+                # Not the time of a requested run, before which a later schedule could have a tick.
+                covered_ms = max(record.covered_ms, self.schedule.latest(run.tick_ms))
+                record = replace(record, covered_ms=covered_ms)
+            return record
 
         if run.outcome != OK:
             LOG.error("job failed: name=%r", self.name, exc_info=failure)
@@ -355,6 +379,17 @@ class Scheduler(Dispatcher):
                 leased.check()
 
         return await self.retry(partial(self._stored.update, change, ended=ended), check)
+
+
+def _covered_ms(record: Record, first_ms: int) -> int:
+    """Returns `covered_ms` for a new leader. A new job begins after `first_ms`.
+
+    A leader of 0.2.0 neither sets nor moves this field, so its last runs count, too.
+    """
+    covered_ms, runs = record.covered_ms, [run for run in (record.last, record.current) if run]
+    if record.last and record.last.outcome == OK:
+        covered_ms = max(covered_ms, min(record.last.tick_ms, record.last_tick_ms))
+    return covered_ms or min([first_ms, *(run.tick_ms - 1 for run in runs)])
 
 
 def _newest_revision(watch: RunnerWatch) -> int:

@@ -38,7 +38,7 @@ from metastore.client.recipes.lock_queue import QueueView
 from metastore.client.recipes.wait import Wait
 from metastore.client.recipes.waiter import Waiter
 from metastore.client.results import RangeResult, TxnResult, decode_only
-from metastore.client.runs.calls import Call
+from metastore.client.runs.calls import Call, Outcome
 from metastore.client.runs.tracebacks import reason_of, traceback_of
 
 NO_RECORD = Record(writer=0)
@@ -181,19 +181,14 @@ def _decode(value: bytes) -> Record:
     return record
 
 
-def result_of(run: Run, call: Call, failure: BaseException | None) -> Run:
+def result_of(run: Run, call: Call, outcome: Outcome, failure: BaseException | None) -> Run:
     """Returns the run with the result of its call."""
-    if failure is None:
-        outcome = OK
-    elif call.was_interrupted_by(failure):
-        outcome = INTERRUPTED
-    else:
-        outcome = FAILED
+    unless_ok = INTERRUPTED if outcome.is_interruption else FAILED
     duration_s = call.duration_s or call.leased.lease.now() - call.started_at
     return replace(
         run,
         duration_ms=round(duration_s * 1000),
-        outcome=outcome,
+        outcome=OK if outcome is Outcome.SUCCEEDED else unless_ok,
         error=reason_of(failure),
         traceback=traceback_of(failure),
     )

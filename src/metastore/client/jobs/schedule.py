@@ -125,6 +125,12 @@ class Cron:
         return offset // timedelta(seconds=1)
 
 
+def times_between(schedule: Schedule, after_ms: int, until_ms: int) -> Iterator[datetime]:
+    """Yields the ticks after the first time, up to and including the second."""
+    while (after_ms := schedule.after(after_ms)) <= until_ms:
+        yield to_datetime(after_ms, schedule.zone)
+
+
 def to_schedule(schedule: float | timedelta | str, timezone: str | tzinfo) -> Schedule:
     """Raises InvalidRequest if an argument of `every` is wrong."""
     zone = _to_zone(timezone)

@@ -1,6 +1,6 @@
 """The argument that a job's function receives."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from datetime import datetime
 from typing import Any, Generic, TypeAlias, TypeVar
 
@@ -8,15 +8,16 @@ from metastore.client.leases.background import Signal
 from metastore.client.runs.calls import AwaitableSignal, Call
 
 Stop = TypeVar("Stop")
+Times: TypeAlias = Callable[[], Iterator[datetime]]
 
 
 class BaseTick(Generic[Stop]):
     """The common base of the arguments for regular and coroutine functions."""
 
     def __init__(
-        self, time: datetime, fencing_token: int, attempt: int, call: Call, stop: Stop
+        self, time: datetime, times: Times, fencing_token: int, attempt: int, call: Call, stop: Stop
     ) -> None:
-        self._check = call.check
+        self._check, self._times = call.check, times
         self.time = time
         """The scheduled time, in the job's time zone. A repeated run has the same time."""
         self.fencing_token = fencing_token
@@ -28,6 +29,17 @@ class BaseTick(Generic[Stop]):
         """An event that is set when the job is stopped, loses its lease or exceeds its
         `time_limit_s`. `stop.wait(seconds)` returns whether it is set. A function that finds it set
         and then returns has given up, as with `check`, so its run is repeated."""
+
+    def due_times(self) -> Iterator[datetime]:
+        """Yields each scheduled time since the job's last successful run, up to `time`.
+
+        That is usually only `time`. After missed, failed or paused ticks, their times come first.
+        For a run that `run_now` has requested, there may be none. For `once`, it is only `time`.
+
+        A run that returns has covered all these times, even those that it has not read. After an
+        exception, the next run gets them again. The times are in the job's time zone.
+        """
+        return self._times()
 
     def check(self) -> None:
         """Raises an exception if the run should stop.
@@ -47,7 +59,7 @@ class Tick(BaseTick[Signal]):
     """The argument passed to the function of an `every` or `once` job.
 
     Its attributes are `time`, `attempt` (1 for the first attempt), `fencing_token` and the event
-    `stop`.
+    `stop`. `due_times()` also yields the times of missed and failed ticks.
 
     A coroutine function receives an `aio.Tick` instead, whose `stop.wait` must be awaited.
     """
@@ -63,5 +75,7 @@ JobFunction: TypeAlias = (
 GivenFunction = TypeVar("GivenFunction", bound=JobFunction)
 
 
-def make_tick(time: datetime, token: int, attempt: int, call: Call, stop: Any) -> BaseTick[Any]:
-    return (Tick if stop is call.stop else AsyncTick)(time, token, attempt, call, stop)
+def make_tick(
+    time: datetime, times: Times, token: int, attempt: int, call: Call, stop: Any
+) -> BaseTick[Any]:
+    return (Tick if stop is call.stop else AsyncTick)(time, times, token, attempt, call, stop)

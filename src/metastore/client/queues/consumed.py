@@ -15,7 +15,7 @@ class BaseConsumedMessage(HasValue, Generic[Stop]):
     """The common base of the arguments for regular and coroutine functions."""
 
     def __init__(self, message: ClaimedMessage, call: Call, stop: Stop) -> None:
-        self._check = call.check
+        self._check, self._outcome = call.check, call.outcome
         # Like `check`, but does not raise just because the consumer is stopping.
         self._verify_claim = call.leased.verify
         self.id = message.id

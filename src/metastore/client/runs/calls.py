@@ -12,7 +12,16 @@ its job only sets `stop`, because a run that finishes does not have to be repeat
 Before the function has begun, any of these keeps it from beginning, and so does `withdraw`.
 
 A function that returns has succeeded, unless it has *given up*: it has found `stop` set by the
-client, or `check` has raised LeaseLost. Giving up counts as an interruption, like that exception.
+client, `check` has raised LeaseLost, or its last `check` has raised LeaseInDoubt. Giving up counts
+like these exceptions. `Call.outcome` decides what a call counts as, with these effects:
+
+    outcome             tick of `every`    `once`         message          Django's task
+    NOT_BEGUN           no attempt         no attempt     no attempt
+    SUCCEEDED           ok                 ok             done             successful
+    GAVE_UP             interrupted        interrupted    returns          no result yet
+    DISRUPTED           interrupted        interrupted    failed attempt   failed
+    FAILED_AFTER_STOP   see periodic.py    failed         failed attempt   no result yet
+    FAILED              see periodic.py    failed         failed attempt   failed
 """
 
 import asyncio
@@ -21,6 +30,7 @@ import math
 import os
 import threading
 from collections.abc import Callable, Coroutine
+from enum import Enum, auto
 from typing import Any, Protocol
 
 from metastore.client.cancellation import CALLING, Cancellable, RunState
@@ -32,6 +42,22 @@ from metastore.client.runs.function import Function
 from metastore.client.runs.tracebacks import Location
 
 _REACTIONS = (LeaseLost, ClientClosed, asyncio.CancelledError, KeyboardInterrupt)
+
+
+class Outcome(Enum):
+    """What a call counts as."""
+
+    NOT_BEGUN = auto()
+    SUCCEEDED = auto()
+    GAVE_UP = auto()  # it was told to stop or has lost its lease, and has ended because of that
+    DISRUPTED = auto()  # nobody has stopped it, but its lease was in doubt or Python is exiting
+    FAILED_AFTER_STOP = auto()  # with an error of its own, which the stop may have caused
+    FAILED = auto()
+
+    @property
+    def is_interruption(self) -> bool:
+        """Whether the function has ended because of its process, and not its work."""
+        return self in (Outcome.GAVE_UP, Outcome.DISRUPTED)
 
 
 class AwaitableSignal(Protocol):
@@ -123,9 +149,10 @@ class Call(Cancellable):
         self.duration_s: float | None = None  # None until the call has ended
         self.has_begun = False  # whether the function has started running
         self.is_left = False  # whether a shutdown has stopped waiting for it
-        self.has_returned_early = False  # whether it has returned after it had seen `stop`
-        # Whether the client had set `stop` before the function raised; None without an exception.
-        self.has_failed_after_stop: bool | None = None
+        self.has_returned_early = False  # whether it has given up by returning
+        self._was_in_doubt = False  # whether the last `check` has raised LeaseInDoubt
+        # Whether the function raised before the client set `stop`; None without an exception.
+        self._has_failed_before_stop: bool | None = None
         self._failure: BaseException | None = None
         # Starting the call and `withdraw` compete for this lock, so only one of them succeeds.
         self._start_lock = threading.Lock()
@@ -156,17 +183,27 @@ class Call(Cancellable):
         self.location.set_coroutine(None)
         if failure is None and self.state is RunState.CANCELLED:
             return self.cancellation()  # the function has ignored it, but has not done its work
+        if self.has_returned_early and not self.stop.was_seen:
+            return LeaseInDoubt()
         if self.has_returned_early:
             text = "the function returned after it was told to stop"
             return told_to_stop(self.leased.lease.id, text)
         return failure
 
-    def was_interrupted_by(self, failure: BaseException) -> bool:
-        """Returns whether the function has given up because of its process, and not its work."""
-        is_reaction = consists_of(failure, *_REACTIONS)
-        is_stopped = self.is_stopped or self.leased.is_lost
-        is_external = consists_of(failure, LeaseInDoubt) or _is_caused_by_exit(failure)
-        return (is_stopped and is_reaction) or is_external
+    def outcome(self, failure: BaseException | None) -> Outcome:
+        """Returns what the call counts as if it ends with this exception, or without one."""
+        if not self.has_begun:
+            return Outcome.NOT_BEGUN
+        if failure is None:
+            return Outcome.SUCCEEDED
+        must_end = self.is_stopped or self.leased.is_lost
+        if consists_of(failure, LeaseInDoubt) or _is_caused_by_exit(failure):
+            return Outcome.GAVE_UP if must_end else Outcome.DISRUPTED
+        if must_end and consists_of(failure, *_REACTIONS):
+            return Outcome.GAVE_UP
+        if self.is_stopped and not self._has_failed_before_stop:
+            return Outcome.FAILED_AFTER_STOP
+        return Outcome.FAILED
 
     def check(self) -> None:
         """Raises LeaseLost if the function must end or has ended, or LeaseInDoubt."""
@@ -175,6 +212,10 @@ class Call(Cancellable):
         except LeaseLost:
             self.stop.was_seen = True  # the function may swallow the exception, and return
             raise
+        except LeaseInDoubt:
+            self._was_in_doubt = True
+            raise
+        self._was_in_doubt = False
         if self.stop.is_set():  # this also counts as a look
             text = "the run was stopped or canceled, or has exceeded its time limit"
             raise told_to_stop(self.leased.lease.id, text)
@@ -224,14 +265,14 @@ class Call(Cancellable):
 
     def note_failure(self) -> None:
         """Records that the function has just raised. A task ends its call a turn later."""
-        if self.has_failed_after_stop is None:
-            self.has_failed_after_stop = self.stop.is_requested
+        if self._has_failed_before_stop is None:
+            self._has_failed_before_stop = not self.stop.is_requested
 
     def end(self, failure: BaseException | None) -> None:
         """Marks the call as done, even if the function has not begun."""
         if failure is None:
             # Decided now, because a thread that the function has left behind can still look.
-            self.has_returned_early = self.stop.was_seen
+            self.has_returned_early = self.stop.was_seen or self._was_in_doubt
         else:
             self.note_failure()
         self._failure, self._on_interrupt = failure, None

@@ -10,7 +10,7 @@ import asyncio
 import contextvars
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine
-from concurrent.futures import ThreadPoolExecutor
+from concurrent import futures
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -195,6 +195,6 @@ def _run_in_new_loop(part: _AsyncPart) -> BaseException | None:
     else:
         # A coroutine has called the threaded client's `once`. This thread already runs a loop, so
         # the new loop needs another thread.
-        with ThreadPoolExecutor(1, "metastore-run") as executor:
+        with futures.ThreadPoolExecutor(1, "metastore-run") as executor:
             return executor.submit(contextvars.copy_context().run, run).result()
     return run()

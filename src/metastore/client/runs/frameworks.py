@@ -5,7 +5,7 @@ and uvicorn beside Starlette. An `os.register_at_fork` hook would not work, beca
 the children of a process pool, and before a gevent worker has patched the standard library.
 
 A development server's reloader imports the application once, and would keep running that old code
-after each edit.
+after each edit. So would the master of `fastapi run --workers`, which is treated like a reloader.
 """
 
 import functools
@@ -27,6 +27,8 @@ _POOL_MODULES = ("multiprocessing.pool", "concurrent.futures.process", "loky.pro
 _RELOADER_STARTS = (
     (["werkzeug"], "werkzeug._reloader:ReloaderLoop", "restart_with_reloader"),
     (["uvicorn", "starlette"], "uvicorn.supervisors.basereload:BaseReload", "startup"),
+    # Unlike uvicorn's command, `fastapi run --workers` imports the application in its master.
+    (["fastapi_cli"], "uvicorn.supervisors.multiprocess:Multiprocess", "run"),
     (["hypercorn.run"], "hypercorn.run:", "files_to_watch"),
 )
 
@@ -112,8 +114,8 @@ def is_pool_import() -> bool:
     target = _process_attribute("_target")
     if not str(getattr(target, "__module__", "")).endswith(_POOL_MODULES):
         return False
-    default_method = import_module("multiprocessing").get_start_method(allow_none=True)
-    if (_process_attribute("_start_method") or default_method) == "fork":
+    # A child makes the method that has started it its own default.
+    if import_module("multiprocessing").get_start_method(allow_none=True) == "fork":
         return False
     frames = traceback.walk_stack(sys._getframe())
     return any(frame.f_globals.get("__name__") == "importlib._bootstrap" for frame, _ in frames)
@@ -178,6 +180,8 @@ def _call_before(owner_name: str, name: str, stop: Hook) -> None:
 
 def reruns_main_block() -> bool:
     """Returns False in uvicorn's reloader, whose child skips `if __name__ == "__main__":`."""
+    if "fastapi_cli" in sys.modules:  # it only imports the application, as its children do
+        return True
     frames = traceback.walk_stack(sys._getframe())
     return all(frame.f_globals.get("__name__") != "uvicorn.main" for frame, _ in frames)
 

@@ -31,7 +31,9 @@ class RunOwner(ABC):
         self.process_id = os.getpid()
         # True from just before claiming work until its result is stored.
         self.is_busy = False
-        self.awaited_until = math.inf  # a shutdown waits until this time while it is busy
+        # While it is busy, no shutdown waits beyond the first of these times, and none without a
+        # timeout of its own beyond the second.
+        self.awaited_until = self.awaited_by_default_until = math.inf
 
     @property
     @abstractmethod

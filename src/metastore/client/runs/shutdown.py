@@ -30,7 +30,6 @@ import math
 import threading
 import time
 from collections.abc import Awaitable, Callable, Collection
-from concurrent.futures import thread as executors
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
@@ -91,6 +90,7 @@ async def finish_runs(find: FindOwners, timeout_s: float | None, sleep: Sleep) -
     """Step 1. Returns the owners that it has found, also those that `find` has returned only later,
     such as a `once` that has won its election meanwhile."""
     started_at, limit_s = clock.now(), FINISH_S if timeout_s is None else timeout_s
+    deadline = started_at + limit_s
     found: dict[RunOwner, None] = {}
     awaited: list[RunOwner] = []
     last: list[RunOwner] = []  # not stopped yet
@@ -104,16 +104,24 @@ async def finish_runs(find: FindOwners, timeout_s: float | None, sleep: Sleep) -
                 one.stop()
             if not one.is_calling_here:
                 # A `with` block, `close` and interpreter exit share one limit.
-                one.awaited_until = min(one.awaited_until, started_at + limit_s)
+                if timeout_s is None:
+                    one.awaited_by_default_until = min(one.awaited_by_default_until, deadline)
+                else:
+                    one.awaited_until = min(one.awaited_until, deadline)
                 awaited.append(one)
         if not any(one.is_busy and not one.stops_last for one in found):
             while last:
                 last.pop().stop()
 
+    def has_time(one: RunOwner) -> bool:
+        now = clock.now()
+        is_within_default = timeout_s is not None or now < one.awaited_by_default_until
+        return is_within_default and now < one.awaited_until
+
     busy, has_warned = awaited, False
     try:
         stop_owners()
-        while busy := [one for one in awaited if one.is_busy and clock.now() < one.awaited_until]:
+        while busy := [one for one in awaited if one.is_busy and has_time(one)]:
             if clock.now() - started_at >= QUIET_S and not has_warned:
                 has_warned = True
                 text = "waiting up to %g s for runs to finish: names=%r"
@@ -144,8 +152,10 @@ async def _cancel_waiting_runs(owners: list[RunOwner], sleep: Sleep) -> None:
                 told.update((call, *call.enclosing))
                 call.abandon()
         for owner in owners:
+            # A `once` also makes runs give up that await it from outside (`_pass_stop_on`).
+            gives_up = any(call.stop.was_seen and not call.is_left for call in owner.calls)
             # After a second Ctrl-C, `asyncio.run` has cancelled the calls already.
-            if told.intersection(owner.calls) or not owner.is_calling:
+            if gives_up or told.intersection(owner.calls) or not owner.is_calling:
                 ending.add(owner)
         if not any(owner.is_busy for owner in ending):
             break
@@ -294,7 +304,6 @@ def end_runs_before_executors() -> None:
 
     Python shuts its executors down before `atexit`, but a run may need one. Only a private hook
     comes earlier. Without it, such a run is interrupted, and repeated by the next process."""
-    pool_threads = getattr(executors, "_threads_queues", {})
 
     def end_runs_first() -> None:
         ending = {threading.main_thread(), threading.current_thread(), *list(pool_threads)}
@@ -308,7 +317,9 @@ def end_runs_before_executors() -> None:
                 del pool_threads[one]
 
     with suppress(AttributeError, RuntimeError):
-        # The newest hook runs first, and this module registers its own on import.
+        # The newest hook runs first, and these modules register their own on import. That fails
+        # once the main thread has ended, so no module of the client may import them at its top.
+        pool_threads = getattr(import_module("concurrent.futures.thread"), "_threads_queues", {})
         process_executors = import_module("concurrent.futures.process")
         threading._register_atexit(end_runs_first)  # type: ignore[attr-defined]
 

@@ -236,6 +236,17 @@ def test_a_threaded_client_refuses_a_coroutine_function_as_a_callback(cluster: A
                 use(on_lost=on_lost)  # type: ignore[operator]
 
 
+def test_an_asyncio_client_refuses_a_callback_that_it_cannot_call(cluster: Any) -> None:
+    async def main() -> None:
+        async with aio.Client(cluster.leader.address) as client:
+            uses: Any = [(client.lock, "a"), (client.election, "a"), (client.lease, 9)]
+            for method, *arguments in [*uses, (client.semaphore, "a", 2)]:
+                with pytest.raises(InvalidRequest, match="on_lost must be a function"):
+                    method(*arguments, on_lost=True)
+
+    asyncio.run(main())
+
+
 @pytest.mark.parametrize(
     ("method", "receiver"),
     [

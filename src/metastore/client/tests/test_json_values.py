@@ -13,6 +13,7 @@ from metastore import KeyValue
 from metastore.client.json_values import _is_simple_model, encode_json
 
 Color = enum.Enum("Color", "RED")
+Limit = enum.Enum("Limit", {"NONE": math.inf})
 
 
 class Renamed(pydantic.BaseModel):
@@ -77,6 +78,50 @@ def test_a_subclass_in_a_list_keeps_its_fields() -> None:
 def test_a_list_of_models_refuses_a_number_that_is_not_json(number: float) -> None:
     with pytest.raises(ValueError, match="not JSON"):
         encode_json([model_with(float, number)])
+
+
+@pytest.mark.parametrize(
+    "model",
+    [
+        model_with(Any, math.nan),
+        model_with(dict, {1: [None, (-math.inf,)]}),
+        model_with(Any, {1.0, math.inf}),
+        model_with(Any, model_with(float, math.nan)),
+        model_with(type(inner := model_with(Any, math.nan)), inner),
+        model_with(Limit, Limit.NONE),
+        model_with(Annotated[str, pydantic.PlainSerializer(lambda text: [float(text)])], "nan"),
+        type(model_with(int, 1, extra="allow"))(field=1, other=math.nan),
+    ],
+)
+def test_a_number_that_pydantic_would_turn_into_null_is_refused(model: Any) -> None:
+    for value in (model, [model], {"a": model}):
+        with pytest.raises(ValueError, match="not JSON compliant"):
+            encode_json(value)
+
+
+def test_the_search_for_nan_dumps_a_model_with_its_aliases_and_options() -> None:
+    class User(pydantic.BaseModel, ser_json_bytes="base64"):
+        data: Any = pydantic.Field(alias="userData")
+
+        @pydantic.model_serializer(mode="wrap")
+        def unwrap(self, handler):
+            return {"data": handler(self)["userData"]}
+
+    assert encode_json(User(userData=[b"\xff\xfe", None])) == b'{"data": ["__4=", null]}'
+
+
+def test_a_null_that_the_application_wants_is_stored() -> None:
+    class Point(pydantic.BaseModel, frozen=True):
+        x: Any = None
+
+    as_null = Annotated[float, pydantic.PlainSerializer(lambda _: None)]
+    as_text = Annotated[float, pydantic.PlainSerializer(str, when_used="json")]
+    model = model_with(tuple[as_null, as_text, Any], (math.nan, math.inf, None))
+    assert encode_json(model) == b'{"field": [null, "inf", null]}'
+    only_in_json = Annotated[float, pydantic.PlainSerializer(lambda _: None, when_used="json")]
+    assert encode_json(model_with(only_in_json, math.nan)) == b'{"field": null}'
+    assert encode_json(model_with(Any, math.nan, ser_json_inf_nan="null")) == b'{"field": null}'
+    assert encode_json(model_with(set[Point], {Point()})) == b'{"field": [{"x": null}]}'
 
 
 @pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")

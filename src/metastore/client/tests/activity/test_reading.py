@@ -1,7 +1,7 @@
 """The results of `client.activity()` for stored keys, and its cost."""
 
 from collections.abc import Sequence
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
@@ -10,7 +10,10 @@ from msgspec.structs import replace
 from integration.simulator.simulated import SimulatedCluster
 from metastore import Activity, Client, ops
 from metastore.activity import search, survey
+from metastore.activity.blocked_groups import BlockedGroup
+from metastore.activity.findings import judge_queue
 from metastore.activity.jobs import Record, Run
+from metastore.activity.queue_listing import QueueInfo
 from metastore.activity.queues import REASONS_KEPT, AttemptRecord, ConsumerRecord, task_of
 from metastore.activity.reports import FailureReport, FailureStreak
 from metastore.client.activity.locks import LockListing
@@ -75,6 +78,8 @@ def test_each_problem_of_a_job_has_its_finding(simulated: SimulatedCluster) -> N
         "every/long": {"current": a_run(5, late_after_ms=9 * MINUTE_MS), "next_tick_ms": past_ms},
         "every/overdue": {"next_tick_ms": past_ms},
         "every/paused": failed | {"is_paused": True, "has_process": False},
+        "every/paused in a hang": failed
+        | {"is_paused": True, "current": a_run(5, late_after_ms=1)},
         "every/resumed": {"next_tick_ms": past_ms, "resumed_ms": NOW_MS},
         "every/stopped": {"has_process": False, "current": a_run(5, late_after_ms=1)},
         "once/crashed": {"has_process": False, "current": a_run(5)},
@@ -94,11 +99,22 @@ def test_each_problem_of_a_job_has_its_finding(simulated: SimulatedCluster) -> N
         ("hanging", "job_hanging"),
         ("interrupted", "job_failing"),
         ("overdue", "job_overdue"),
+        ("paused in a hang", "job_hanging"),
         ("raised", "job_failing"),
         ("stopped", "job_without_process"),
         ("stuck", "job_hanging"),
     ]
     assert findings[2].text == "the job 'failing' has failed 2 times in a row (KeyError: 1)"
+
+
+def test_a_pause_does_not_hide_an_open_run_without_a_process(simulated: SimulatedCluster) -> None:
+    client = simulated.client()
+    for name, fields in {"lost": {"current": a_run(5)}, "wanted": {"is_requested": True}}.items():
+        put_job(client, f"_jobs/every/{name}", has_process=False, is_paused=True, **fields)
+    assert [one.text for one in Counting(client).activity().findings] == [
+        "the job 'lost' has no process (its run on web:7 has reported no result)",
+        "the job 'wanted' has no process (a requested run cannot start)",
+    ]
 
 
 def test_a_queue_has_a_backlog_only_if_a_due_message_waits(simulated: SimulatedCluster) -> None:
@@ -180,6 +196,29 @@ def test_the_advice_for_a_backlog_names_a_limit_that_is_reached(
     client.put(prefix + ready_key(b"%020d" % 8, 0), "0")
     (finding,) = Counting(client).activity().findings
     assert advice in finding.advice
+
+
+@pytest.mark.parametrize(
+    ("namespace", "command"),
+    [
+        ("shop/", "`metastore queues shop/hooks --group 'ann b'`"),
+        ("n" * 500, "`metastore queues --group 'ann b'` (add the queue's name)"),
+    ],
+    ids=["usual", "too long"],
+)
+def test_the_finding_about_a_group_has_its_name_its_count_and_a_command(
+    namespace: str, command: str
+) -> None:
+    now = datetime.now(UTC)
+    since = now - timedelta(hours=1)
+    group = BlockedGroup("ann b", "7", 200, since, first_reason="HTTP 503")
+    queue = QueueInfo(
+        namespace, "hooks", 0, 1, 0, 0, None, (), blocked_since=since, blocked_groups=(group,)
+    )
+    (finding,) = judge_queue(queue, now)
+    assert "200 messages that have been blocked in the group 'ann b'" in finding.text
+    assert finding.text.endswith("behind message 7 (HTTP 503)")
+    assert finding.advice.startswith(command)
 
 
 def test_a_message_that_returns_without_end_is_found(simulated: SimulatedCluster) -> None:

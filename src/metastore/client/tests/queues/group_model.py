@@ -17,6 +17,7 @@ class Message:
     has_failed: bool = False
     has_body: bool = True  # False after a late success
     blocks_name: bool = True  # False once a claim was lost, and after the message's death
+    keeps_name: bool = False  # a put has found it "purged", and has deleted only its tag
     window_ms: int = 0
     sent_ms: int = 0
     sent_elapsed_ms: int = 0
@@ -98,6 +99,7 @@ class Model:
             return
         group = self.groups[message.group]
         if group and group[0].state == "purged":
+            group[0].keeps_name = True
             self.end(group[0])
         if group:
             message.state = "blocked"

@@ -6,6 +6,7 @@ and the stores are restarted and replaced by snapshots in between.
 
 import random
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -15,7 +16,8 @@ import pytest
 from integration.support.store_contents import items_of
 from metastore import ops, version
 from metastore.activity.messages import MESSAGE_STATES
-from metastore.activity.queue_listing import read_queues
+from metastore.activity.names import decode_name
+from metastore.activity.queue_listing import QueueInfo, read_queues
 from metastore.activity.queues import queue_prefix
 from metastore.client.activity.dead_letters import end_dead_letters
 from metastore.client.activity.queue_control import QueueControl
@@ -32,6 +34,7 @@ from metastore.engines.tests.engines_under_test import (
     save,
 )
 from metastore.transport.protocol import schema
+from metastore.transport.protocol.group_keys import Name
 from metastore.transport.protocol.operations import (
     Claim,
     Ending,
@@ -134,6 +137,7 @@ class History:
             self.lose_lease: 4,
             self.succeed_late: 3,
             self.purge: 0.7,
+            self.purge_group: 1,
             self.purge_as_old_client: 0.7,
             self.end_dead_letter_as_old_client: 2,
             self.compare_listings: 3,
@@ -270,6 +274,12 @@ class History:
         for message in waiting:
             self.model.end(message)
 
+    def purge_group(self) -> None:
+        name = self.rng.choice(GROUPS[1:])
+        waiting = [one for one in self.model.groups[name] if one.state != "taken"]
+        expected = sum(self.model.cancel(one) for one in reversed(waiting))
+        assert run(self.control.purge_group(name)) == expected
+
     def purge_as_old_client(self) -> None:
         keys = {key.removeprefix(PREFIX) for key in self.stored_keys()}
         for key in sorted(keys):
@@ -326,9 +336,35 @@ class History:
         since = [group[1].joined_ms for group in model.groups.values() if len(group) > 1]
         since_ms = info.blocked_since and round(1000 * info.blocked_since.timestamp())
         assert since_ms == min(since, default=None)
+        self.compare_groups(info)
+
+    def compare_groups(self, info: QueueInfo) -> None:
+        model, expected, states = self.model, {}, {}
+        for name in GROUPS[1:]:
+            members = model.groups[name]
+            assert run(self.lookup.count(name)) == len(members)
+            for state in MESSAGE_STATES:
+                page, _ = run(self.lookup.page(Cursor(state, group=name), 500))
+                own = (one for one in model.messages.values() if one.group == name)
+                ids = {one.id for one in own if model.shown_state(one) == state}
+                assert {one.id for one in page} == ids
+            if members:
+                expected[decode_name(name)] = members[0].id, len(members) - 1
+            if len(members) > 1:  # the search reads no bodies
+                states[decode_name(name)] = model.shown_state(replace(members[0], has_body=True))
+        found, _ = run(self.lookup.groups(b""))
+        assert {one.name: (one.first_id, one.blocked_count) for one in found} == expected
+        assert {one.name: one.first_state for one in info.blocked_groups} == states
 
     def stored_keys(self) -> list[bytes]:
         return [key for key, _ in items_of(self.replicas.stores["memory"])]
+
+    def leaked_keys(self) -> list[bytes]:
+        """Omits a known leftover of a purge by release 0.1: a name, which rejects nothing."""
+        messages = self.model.messages.values()
+        kept = {Name(stored_id(one.id), 0).encode() for one in messages if one.keeps_name}
+        stored = items_of(self.replicas.stores["memory"])
+        return [key for key, value in stored if value not in kept]
 
     def drain(self) -> None:
         """Only work empties the groups, so a stuck one keeps its keys."""
@@ -363,4 +399,4 @@ def test_a_random_history_agrees_with_the_model(history: History) -> None:
         for _ in range(STEPS):
             history.step()
         interruption()
-    assert history.stored_keys() == []
+    assert history.leaked_keys() == []

@@ -7,7 +7,7 @@ import pytest
 
 from integration.simulator.simulated import SimulatedCluster
 from metastore import DoNotRetry, InvalidRequest, ops
-from metastore.activity import groups, queue_listing
+from metastore.activity import blocked_groups, queue_listing
 from metastore.activity.findings import BACKLOG_S, judge_queue
 from metastore.client.tests.failing_requests import keys_of
 from metastore.client.tests.queues.test_queue import take
@@ -71,7 +71,7 @@ def test_a_queue_that_has_only_names_is_not_listed(simulated: SimulatedCluster) 
 def test_a_backlog_of_blocked_messages_is_reported_although_the_group_advances(
     simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, groups_max: int
 ) -> None:
-    monkeypatch.setattr(groups, "GROUPS_MAX", groups_max)
+    monkeypatch.setattr(blocked_groups, "GROUPS_MAX", groups_max)
     client = simulated.client()
     queue = client.queue("calls")
     client.batch([ops.enqueue("calls", "", group=name) for name in "aaabcdefgh"])
