@@ -1,23 +1,30 @@
 """Several APSchedulers share their jobs. Each has its own client, as a process would."""
 
+import gc
 import queue
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
+from decimal import Decimal
 from functools import partial, update_wrapper
+from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import pytest
 from apscheduler import events
 from apscheduler.schedulers.background import BackgroundScheduler
 
-from metastore import Client, LeaseLost, OutcomeUnknown
-from metastore.integrations.apscheduler import LeaderJobStore
+from metastore import Client, InvalidRequest, LeaseLost, OutcomeUnknown
+from metastore.integrations.apscheduler import LeaderJobStore, job_store, names
 from metastore.integrations.apscheduler.assignment import Permit
-from metastore.integrations.apscheduler.history import History
+from metastore.integrations.apscheduler.history import DONE_MAX, History
 from metastore.integrations.apscheduler.job_store import HEAD_START
-from metastore.integrations.apscheduler.names import name_of
+from metastore.integrations.apscheduler.names import first_run_of, name_of
+from metastore.integrations.last_runs import UNKNOWN_MAX, read_times
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -25,6 +32,9 @@ WAIT_S = 30
 OFTEN = {"trigger": "interval", "seconds": 0.05}
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 ELECTION = "apscheduler/_elections/leader/"
+TIMES = "apscheduler/#last-runs"
+HOURLY = {"trigger": "interval", "hours": 1}
+SHARED_NAME = "Process.note interval[1:00:00]"  # as release 0.2 names an hourly job
 
 
 class Process:
@@ -75,11 +85,14 @@ def start(running: LocalCluster, store: Client) -> Iterator[Start]:
     """Starts processes, which join the election in that order."""
     processes: list[Process] = []
 
+    def candidates() -> list[str]:
+        return [one.text for one in store.range(ELECTION, prefix=True)]
+
     def start_one(*, paused: bool = False) -> Process:
-        count = len(store.range(ELECTION, prefix=True)) + (not paused)
-        processes.append(Process(running.client(), paused=paused))
-        eventually("it has joined", lambda: len(store.range(ELECTION, prefix=True)) == count)
-        return processes[-1]
+        processes.append(process := Process(running.client(), paused=paused))
+        # Counting the candidates would not do, because a stopped one may still be leaving.
+        eventually("it has joined", lambda: paused or process.jobs._process in candidates())
+        return process
 
     yield start_one
     for process in processes:
@@ -345,3 +358,213 @@ def test_a_run_whose_reply_was_lost_counts_as_recorded(
     monkeypatch.setattr(Client, "txn", lose_first_reply)
     assert record_run(history, permit)
     assert replies.qsize() == 2
+
+
+# Arguments
+
+
+@pytest.mark.parametrize("trigger", [OFTEN, {"trigger": "date", "run_date": LONG_AGO}])
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ("ann", "bob"),
+        ({"order": UUID(int=1)}, {"order": UUID(int=2)}),
+        (LONG_AGO.date(), LONG_AGO),
+        (Decimal("0.1"), Decimal("0.2")),
+    ],
+)
+def test_jobs_with_different_comparable_arguments_all_run(
+    start: Start, trigger: dict[str, Any], arguments: tuple[object, object]
+) -> None:
+    for argument in arguments:
+        process = start()
+        process.add_job(process.note, args=[argument], **trigger)
+        eventually("it runs here", lambda process=process: process.ran)
+
+
+def test_a_name_covers_the_comparable_arguments_with_which_the_job_was_added(start: Start) -> None:
+    process, seen = start(paused=True), ["ann"]
+
+    def add(*arguments: object, **keywords: object) -> Any:
+        return process.add_job(partial(dict, **keywords), args=arguments, name="f", **HOURLY)
+
+    assert name_of(add()) == name_of(add(object())) == "f interval[1:00:00]"
+    assert name_of(add(object(), a=1, b=2)) == name_of(add(object(), b=2, a=1))
+    assert name_of(add(object(), a=1)) != name_of(add(object(), a=2))
+    job = add(seen)
+    seen.append("bob")
+    job.modify(args=["eve"])
+    assert name_of(job) == name_of(add(["ann"])) == "f interval[1:00:00] #arguments AoF+eZT9RYE"
+    key = id(job)
+    job.remove()
+    del job
+    gc.collect()
+    assert key not in names._SUFFIXES
+
+
+@pytest.mark.parametrize("has_run", [True, False])
+def test_jobs_with_arguments_continue_from_the_time_of_an_earlier_release(
+    start: Start, store: Client, has_run: bool
+) -> None:
+    due = datetime.now(UTC) + timedelta(minutes=10)
+    if has_run:
+        store.put(TIMES, json={SHARED_NAME: due - timedelta(hours=1)})
+    else:
+        store.put(TIMES, json={f"{SHARED_NAME} #first interval[1:00:00]": due})
+    for customer in ("ann", "bob"):
+        process = start()
+        job = process.add_job(process.note, args=[customer], **HOURLY)
+        eventually("it continues", lambda job=job: job.next_run_time == due)
+    # The time of one job survives its restart, even if the other job runs meanwhile.
+    process.scheduler.shutdown()
+    other = start()
+    job = other.add_job(other.note, args=["eve"], **HOURLY)
+    eventually("it continues", lambda: job.next_run_time == due)
+    eventually("it is stored", lambda: any(name_of(job) in one for one in store.get_json(TIMES)))
+    job.modify(next_run_time=datetime.now(UTC))
+    eventually("it has run", lambda: other.ran)
+    restarted = other.add_job(other.note, args=["bob"], **HOURLY)
+    eventually("it continues", lambda: restarted.next_run_time == due)
+
+
+@pytest.mark.parametrize("earlier", [["ann"], []])
+def test_a_new_job_does_not_inherit_a_time_that_a_run_has_replaced(
+    start: Start, store: Client, earlier: list[str]
+) -> None:
+    store.put(TIMES, json={SHARED_NAME: LONG_AGO})
+    process = start()
+    process.add_job(process.note, args=earlier, **HOURLY)
+    eventually("it has caught up", lambda: process.ran)
+    due = datetime.now(UTC) + timedelta(days=1)
+    job = process.add_job(process.note, args=["new"], next_run_time=due, **HOURLY)
+    eventually("it is planned", lambda: read_times(store.get(TIMES)).get(first_run_of(job)) == due)
+    assert len(process.ran) == 1
+
+
+def test_a_job_with_next_run_time_is_not_skipped_for_a_later_one_of_its_name(start: Start) -> None:
+    """The name of such a job has the time of `add_job`, which `run_date` stands for here."""
+    process = start()
+    for second in (2, 1):
+        when = LONG_AGO.replace(second=second)
+        process.add_job(process.note, "date", [second], run_date=LONG_AGO, next_run_time=when)
+        eventually("it has run or was skipped", lambda: not process.scheduler.get_jobs())
+    process.finish()
+    assert sorted(process.ran) == [1, 2]
+
+
+# Many jobs
+
+
+def test_one_off_jobs_evict_only_each_other(start: Start, store: Client) -> None:
+    absent = {f"daily-{number}": LONG_AGO for number in range(UNKNOWN_MAX - 1)}
+    store.put(TIMES, json=absent)
+    process = start()
+    process.add_job(process.note, id="recurs later")
+    process.finish()
+    process = start()
+    job = process.add_job(process.note, id="recurs later", **OFTEN)
+    process.wait_for_runs(1)
+    job.remove()
+    process.scheduler.pause()
+    for number in range(DONE_MAX + 5):
+        process.add_job(process.note, id=f"mail-{number}")
+    process.scheduler.resume()
+    process.finish()
+    process = start()
+    process.add_job(process.note, id="last")
+    process.finish()
+    mails = {f"mail-{number}" for number in range(5, DONE_MAX + 5)}
+    assert store.get_json(TIMES).keys() == {*absent, "recurs later", *mails, "last"}
+
+
+def test_the_times_of_absent_recurring_jobs_are_limited(store: Client) -> None:
+    times = {str(age): LONG_AGO - timedelta(age) for age in range(UNKNOWN_MAX + 1)}
+    assert History(store, []).record(times, [], lambda _: False, permit_in(store), WAIT_S)
+    assert times.keys() - History(store, []).times.keys() == {str(UNKNOWN_MAX)}
+
+
+def test_the_error_for_times_that_do_not_fit_names_the_limit(store: Client) -> None:
+    times = {f"{number:050}": LONG_AGO for number in range(22_000)}
+    with pytest.raises(InvalidRequest, match=r"22,000 run times.* up to 3,000 jobs"):
+        History(store, []).record(times, [], lambda _: True, permit_in(store), WAIT_S)
+
+
+def test_a_round_spends_no_work_on_later_one_off_jobs(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    process, due_at, examined = start(), job_store._due_at, set()
+    monkeypatch.setattr(
+        job_store, "_due_at", lambda job, permit: examined.add(job.id) or due_at(job, permit)
+    )
+    for day in range(1, 20):
+        when = datetime.now(UTC) + timedelta(day)
+        process.add_job(process.note, "date", run_date=when, id=f"day-{day}")
+    process.add_job(process.note, id="often", **OFTEN)
+    process.wait_for_runs()
+    assert examined <= {"often", "day-1"}
+
+
+def test_the_leader_forgets_the_times_that_the_store_has_evicted(
+    start: Start, store: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(job_store, "CLOCK_CHECK_S", 0.05)
+    store.put(TIMES, json={str(age): LONG_AGO - timedelta(age) for age in range(UNKNOWN_MAX + 1)})
+    process = start()
+    eventually("it leads", lambda: process.jobs.is_leader)
+    process.add_job(process.note, id="job", **OFTEN)
+    process.wait_for_runs()
+    runs, seen = process.jobs._leading, process.times[1]
+    eventually("it has seen the runs", lambda: runs.times.get("job", LONG_AGO) >= seen)
+    assert str(UNKNOWN_MAX) not in runs.times
+
+
+# The exit
+
+OUTLIVES_MAIN_THREAD = """
+import asyncio, threading
+import metastore
+from apscheduler.executors.pool import ThreadPoolExecutor
+from apscheduler.schedulers.asyncio import AsyncIOScheduler
+from metastore.integrations.apscheduler import LeaderJobStore
+
+class CountingStore(LeaderJobStore):
+    rounds = 0
+
+    def get_due_jobs(self, now):
+        self.rounds += 1
+        return super().get_due_jobs(now)
+
+jobs = CountingStore(metastore.open("data"))
+scheduler = AsyncIOScheduler(
+    jobstores={"default": jobs},
+    executors={"pool": ThreadPoolExecutor()},
+    job_defaults={"misfire_grace_time": None},
+)
+
+async def main():
+    runs = asyncio.Queue()
+    scheduler.start()
+    while threading.main_thread().is_alive():
+        await asyncio.sleep(0.01)
+    scheduler.add_job(print, id="function")
+    scheduler.add_job(print, executor="pool")
+    scheduler.add_job(print, "interval", seconds=0.01, id="recurring", executor="pool")
+    scheduler.add_job(runs.put, "interval", [1], seconds=0.2, id="coroutine")
+    for _ in range(3):
+        await runs.get()
+    print(*jobs._store.get_json("apscheduler/#last-runs"), jobs.rounds < 50, sep=",")
+    print(*sorted(jobs._assignment.permit.jobs), flush=True)
+    scheduler.shutdown()
+    await asyncio.sleep(0)
+
+threading.Thread(target=lambda: asyncio.run(main())).start()
+"""
+
+
+def test_after_the_main_thread_only_jobs_that_need_a_pool_are_left_to_others(
+    tmp_path: Path,
+) -> None:
+    command = [sys.executable, "-c", OUTLIVES_MAIN_THREAD]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=WAIT_S)
+    assert done.stdout.splitlines() == ["coroutine,True", names.digest("coroutine")], done.stderr
+    assert done.stderr.count("jobs that need a pool no longer start") == 1

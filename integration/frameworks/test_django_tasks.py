@@ -21,7 +21,7 @@ OTHER_DATABASE = 'DATABASES["other"] = DATABASES["default"] | {"NAME": "other.sq
 WAIT_S = 60
 
 TASKS = """
-import asyncio, contextlib, metastore, os, pathlib, time
+import asyncio, contextlib, metastore, os, pathlib, threading, time
 
 @task(takes_context=True)
 async def add(context, first, *, second):
@@ -32,6 +32,10 @@ async def add(context, first, *, second):
 def fail(kind):
     if kind == "panic":
         raise BaseException
+    if kind == "stopped":
+        from metastore.integrations.django.tasks import _running
+        pathlib.Path("started").touch()
+        threading.Event.wait(_running.get().stop)
     return {"set": {1}, "large": "x" * 2_000_000}[kind]
 
 @task(takes_context=True)
@@ -180,6 +184,36 @@ class BackendTests(TestCase):
         result.refresh()
         assert not result.is_finished
 
+    def test_a_doubt_while_a_task_waits_to_start_costs_no_attempt(self):
+        from metastore.client.leases.lease_state import LeasedKey, LeaseInDoubt
+        result, leases = add.enqueue(1, second=2), add.get_backend()._store.leases
+        write, verify, steps = leases.write, LeasedKey.verify, []
+
+        def fail_once(*arguments):
+            steps.append("write")
+            if len(steps) == 1:
+                raise metastore.Unavailable("the node restarts")
+            return write(*arguments)
+
+        def doubt_once(leased):
+            if steps == ["write"]:
+                steps.append("doubt")
+                raise LeaseInDoubt
+            verify(leased)
+
+        with mock.patch.object(leases, "write", fail_once):
+            with mock.patch.object(LeasedKey, "verify", doubt_once):
+                assert run(result) == []
+        assert (result.status, waiting(), steps[:2]) == ("SUCCESSFUL", 0, ["write", "doubt"])
+
+    def test_an_error_after_a_stop_is_not_the_result(self):
+        result, queue = fail.enqueue("stopped"), metastore.Client().queue("tasks/default/default")
+        (worker,) = start_workers()
+        eventually("the task starts", pathlib.Path("started").exists, 60)
+        assert worker.stop()
+        result.refresh()
+        assert (result.is_finished, queue.count()) == (False, 1)
+
     def test_an_error_report_shows_no_token(self):
         from django.views.debug import SafeExceptionReporterFilter
         options = dict.fromkeys([name for name in backend.DEFAULTS if "url" in name], "s3cret")
@@ -301,7 +335,7 @@ def project(programs: Programs) -> Iterator[Project]:
 
 
 def test_tasks_run_in_the_tests_of_a_project(project: Project) -> None:
-    assert "Ran 19 tests" in project.run("manage.py", "test")
+    assert "Ran 21 tests" in project.run("manage.py", "test")
     assert not (project.root / "shop-store").exists()
 
 

@@ -219,15 +219,22 @@ def test_celery_beat_neither_repeats_nor_drops_a_task_at_a_hand_over(programs: P
     assert [one for one in sent() if one[0] != "tasks.report"] == [("hourly", first.pid)]
 
 
-def test_celery_beat_restores_a_last_run_in_the_zone_of_nowfun(programs: Programs) -> None:
+TOKYO = timezone(timedelta(hours=9))
+
+
+# Release 0.2 has added the machine's zone to a naive time.
+@pytest.mark.parametrize(("zone", "stored_zone"), [(TOKYO, TOKYO), (None, None), (None, TOKYO)])
+def test_celery_beat_restores_a_last_run_in_the_zone_of_nowfun(
+    programs: Programs, zone: timezone | None, stored_zone: timezone | None
+) -> None:
     from celery import Celery
     from celery.schedules import crontab
 
     from metastore.integrations.celery import LeaderScheduler
 
-    store, tokyo = programs.open(), timezone(timedelta(hours=9))
-    last, now = (datetime(2025, 3, 4, hour, 0, 1, tzinfo=tokyo) for hour in (9, 18))
-    store.put("_celery/beat/shop/#last-runs", json={"bill": last.isoformat()})
+    store = programs.open()
+    last, now = (datetime(2025, 3, 4, hour, 0, 1, tzinfo=zone) for hour in (9, 18))
+    store.put("_celery/beat/shop/#last-runs", json={"bill": last.replace(tzinfo=stored_zone)})
     restored: queue.Queue[datetime] = queue.Queue()
 
     class Scheduler(LeaderScheduler):

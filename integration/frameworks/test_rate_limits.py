@@ -153,17 +153,27 @@ def test_the_default_counts_the_memory_of_a_counter_if_the_quota_does() -> None:
 def test_reading_the_quota_does_not_prolong_a_hit_in_an_outage(
     scheme: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """Checks the time that is left for the hit, because a busy machine prolongs any call."""
+
     async def ended(call: Any) -> Any:
         return await call if inspect.isawaitable(call) else call
 
     async def main(cluster: LocalCluster) -> None:
-        storage: Any = storage_from_string(scheme, secret_url=cluster.endpoints[0], timeout_s=3)
+        def hurried(operations: object, *, timeout_s: float) -> Any:
+            timeouts.append(timeout_s)
+            return batch(operations, timeout_s=0.2)
+
+        storage: Any = storage_from_string(scheme, secret_url=cluster.endpoints[0], timeout_s=60)
         await ended(storage.incr("ann", 60))
+        batch, timeouts = storage.client.batch, []
+        monkeypatch.setattr(storage.client, "batch", hurried)
+        monkeypatch.setattr(counter_budget, "TIMEOUT_SHARE", 1 / 60)
         cluster.pause(1)
         began_s = time.monotonic()
         with pytest.raises((Unavailable, OutcomeUnknown)):
             await ended(storage.incr("ann", 60))
-        assert time.monotonic() - began_s < 4.4
+        assert time.monotonic() - began_s < 30, "the read has exceeded its share of the timeout"
+        assert timeouts == [pytest.approx(59, abs=0.1)]
         cluster.resume(1)
         await ended(storage.client.close())
 

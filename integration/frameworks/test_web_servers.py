@@ -6,6 +6,7 @@ import re
 import signal
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -152,11 +153,11 @@ class Shop:
         assert tickets == list(range(self._left, self._left - 12, -1))
         self._left -= 12
 
-    def post(self, path: str) -> int:
+    def post(self, path: str, method: str = "POST") -> int:
         """Returns the status."""
         port = eventually("the server listens", self._port_or_none, WAIT_S)
         with closing(HTTPConnection("127.0.0.1", port, timeout=WAIT_S)) as connection:
-            connection.request("POST", path)
+            connection.request(method, path)
             return connection.getresponse().status
 
     def _port_or_none(self) -> int | None:
@@ -275,6 +276,18 @@ def test_the_reloader_of_an_asgi_server_leaves_jobs_and_leaderships_to_its_child
 
     eventually("only the child works", is_left_to_child, WAIT_S)
     assert ("the reloader stops its jobs" in shop.output()) == (server == "app.py")
+
+
+def test_the_master_of_fastapi_run_leaves_jobs_and_leaderships_to_its_workers(shop: Shop) -> None:
+    shop.append("app.py", ASGI_APP.format(ending="pass"))
+    master = shop.start("-m fastapi run --workers 2 --host 127.0.0.1 --port 0", has_job=False)
+    eventually("both workers wait", lambda: len(shop.candidates() - {master}) == 2, WAIT_S)
+
+    def is_left_to_workers() -> bool:
+        working = {shop.store.get_text(key, str(master)) for key in ("feeder", "reporter")}
+        return str(master) not in working and master not in shop.candidates()
+
+    eventually("only the workers work", is_left_to_workers, WAIT_S)
 
 
 ASGI_APP = """
@@ -588,3 +601,42 @@ def test_forked_workers_share_a_rate_limit(shop: Shop) -> None:
     eventually("the workers start", lambda: "Booting worker" in shop.output(), WAIT_S)
     with ThreadPoolExecutor(4) as pool:
         assert sorted(pool.map(shop.post, ["/login"] * 8)) == [200] * 5 + [429] * 3
+
+
+def test_the_example_of_the_outbox_sends_each_change_in_order(shop: Shop) -> None:
+    shop.write("sqlalchemy")
+    shop.start(UVICORN.replace("shop:", "accounts:"), has_job=False)
+    plans = [f"plan-{number}" for number in range(20)]
+    for plan in plans:
+        assert shop.post(f"/customers/17?plan={plan}", "PUT") == 200
+    eventually("the last mail", lambda: f"has the plan {plans[-1]}" in shop.output(), WAIT_S)
+    assert re.findall(r"customer 17 now has the plan (\S+)", shop.output()) == plans
+    shop.server.terminate()
+    shop.server.wait(WAIT_S)
+    assert "Traceback" not in shop.output()
+
+
+PRELOADED_RELAY = """
+from sqlalchemy import event
+
+def report(connection, record, proxy):
+    print(f"process {os.getpid()} polls through {record.info['opener']}", flush=True)
+
+event.listen(engine, "connect", lambda _, record: record.info.update(opener=os.getpid()))
+Base.metadata.create_all(engine)
+event.listen(engine, "checkout", report)
+outbox.relay(store, engine)
+"""
+
+
+def test_the_relay_of_a_preloaded_application_runs_only_in_the_workers(shop: Shop) -> None:
+    shop.write("sqlalchemy")
+    shop.append("accounts.py", PRELOADED_RELAY)
+    master = shop.start(FLASK.replace("shop:", "accounts:") + " --preload", has_job=False)
+
+    def polling() -> set[int] | None:
+        polls = Counter(map(int, re.findall(r"process (\d+) polls", shop.output())))
+        return set(polls) if len(polls) >= 2 and min(polls.values()) >= 3 else None
+
+    assert master not in eventually("two processes poll", polling, WAIT_S)
+    assert f"through {master}\n" not in shop.output()

@@ -20,9 +20,9 @@ from metastore.client.recipes.leader import RETRY_S, Leader, Leadership
 from metastore.client.results import KeyValue
 from metastore.transport.protocol.operations import Operation
 
-# Times of jobs that the leader does not have. Another version of the application may still have
-# them.
-UNKNOWN_MAX = 1000
+# Times of jobs that no running process has. A process that is restarting, or another version of the
+# application, may still have them.
+UNKNOWN_MAX = 3000
 CLOCK_CHECK_S = 10  # maximum interval between checks for a last run time that lies in the future
 
 
@@ -97,12 +97,12 @@ def put_times(key: str, times: Mapping[str, datetime]) -> Operation:
 
 
 def without_oldest_unknown(
-    times: Mapping[str, datetime], is_known: Callable[[str], bool]
+    times: Mapping[str, datetime], is_known: Callable[[str], bool], limit: int = UNKNOWN_MAX
 ) -> dict[str, datetime]:
-    """Keeps the times of the known jobs, and UNKNOWN_MAX of the others."""
+    """Keeps the times of the known jobs, and `limit` of the others."""
     kept = dict(times)
     unknown = [name for name in times if not is_known(name)]
-    for name in heapq.nsmallest(len(unknown) - UNKNOWN_MAX, unknown, key=times.__getitem__):
+    for name in heapq.nsmallest(len(unknown) - limit, unknown, key=times.__getitem__):
         del kept[name]
     return kept
 

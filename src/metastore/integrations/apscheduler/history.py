@@ -2,9 +2,10 @@
 
     #last-runs           the last run of each job, or its planned first run; see ../last_runs.py
     #one-offs/<second>   the one-off jobs of that second; see Second
+    #one-off-names       the digests of the names in `#last-runs` that belong to one-off jobs
     #receipts/<process>  identifies the last write of a process
 
-Every write changes `#last-runs`, so comparing its revision guards all three.
+Every write changes `#last-runs`, so comparing its revision guards the other keys, too.
 """
 
 import secrets
@@ -21,14 +22,21 @@ from metastore.activity.reports import LAST_RUNS
 from metastore.client import ops
 from metastore.client.client import Client
 from metastore.client.comparisons import create_revision, mod_revision
-from metastore.client.errors import LeaseLost, OutcomeUnknown, Unavailable
+from metastore.client.errors import InvalidRequest, LeaseLost, OutcomeUnknown, Unavailable
 from metastore.integrations.apscheduler.assignment import Permit
 from metastore.integrations.apscheduler.names import digest, fingerprint_of, has_id, name_of
-from metastore.integrations.last_runs import put_times, read_times, without_oldest_unknown
+from metastore.integrations.last_runs import (
+    UNKNOWN_MAX,
+    put_times,
+    read_times,
+    without_oldest_unknown,
+)
 from metastore.integrations.waiting import RETRY_S
 
 FINGERPRINTS_S = 3600  # afterwards, only the name of a one-off job says that it has run
 SECONDS_MAX = 32  # how many keys of one-off jobs fit well into a transaction
+DONE_MAX = 1000  # how many names of finished one-off jobs are kept
+_ONE_OFF_NAMES = "#one-off-names"
 
 
 def second_of(job: Job) -> int:
@@ -54,8 +62,10 @@ class History:
         self._store = store
         seconds = list({second_of(job) for job in one_offs})
         # A write between two reads would make a name cover jobs that have not run.
-        done: Any = store.txn([], [ops.get(key) for key in (LAST_RUNS, *map(_key_of, seconds))])
-        last_runs, *found = (one.items[0] if one.items else None for one in done.results)
+        keys = LAST_RUNS, _ONE_OFF_NAMES, *map(_key_of, seconds)
+        done: Any = store.txn([], [ops.get(key) for key in keys])
+        last_runs, names, *found = (one.items[0] if one.items else None for one in done.results)
+        self._one_off_names: set[str] = names.json(set[str]) if names else set()
         self._revision = last_runs.mod_revision if last_runs else 0
         self.times = read_times(last_runs)
         self._seconds: dict[int, Second] = {
@@ -104,9 +114,16 @@ class History:
             ran.fingerprints.setdefault(fingerprint.origin, set()).add(fingerprint.digest)
             if not has_id(job):
                 ran.names[digest(name)] = times[name].timestamp(), covered
+        # One-off jobs have a limit of their own, so that they never evict a recurring job.
+        single = {one for one in times if digest(one) in self._one_off_names}
+        single = {one for one in single if times[one] == self.times.get(one)}  # else it now recurs
+        single.update(map(name_of, one_offs))
+        kept = without_oldest_unknown(times, lambda it: it in single or is_known(it))
+        kept = without_oldest_unknown(kept, lambda it: it not in single or is_known(it), DONE_MAX)
         receipt_key, receipt = b"#receipts/" + permit.candidate.value, secrets.token_bytes(8)
         writes = [
-            put_times(LAST_RUNS, without_oldest_unknown(times, is_known)),
+            put_times(LAST_RUNS, kept),
+            ops.put(_ONE_OFF_NAMES, json=sorted(map(digest, single & kept.keys()))),
             ops.put(receipt_key, receipt, lease=permit.candidate.lease),
             *(
                 ops.put(_key_of(second), json=self._seconds[second], ttl_s=FINGERPRINTS_S)
@@ -125,6 +142,11 @@ class History:
             try:
                 done: Any = self._store.txn(conditions, writes, reads)
                 break
+            except InvalidRequest as error:
+                raise InvalidRequest(
+                    f"cannot store {len(times):,} run times: {error}; LeaderJobStore is made for "
+                    f"up to {UNKNOWN_MAX:,} jobs, so combine jobs or use a queue"
+                ) from error
             except (Unavailable, OutcomeUnknown):
                 if time.monotonic() > deadline:
                     raise

@@ -15,21 +15,25 @@ from apscheduler.job import Job
 from apscheduler.jobstores.base import JobLookupError
 from apscheduler.jobstores.memory import MemoryJobStore
 from apscheduler.schedulers.base import STATE_RUNNING, BaseScheduler
+from apscheduler.util import iscoroutinefunction_partial as is_coroutine
 
 from metastore.client.arguments import to_ttl
 from metastore.client.client import Client
 from metastore.client.errors import InvalidRequest, LeaseLost, OutcomeUnknown, Unavailable
+from metastore.client.log import LOG
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.leader import Leader
 from metastore.integrations.apscheduler.assignment import Assignment, Permit
 from metastore.integrations.apscheduler.history import SECONDS_MAX, History, second_of
 from metastore.integrations.apscheduler.names import (
+    ARGUMENTS,
     FIRST,
     digest,
     first_run_of,
     has_id,
     is_one_off,
     name_of,
+    suffix_of,
 )
 from metastore.integrations.apscheduler.one_offs import OneOffs
 from metastore.integrations.last_runs import CLOCK_CHECK_S, LastRuns, lead
@@ -91,7 +95,7 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
     def start(self, scheduler: BaseScheduler, alias: str) -> None:
         super().start(scheduler, alias)
         self._keys = self._store.namespace(self._name + "/")
-        self._is_woken = False
+        self._is_woken = self._has_warned = False
         self._process = secrets.token_hex(8)
         self._assignment = Assignment(
             self._keys, self._process, self._ttl_s, self._running, self._wake_scheduler
@@ -107,6 +111,7 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         super().shutdown()
 
     def add_job(self, job: Job) -> None:
+        suffix_of(job)  # fixes the name
         super().add_job(job)
         self._one_offs.note(job)
 
@@ -127,7 +132,10 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
 
     def get_due_jobs(self, now: datetime) -> list[Job]:
         self._is_woken = False
-        jobs = [job for job in self.get_all_jobs() if job.next_run_time]  # the others are paused
+        # A job without a time is paused. A process can have thousands of later one-off jobs.
+        timed, now_s = (one for one in self._jobs if one[1] is not None), now.timestamp()
+        jobs = [job for job, at in timed if at <= now_s or not is_one_off(job)]
+        jobs = [job for job in jobs if not self._is_refused(job)]
         with self._assignment.lock:
             permit = self._assignment.permit
             names = {
@@ -170,13 +178,26 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
             self._running()
         if (permit := self._assignment.permit) is None:
             return None  # the assignment wakes the scheduler
-        jobs = (job for job in self.get_all_jobs() if job.next_run_time)
-        times = (_due_at(job, permit) for job in jobs if not self._awaits_assignment(job, permit))
+        times: list[datetime] = []
+        for job, at in self._jobs:  # in the order of their times
+            if at is None or (times and at >= times[0].timestamp()):
+                break
+            is_free = not _needs_assignment(job, self._checked_at, permit)
+            if (is_free or digest(name_of(job)) in permit.jobs) and not self._is_refused(job):
+                times.append(_due_at(job, permit))
         return min(times, default=None)
 
-    def _awaits_assignment(self, job: Job, permit: Permit) -> bool:
-        needs_one = _needs_assignment(job, self._checked_at, permit)
-        return needs_one and digest(name_of(job)) not in permit.jobs
+    def _is_refused(self, job: Job) -> bool:
+        """Returns whether the job needs a pool, which takes no work once Python is exiting."""
+        if not getattr(threading, "_SHUTTING_DOWN", False):
+            return False
+        kinds = {one.__name__ for one in type(self._scheduler._executors.get(job.executor)).__mro__}
+        has_loop = kinds & {"AsyncIOExecutor", "TornadoExecutor"}  # Tornado may not be importable
+        needs_pool = not is_coroutine(job.func) if has_loop else "BasePoolExecutor" in kinds
+        if needs_pool and not self._has_warned:
+            self._has_warned = True
+            LOG.warning("main thread has ended, so jobs that need a pool no longer start here")
+        return needs_pool
 
     # The election
 
@@ -201,7 +222,7 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
             pause_s = 1
             while not runs.lost.wait(pause_s):
                 pause_s = CLOCK_CHECK_S
-                runs.times |= self._times
+                runs.times = self._times or runs.times
                 runs.check_clock([name_of(job) for job in self.get_all_jobs() if job.next_run_time])
         finally:
             self._leading = None
@@ -265,17 +286,33 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
     def _restore_schedule(
         self, jobs: list[Job], times: dict[str, datetime], now: datetime
     ) -> dict[str, datetime]:
-        """Reschedules the jobs by their stored times. Returns the first runs to store."""
-        first_runs: dict[str, datetime] = {}
+        """Reschedules the jobs by their stored times. Returns the new times to store."""
+        new = self._inherited(jobs, times)
+        times = times | new
         for job in jobs:
             last = times.get(name := name_of(job))
             if job.id in self._restored and not _is_later(last, self._restored[job.id]):
                 continue
             if last is None:
-                first_runs |= self._plan_first_run(job, times, now)
+                new |= self._plan_first_run(job, times, now)
             elif last != self._recorded.get(name):
                 self._continue_after(job, last, now)
-        return first_runs
+        return new
+
+    def _inherited(self, jobs: list[Job], times: dict[str, datetime]) -> dict[str, datetime]:
+        """Release 0.2 stored one time for all arguments. It is copied to each job without a time
+        of its own, until a run with any arguments has outdated it."""
+        origins = {name: name.rpartition(ARGUMENTS)[0] for name in times if FIRST not in name}
+        outdated = {shared for name, shared in origins.items() if times[name] != times.get(shared)}
+        outdated.update(self._recorded)  # these times belong to jobs without arguments
+        return {
+            name: times[shared]
+            for job in jobs
+            if job.id not in self._restored and suffix_of(job) and first_run_of(job) not in times
+            for name in (name_of(job), first_run_of(job))
+            if (shared := name.replace(suffix_of(job), "")) in times
+            and shared.partition(FIRST)[0] not in outdated
+        }
 
     def _plan_first_run(
         self, job: Job, times: dict[str, datetime], now: datetime

@@ -4,8 +4,12 @@ import base64
 import hashlib
 import json
 import re
+import weakref
+from datetime import date
+from decimal import Decimal
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
+from uuid import UUID
 
 from apscheduler.job import Job
 from apscheduler.triggers.cron import CronTrigger
@@ -15,7 +19,8 @@ from apscheduler.util import get_callable_name
 from metastore.client.runs.function import origin_of
 
 _RANDOM_ID = re.compile("[0-9a-f]{32}")  # matches the IDs that APScheduler generates
-FIRST = " #first "
+FIRST, ARGUMENTS = " #first ", " #arguments "
+_SUFFIXES: dict[int, tuple[str, weakref.ref[Job]]] = {}  # by identity, as a job is not hashable
 
 
 def has_id(job: Job) -> bool:
@@ -28,7 +33,18 @@ def is_one_off(job: Job) -> bool:
 
 def name_of(job: Job) -> str:
     """Returns the name under which the last run is stored."""
-    return str(job.id) if has_id(job) else f"{job.name} {job.trigger}"
+    suffix = "" if is_one_off(job) else suffix_of(job)  # a one-off job has its fingerprint
+    return str(job.id) if has_id(job) else f"{job.name} {job.trigger}{suffix}"
+
+
+def suffix_of(job: Job) -> str:
+    """Returns the part of a name that stands for the comparable arguments of a recurring job. The
+    first call fixes it, because a job must not become another one by changing its arguments."""
+    if (key := id(job)) not in _SUFFIXES:
+        is_needed = not has_id(job) and any(comparable(job))
+        suffix = ARGUMENTS + _hashed(json.dumps(_arguments_of(job))) if is_needed else ""
+        _SUFFIXES[key] = suffix, weakref.ref(job, partial(_SUFFIXES.pop, key))
+    return _SUFFIXES[key][0]
 
 
 def first_run_of(job: Job) -> str:
@@ -38,15 +54,13 @@ def first_run_of(job: Job) -> str:
     return f"{name_of(job)}{FIRST}{job.trigger}{zone}"
 
 
-@lru_cache(maxsize=1 << 14)  # each round of the scheduler needs the digests of all names
-def digest(text: str) -> str:
-    """Returns 11 characters, so that one value can list many jobs."""
-    return _hashed(text)
-
-
 def _hashed(text: str) -> str:
+    """Returns 11 characters, so that one value can list many jobs."""
     hashed = hashlib.blake2b(text.encode(errors="surrogatepass"), digest_size=8)
     return base64.b64encode(hashed.digest()).decode().rstrip("=")
+
+
+digest = lru_cache(maxsize=1 << 14)(_hashed)  # each round of the scheduler needs it for all names
 
 
 class Fingerprint(NamedTuple):
@@ -70,20 +84,30 @@ def fingerprint_of(job: Job) -> Fingerprint:
     if has_id(job):
         return Fingerprint("", _hashed(json.dumps([job.id, time])))
     call = call_of(job)
-    arguments = [_json_or_none(one) for one in call.args]
-    keywords = {name: _json_or_none(one) for name, one in call.keywords.items()}
-    parts = [job.name, get_callable_name(call.func), time, arguments, keywords]
+    parts = [job.name, get_callable_name(call.func), time, *_arguments_of(job)]
     return Fingerprint(origin_of(call.func), _hashed(json.dumps(parts, sort_keys=True)))
 
 
-def has_plain_arguments(job: Job) -> bool:
-    """Returns whether the fingerprint covers all arguments."""
+def comparable(job: Job) -> list[bool]:
+    """Returns for each argument whether processes can compare it."""
+    arguments, keywords = _arguments_of(job)
+    return [one is not None for one in (*arguments, *keywords.values())]
+
+
+def _arguments_of(job: Job) -> tuple[list[str | None], dict[str, str | None]]:
     call = call_of(job)
-    return all(_json_or_none(one) for one in (*call.args, *call.keywords.values()))
+    keywords = {name: _json_or_none(call.keywords[name]) for name in sorted(call.keywords)}
+    return [_json_or_none(one) for one in call.args], keywords
 
 
 def _json_or_none(argument: Any) -> str | None:
     try:
-        return json.dumps(argument, sort_keys=True)
+        return json.dumps(argument, sort_keys=True, default=_to_text)
     except (TypeError, ValueError, RecursionError):
         return None
+
+
+def _to_text(value: object) -> str:
+    if not isinstance(value, UUID | date | Decimal):
+        raise TypeError("the value is not comparable")
+    return str(value)

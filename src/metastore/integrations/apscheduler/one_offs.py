@@ -4,7 +4,7 @@ Jobs with the same ID are equal if they have the same time, or if one was waitin
 other ran: processes that compute "in a minute" at their start get different times.
 
 Jobs without an ID are equal if they have the same fingerprint. It cannot cover the object of a
-method, a closure, or an argument that is not plain JSON. Between processes, these count as equal,
+method, a closure, or an argument that is not comparable. Between processes, these count as equal,
 because all may have added the same job at their start. Within a process, we can tell them apart.
 """
 
@@ -17,9 +17,9 @@ from metastore.integrations.apscheduler.history import History
 from metastore.integrations.apscheduler.names import (
     Fingerprint,
     call_of,
+    comparable,
     fingerprint_of,
     has_id,
-    has_plain_arguments,
     is_one_off,
 )
 
@@ -54,7 +54,7 @@ class OneOffs:
         seen: set[tuple[Fingerprint, int]] = set()
         for job in jobs:
             call = fingerprint_of(job), id(_callee_of(job))
-            is_twin = call in seen and has_plain_arguments(job)
+            is_twin = call in seen and all(comparable(job))
             (repeats if is_twin or self._has_run(job, history) else new).append(job)
             seen.add(call)
         return new, repeats
@@ -71,9 +71,13 @@ class OneOffs:
             since = min(self._planned[job.id])
             return history.has_fingerprint(job) or history.has_name(job, since)
         if (functions := self._ran.get(fingerprint_of(job))) is not None:
-            return has_plain_arguments(job) and id(_callee_of(job)) in functions
-        has_run = history.has_fingerprint(job) or history.has_name(job, job.next_run_time)
-        if has_run and not has_plain_arguments(job):
+            return all(comparable(job)) and id(_callee_of(job)) in functions
+        # With `next_run_time=`, the name has the second in which the job was added.
+        is_named_by_time = job.next_run_time == job.trigger.run_date
+        has_run = history.has_fingerprint(job) or (
+            is_named_by_time and history.has_name(job, job.next_run_time)
+        )
+        if has_run and not all(comparable(job)):
             LOG.warning(
                 "job skipped, because another process ran its function for the same time and the "
                 "arguments cannot be compared; give the job an id: name=%r time=%s",

@@ -74,7 +74,9 @@ class LeaderScheduler(Scheduler):  # type: ignore[misc]
         for name, entry in self.schedule.items():
             if name in runs.times:
                 # A crontab compares the local hour, in the zone of the app or of its `nowfun`.
-                entry.last_run_at = runs.times[name].astimezone(entry.default_now().tzinfo)
+                # The times of a naive `nowfun` must be naive, or Celery compares them in two zones.
+                last, zone = runs.times[name], entry.default_now().tzinfo
+                entry.last_run_at = last.astimezone(zone) if zone else last.replace(tzinfo=None)
         # The wait for the first run of a new entry must not begin again at each hand-over.
         runs.record({name: one.last_run_at for name, one in self.schedule.items()}, self.schedule)
         self.populate_heap()

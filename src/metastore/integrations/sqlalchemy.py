@@ -1,0 +1,316 @@
+"""Sends a message to a queue if, and only if, an SQL transaction commits.
+
+`Outbox.put` inserts a row with a random token, and a relay moves the rows to the store in batches:
+
+1. It creates an empty key `_outbox/<token>` for each row, unless that key exists.
+2. It reads the rows again.
+3. If no key has changed, one transaction enqueues the rows with empty keys, and fills those keys.
+4. It deletes the rows, and only then the keys.
+
+A relay that creates a key again after another one's step 4 finds no row in step 2. A relay that is
+late for step 3 fails its comparison. So relays need no lock, and a database needs no identity: URLs
+have aliases, and a copy would inherit a stored ID. The price is that a crash within step 4 leaves
+keys behind, because no relay can tell them from those of rows in another database.
+
+The table's columns, and the names in its column `options`, are stored data.
+"""
+
+import functools
+import inspect
+import json as json_module
+import time
+import uuid
+from collections.abc import Callable, Container, Coroutine, Iterator, Sequence
+from datetime import datetime, timedelta
+from enum import Enum
+from typing import TYPE_CHECKING, Any, overload
+
+from metastore import Client, Leader, Leadership, aio, mod_revision, ops
+from metastore.client.arguments import NOT_GIVEN, to_name, to_value
+from metastore.client.coroutine_runner import run
+from metastore.client.errors import InvalidRequest, MetastoreError, RequestRefused
+from metastore.client.runs.frameworks import call_in_workers
+
+try:
+    import sqlalchemy as sa
+    from sqlalchemy import orm
+    from sqlalchemy.dialects import mysql
+except ModuleNotFoundError as error:
+    raise ImportError(
+        "this module requires SQLAlchemy 2: pip install 'SQLAlchemy[asyncio]'"
+    ) from error
+
+if TYPE_CHECKING:  # this import needs greenlet
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
+
+PREFIX = "_outbox/"
+# A relay waits for about a tenth of the time since it last sent a message, within these bounds.
+WAIT_S_MIN, WAIT_S_MAX, WAIT_GROWTH = 0.01, 0.2, 1.1
+BATCH_MAX = 64  # a message takes two of a transaction's 128 operations
+BATCH_BYTES_MAX = 1 << 20
+VALUE_BYTES_MAX = 1536 * 1024  # what a node accepts by default
+QUEUE_LENGTH_MAX = 255
+
+
+class Outbox:
+    """A table of messages that wait for their transaction to commit.
+
+    Args:
+        metadata: The MetaData of your tables. It gets the table `metastore_outbox`.
+
+    Attributes:
+        table: That table. Its column `created_s` is the Unix time of the `put`.
+    """
+
+    def __init__(self, metadata: sa.MetaData) -> None:
+        binary = sa.LargeBinary().with_variant(mysql.MEDIUMBLOB, "mysql", "mariadb")  # not 64 KiB
+        self.table = sa.Table(
+            "metastore_outbox",
+            metadata,
+            sa.Column("id", sa.BigInteger().with_variant(sa.Integer, "sqlite"), primary_key=True),
+            sa.Column("token", sa.String(32), nullable=False),  # IDs repeat, for example in SQLite
+            sa.Column("created_s", sa.Double, nullable=False),
+            sa.Column("queue", sa.String(QUEUE_LENGTH_MAX), nullable=False),
+            sa.Column("value", binary, nullable=False),
+            sa.Column("options", sa.Text, nullable=False),
+            sa.Index("ix_metastore_outbox_queue", "queue", "id"),
+        )
+        self._row_class = type("OutboxRow", (), {})
+        orm.registry().map_imperatively(self._row_class, self.table)
+
+    def put(
+        self,
+        session: "orm.Session | orm.scoped_session[Any] | AsyncSession | sa.Connection",
+        queue: str,
+        value: str | bytes | None = None,
+        *,
+        json: object = NOT_GIVEN,
+        delay_s: float | timedelta | None = None,
+        at: datetime | None = None,
+        priority: int = 0,
+        group: str | bytes | None = None,
+        unique: str | bytes | None = None,
+        unique_for_s: float | timedelta | None = None,
+    ) -> None:
+        """Adds a message to the session's transaction. See `Queue.put` for the other arguments.
+
+        Do not await this call. With an AsyncConnection, use `await connection.run_sync(outbox.put,
+        ...)`. `delay_s` counts from now, but `unique` is checked when the relay sends the message.
+
+        Raises:
+            InvalidRequest: An argument is invalid, the queue's name has more than 255 characters,
+                or the message is larger than 1.5 MiB.
+        """
+        body = to_value(value, json)
+        given: dict[str, Any] = {"delay_s": delay_s, "at": at, "priority": priority, "group": group}
+        given |= {"unique": unique, "unique_for_s": unique_for_s}
+        ops.enqueue(queue, body, **given)  # checks the arguments
+        queue = to_name(queue, "queue").decode()  # drivers may store an enum by its name
+        if len(queue) > QUEUE_LENGTH_MAX:
+            raise InvalidRequest(f"queue can have {QUEUE_LENGTH_MAX} characters, not {len(queue)}")
+        if len(body) > VALUE_BYTES_MAX:
+            raise InvalidRequest(f"a message can have {VALUE_BYTES_MAX} bytes, not {len(body)}")
+        options = json_module.dumps({k: v for k, v in given.items() if v}, default=_to_plain)
+        row = {"token": uuid.uuid4().hex, "created_s": time.time(), "queue": queue}
+        row |= {"value": body, "options": options}
+        if isinstance(session, sa.Connection):
+            session.execute(self.table.insert(), row)
+        elif hasattr(session, "add"):  # unlike `execute`, it has no `await` that could be forgotten
+            session.add(self._row_class(**row))
+        else:
+            raise InvalidRequest(
+                f"put needs a session or a Connection, not {type(session).__name__}; with an "
+                "AsyncConnection, use `await connection.run_sync(outbox.put, ...)`"
+            )
+
+    @overload
+    def relay(self, store: Client, engine: sa.Engine) -> Leader: ...
+
+    @overload
+    def relay(self, store: aio.Client, engine: "AsyncEngine") -> aio.Leader: ...
+
+    def relay(self, store: Any, engine: Any) -> Any:
+        """Sends committed messages in the background, until the client is closed.
+
+        The relay looks for them every 10 ms while they keep coming, and every 200 ms otherwise. Any
+        number of processes can run one. Errors are logged, and repeated ones cause the finding
+        `leader_failing`. The call returns immediately, and its result can stop the relay. In the
+        master of gunicorn or uWSGI, it starts a relay in each worker instead, and gives the engine
+        a new pool there.
+
+        Raises:
+            InvalidRequest: Only one of `store` and `engine` is made for asyncio.
+        """
+        mover = _Mover(self.table, store, engine)
+
+        @functools.cache  # uWSGI can call it twice
+        def start_in_worker() -> None:
+            engine.dispose(close=False)
+            self.relay(store, engine)
+
+        # Processes that share a pooled connection read each other's replies.
+        is_master = call_in_workers(start_in_worker)
+
+        def work(leadership: Leadership) -> None:
+            while not is_master and not leadership.lost.wait(mover.wait_s):
+                run(mover.flush(leadership.lost.is_set))
+
+        async def work_in_loop(leadership: aio.Leadership) -> None:
+            while not await leadership.lost.wait(mover.wait_s):
+                await mover.flush(leadership.lost.is_set)
+
+        # Each relay is the only candidate of its election. A shared name would let one database
+        # silence another, and a relay that hangs silence all others.
+        name = f"outbox/{uuid.uuid4().hex[:12]}"
+        return store.lead_in_background(name, work if isinstance(store, Client) else work_in_loop)
+
+    @overload
+    def flush(self, store: Client, engine: sa.Engine | sa.Connection) -> None: ...
+
+    @overload
+    def flush(
+        self, store: aio.Client, engine: "AsyncEngine | AsyncConnection"
+    ) -> Coroutine[object, None, None]: ...
+
+    def flush(self, store: Any, engine: Any) -> Any:
+        """Sends the committed messages now, except those that another relay is working on.
+
+        With the asyncio client, await the call.
+        A test that never commits can pass its connection, whose uncommitted messages are sent too.
+        The store then keeps a small key for each message, so that a rollback does not repeat it.
+
+        Raises:
+            InvalidRequest: The store cannot accept a message. Other queues have got theirs.
+            RequestRefused: The same, but because of a token's permissions or a full store.
+            OperationalError: The store is unavailable. It is safe to call `flush` again.
+        """
+        flushing = _Mover(self.table, store, engine).flush(lambda: False)
+        return run(flushing) if isinstance(store, Client) else flushing
+
+
+class _Mover:
+    """Moves rows to the store. With the threaded client, its coroutines never suspend."""
+
+    def __init__(self, table: sa.Table, store: Any, engine: Any) -> None:
+        if isinstance(store, Client) != isinstance(engine, sa.Engine | sa.Connection):
+            raise InvalidRequest(
+                "an Engine needs the threaded client, and an AsyncEngine the asyncio client; open "
+                "a second client of that kind"
+            )
+        self._is_connection = not hasattr(engine, "connect")
+        if not self._is_connection and engine.dialect.name != "sqlite":
+            # A relay that is suspended before its COMMIT would block the others with its locks.
+            engine = engine.execution_options(isolation_level="AUTOCOMMIT")
+        self._table, self._store, self._engine = table, store, engine
+        self._batch_size = BATCH_MAX
+        self.wait_s = WAIT_S_MAX  # how long a relay waits before its next `flush`
+
+    async def flush(self, must_stop: Callable[[], bool]) -> None:
+        """Sends the waiting rows, and then raises the first refusal."""
+        self.wait_s = min(self.wait_s * WAIT_GROWTH, WAIT_S_MAX)
+        refusals: dict[str, MetastoreError] = {}
+        while await self._sweep(refusals, must_stop):
+            pass
+        for refusal in refusals.values():
+            raise refusal
+
+    async def _sweep(self, refusals: dict[str, MetastoreError], stop: Callable[[], bool]) -> bool:
+        """Sends the oldest rows of each queue, so that the backlog of one delays no other. Returns
+        whether rows may be left."""
+        # The IDs have no cursor, because a transaction that commits late adds rows with low ones.
+        columns, has_more = self._table.c, False
+        size = sa.func.length(columns.value).label("size")
+        oldest = sa.select(columns.id, columns.token, columns.queue, size)
+        rest = oldest = oldest.order_by(columns.queue, columns.id)
+        while not stop() and (heads := await self._execute(rest.limit(self._batch_size))):
+            if not (batch := list(_first_batch(heads, refusals))):
+                rest = oldest.where(columns.queue > heads[0].queue)
+                continue
+            try:
+                has_won = await self._move({row.token: row.id for row in batch})
+            except (InvalidRequest, RequestRefused) as error:  # halving finds the row, if any
+                self._batch_size = max(1, len(batch) // 2)
+                if len(batch) == 1:
+                    refusals[batch[0].queue] = self._naming_row(error, batch[0])
+                continue
+            rest = oldest.where(columns.queue > batch[-1].queue)
+            has_more |= has_won and (len(batch) < len(heads) or len(heads) == self._batch_size)
+            self._batch_size = min(2 * self._batch_size, BATCH_MAX)
+            self.wait_s = WAIT_S_MIN if has_won else WAIT_S_MAX  # one relay is faster than two
+        return has_more
+
+    def _naming_row(self, error: MetastoreError, row: Any) -> MetastoreError:
+        error.args = (f"row {row.id} of {self._table.name} holds back {row.queue!r}: {error}",)
+        return error
+
+    async def _move(self, ids: dict[str, int]) -> bool:
+        """Performs the module's four steps. Returns False if another relay was faster."""
+        table, txn = self._table, self._store.txn
+        creations = [ops.put(PREFIX + one, "", if_absent=True, prev_kv=True) for one in ids]
+        created = await _result(txn([], creations))
+        keys = dict(zip(ids, (result.previous for result in created.results), strict=True))
+        in_batch = table.c.id.in_(ids.values()) & table.c.token.in_(ids)
+        unsent, unchanged, steps = set(), [], []
+        rows = await self._execute(table.select().where(in_batch).order_by(table.c.id))
+        for row in rows:
+            if (key := keys[row.token]) is None or not key.value:
+                revision = created.revision if key is None else key.mod_revision
+                unsent.add(row.token)
+                unchanged.append(mod_revision(PREFIX + row.token) == revision)
+                steps += [_to_operation(row), ops.put(PREFIX + row.token, "sent")]
+        has_won = not steps or bool(await _result(txn(unchanged, steps)))
+        done = [token for token in ids if has_won or token not in unsent]
+        # Only rows that are known to be sent, so that even a wrong reply in step 2 loses nothing.
+        if sent := [row.id for row in rows if row.token in done]:
+            await self._execute(table.delete().where(table.c.id.in_(sent), table.c.token.in_(done)))
+        if done and not self._is_connection:  # whose rollback would bring the rows back
+            await _result(txn([], [ops.delete(PREFIX + token) for token in done]))
+        return has_won
+
+    async def _execute(self, statement: Any) -> Sequence[Any]:
+        """Uses a transaction for each statement, so that none is open while the store is called."""
+        if self._is_connection:
+            return _rows_of(await _result(self._engine.execute(statement)))
+        if isinstance(self._engine, sa.Engine):
+            with self._engine.begin() as connection:
+                return _rows_of(connection.execute(statement))
+        async with self._engine.begin() as connection:
+            return _rows_of(await connection.execute(statement))
+
+
+def _first_batch(heads: Sequence[Any], refused: Container[str]) -> Iterator[Any]:
+    """Yields the first rows that fit into one request, up to a queue that is held back."""
+    total_bytes = 0
+    for row in heads:
+        if row.queue in refused or (total_bytes and total_bytes + row.size > BATCH_BYTES_MAX):
+            return
+        total_bytes += row.size
+        yield row
+
+
+def _to_plain(option: bytes | timedelta | datetime | Enum) -> object:
+    if isinstance(option, Enum):
+        return option.value
+    if isinstance(option, bytes):
+        return option.decode(errors="surrogateescape")
+    return option.total_seconds() if isinstance(option, timedelta) else option.isoformat()
+
+
+def _to_operation(row: Any) -> ops.Operation:
+    try:
+        options = json_module.loads(row.options)
+        if "at" in options:
+            options["at"] = datetime.fromisoformat(options["at"])
+        if "delay_s" in options:  # not `at`, which would ignore the Clock of a test
+            options["delay_s"] = max(0, options["delay_s"] - max(0, time.time() - row.created_s))
+        return ops.enqueue(row.queue, row.value, **options)
+    except (TypeError, ValueError) as error:
+        raise InvalidRequest(f"invalid options ({error}); correct or delete the row") from error
+
+
+def _rows_of(result: sa.CursorResult[Any]) -> Sequence[Any]:
+    return result.all() if result.returns_rows else ()
+
+
+async def _result(call: Any) -> Any:
+    return await call if inspect.isawaitable(call) else call
