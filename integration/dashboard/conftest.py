@@ -30,17 +30,17 @@ def context() -> Iterator["api.BrowserContext"]:
 
 @pytest.fixture
 def open_page(context: "api.BrowserContext") -> Iterator[Open]:
-    """Returns a function that opens the dashboard of a gateway. The test fails if the page throws
+    """Returns a function that opens the dashboard of a server. The test fails if the page throws
     an exception or violates its own security policy."""
     errors: list[str] = []
 
-    def open_(url: str, view: str = "", width: int = 1280) -> "api.Page":
+    def open_(url: str, view: str = "", width: int = 1280, secret: str = "") -> "api.Page":
         page = context.new_page()
         page.set_viewport_size({"width": width, "height": 800})
         page.set_default_timeout(WAIT_MS)
         page.on("pageerror", lambda error: errors.append(str(error)))
         page.on("console", lambda message: errors.append(message.text))
-        page.goto(f"{url}/dashboard/#/{view}")
+        page.goto(f"{url}/dashboard/#{secret}/{view}")
         return page
 
     yield open_

@@ -8,8 +8,8 @@ import ssl
 import subprocess
 import sys
 from base64 import b64decode, b64encode
-from collections.abc import Iterator
-from contextlib import AsyncExitStack, closing
+from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack, ExitStack, closing
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from integration.support.certificates import Authority
+from integration.support.dashboards import SERVERS, running_dashboard
 from integration.support.tenants import add_token, url_of
 from metastore.activity.jobs import Record
 from metastore.activity.queues import queue_prefix
@@ -42,6 +43,7 @@ sys.modules.update(dict.fromkeys(extras))  # an import of them then fails
 from metastore.cli.main import main
 main()
 """
+Sender = Callable[[LocalCluster, str], Callable[..., tuple[int, Any]]]
 
 
 def ask(url: str, path: str, body: Any = None, **headers: str) -> tuple[int, Any]:
@@ -248,7 +250,58 @@ def test_a_slow_search_for_namespaces_is_kept_for_a_minute_and_only_for_its_user
         assert asyncio.run(search()) == [False, True, True]
 
 
-def test_an_action_needs_the_permission_to_write_the_keys_of_its_job_or_queue() -> None:
+@pytest.fixture(params=SERVERS)
+def sender(request: pytest.FixtureRequest) -> Iterator[Sender]:
+    """Returns a function that gives a token to a gateway or to the command, and returns `ask` for
+    the dashboard that this server shows."""
+
+    def send_as(cluster: LocalCluster, token: str) -> Callable[..., tuple[int, Any]]:
+        if request.param == "gateway":
+            return partial(ask, cluster.etcd_endpoints[0], Authorization=token)
+        command = stack.enter_context(running_dashboard(token))
+        return partial(ask, command.url, Authorization=command.secret)
+
+    with ExitStack() as stack:
+        yield send_as
+
+
+def test_a_token_gets_what_it_may_read_and_nothing_after_its_revocation(sender: Sender) -> None:
+    user = 'o\'neil "b" \\'  # the command reads this name from a denial, which quotes it
+    with LocalCluster(1, etcd=True, secret=True, settings=FAST) as cluster:
+        admin = cluster.client()
+        for name in ("mails", "texts"):
+            admin.queue(name).put("message")
+        send = sender(cluster, url_of(cluster, add_token(admin, user, read="_queues/mails/")))
+        session = send("/dashboard/api/session", {})[1]
+        assert session == {"is_admin": False, "prefixes": [b64encode(b"_queues/mails/").decode()]}
+        (row,) = send("/dashboard/api/jobs", {})[1]["queues"]["rows"]
+        assert (b64decode(row["name"]), row["may_write"]) == (b"mails", False)
+        body = {"key": "YQ==", "revision": "0", "value": "", "node_id": "1"}
+        for path in ("folder", "key", "locks", "change", "transfer"):
+            assert send(f"/dashboard/api/{path}", body)[0] == 403
+        admin.admin.token_revoke(user)
+        eventually("the cache expires", lambda: send("/dashboard/api/overview", {})[0] == 401)
+        for path in ("time_series", "session", "jobs", "folder", "key", "locks", "change"):
+            assert send(f"/dashboard/api/{path}", body)[0] == 401, path
+
+
+def test_the_command_notices_without_a_leader_that_its_token_was_revoked() -> None:
+    with LocalCluster(2, secret=True, settings=FAST) as cluster, cluster.client() as admin:
+        token = url_of(cluster, add_token(admin, "ann", read="a/"))
+        cluster.settle()
+        with running_dashboard(token) as command:
+            send = partial(ask, command.url, Authorization=command.secret)
+            assert send("/dashboard/api/overview", {})[0] == 200
+            admin.admin.token_revoke("ann")
+            cluster.settle()
+            cluster.kill(cluster.leader())
+            eventually("the cache expires", lambda: send("/dashboard/api/overview", {})[0] == 401)
+            assert "token was revoked" in send("/dashboard/api/overview", {})[1]["message"]
+
+
+def test_an_action_needs_the_permission_to_write_the_keys_of_its_job_or_queue(
+    sender: Sender,
+) -> None:
     with LocalCluster(1, etcd=True, secret=True, settings=FAST) as cluster:
         admin = cluster.client()
         for namespace in ("mine/", "theirs/"):
@@ -257,7 +310,7 @@ def test_an_action_needs_the_permission_to_write_the_keys_of_its_job_or_queue() 
             queue.put("message")
             queue.take().fail("reason")
         token = url_of(cluster, add_token(admin, "ann", read=[""], write="mine/"))
-        send = partial(ask, cluster.etcd_endpoints[0], Authorization=token)
+        send = sender(cluster, token)
         found = send("/dashboard/api/jobs", {})[1]
         for rows in (found["jobs"]["rows"], found["queues"]["rows"]):
             assert [row["may_write"] for row in rows] == [True, False]
@@ -271,17 +324,18 @@ def test_an_action_needs_the_permission_to_write_the_keys_of_its_job_or_queue() 
         assert left == [b"theirs/"] * 2
 
 
-def test_messages_are_read_and_changed_with_the_permissions_of_the_user() -> None:
+def test_messages_are_read_and_changed_with_the_permissions_of_the_user(sender: Sender) -> None:
     with LocalCluster(1, etcd=True, secret=True, settings=FAST) as cluster:
         admin = cluster.client()
         token = url_of(cluster, add_token(admin, "ann", read="shown/", write="mine/"))
-        send = partial(ask, cluster.etcd_endpoints[0], Authorization=token)
+        send = sender(cluster, token)
         statuses = {b"mine/": (200, 200), b"shown/": (200, 403), b"hidden/": (403, 403)}
         for namespace, (of_read, of_action) in statuses.items():
             queue = admin.namespace(namespace).queue("a", retry_delay_s=900)
             body = {"namespace": b64encode(namespace).decode(), "name": "YQ==", "id": queue.put("")}
             queue.take().fail()
             assert send("/dashboard/api/message", body)[0] == of_read
+            assert send("/dashboard/api/message", body | {"group": "YQ=="})[0] == of_read
             assert send("/dashboard/api/messages", body | {"state": "delayed"})[0] == of_read
             for action in ("pause", "resume", "retry_now", "cancel"):
                 assert send("/dashboard/api/queue", body | {"action": action})[0] == of_action

@@ -5,16 +5,19 @@ import re
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 
 from integration.etcd.etcd_starts import post
-from integration.support.browser import CHROMIUM, WAIT_MS, Open
+from integration.support.browser import CHROMIUM, WAIT_MS, Open, sign_in
+from integration.support.dashboards import SERVERS, running_dashboard
 from integration.support.hung_locks import hang_lock
 from integration.support.tenants import add_token, new_keys, url_of
 from metastore.activity.jobs import Record
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
+from metastore.transport.protocol.group_keys import GROUPS, Group
 
 api = pytest.importorskip("playwright.sync_api")
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="there is no Chromium")
@@ -89,7 +92,7 @@ def test_without_a_majority_keys_are_dimmed_and_without_any_node_everything(
     page.get_by_role("link", name="Unavailable").click()
     headline(page, "^There is no leader. Writes are blocked.$")
     cluster.kill(last)
-    api.expect(page.locator("#cluster-notice")).to_contain_text("not responding")
+    api.expect(page.locator("#cluster-notice")).to_contain_text("No gateway can be reached")
     api.expect(page.locator("#present")).to_have_css("filter", "grayscale(1)")
     api.expect(page.locator("#badge")).to_have_text("Out of date")
     cluster.start(*cluster.node_ids)
@@ -342,15 +345,22 @@ def test_a_failing_job_is_reported_beside_the_health_and_can_be_run_paused_and_r
     api.expect(page.locator("#problems")).to_be_empty()
 
 
-@pytest.mark.long
-def test_a_run_that_hangs_is_reported(one_node: LocalCluster, open_page: Open) -> None:
+def test_a_run_that_hangs_is_reported_even_if_its_job_is_paused(
+    one_node: LocalCluster, open_page: Open, monkeypatch: pytest.MonkeyPatch
+) -> None:
     page = open_page(one_node.etcd_endpoints[0], "jobs?prefix=slow/")
     with one_node.client() as client:
         slow = client.namespace("slow/")
         released = threading.Event()
+        monkeypatch.setattr("metastore.client.jobs.periodic.LATE_MS_MIN", 1000)
         job = slow.every(1, lambda: released.wait(), name="poll")
         try:
             shows(page, "jobs", "^slow/poll", "^hanging", "Run 1: running", "–", "")
+            page.get_by_role("button", name="Pause").click()
+            api.expect(page.get_by_role("button", name="Resume")).to_be_visible()
+            page.get_by_role("button", name="Run now").click()
+            api.expect(page.locator("#outcome")).to_contain_text("It waits for the current run")
+            shows(page, "jobs", "", "^hanging.*paused, requested run waits for the cur", "", "", "")
             api.expect(page.locator("#problems")).to_have_text("1 job needs attention")
             api.expect(page.locator(".strip [data-outcome=hanging]")).to_be_visible()
         finally:
@@ -443,7 +453,73 @@ def test_a_group_is_shown_with_its_blocked_messages(
         api.expect(page.locator(".message").first).to_contain_text("group \\xff<")
         assert page.locator("main img, main script").count() == 0
         assert page.evaluate("document.documentElement.scrollWidth") <= width
+        page.get_by_role("button", name="Cancel").last.click()
+        api.expect(page.locator("#confirm dd")).to_have_text([re.compile(r"^\\xff<img"), "shipped"])
+        page.get_by_role("button", name="Keep the message").click()
+        page.get_by_role("link", name="show its first message").last.click()
+        api.expect(page.locator("pre.body")).to_have_text("created")
         client.delete("groups/", prefix=True)
+
+
+def test_a_stuck_group_is_shown_first_and_stays_in_place_while_other_messages_flow(
+    one_node: LocalCluster, open_page: Open
+) -> None:
+    with one_node.client() as client:
+        orders = client.namespace("stuck/").queue("orders", retry_delay_s=1800, ttl_s=600)
+        orders.put("without a group")
+        client.namespace("stuck/").queue("orders", retry_delay_s=300).take().fail("HTTP 429")
+        for number in range(25):
+            orders.put("scheduled", delay_s=600 + number)
+        sizes = {f"small {number}": 3 for number in range(12)} | {"customer 7": 201}
+        for group, size in sizes.items():
+            first_id, *_ = [orders.put(f"{group}: {n}", group=group) for n in range(size)]
+            orders.take().fail("HTTP 503")
+        page = open_page(one_node.etcd_endpoints[0], "jobs?prefix=stuck/")
+        page.locator("#list-of-queues").get_by_role("link", name="224").click()
+        largest = page.locator(".group").first
+        text = f"^customer 7200 blocked messages.*ID {first_id}, 1 attempt, delayed.*HTTP 503$"
+        api.expect(largest).to_have_text(re.compile(text))
+        api.expect(largest).to_be_in_viewport()
+        api.expect(page.locator(".group")).to_have_count(11)  # the ten largest, and the oldest
+        api.expect(page.locator(".details")).to_contain_text("4 more blocked messages in groups")
+        assert page.locator(".group button").count() == 0
+        page.mouse.move(0, 0)  # the row under the pointer would stay in any case
+        watched = largest, page.locator(".retried .message").first
+        places = [one.bounding_box()["y"] for one in watched]
+        for number in range(6):
+            orders.put("flowing", group=f"flowing {number // 2}")
+        taken = orders.take_many(3)
+        api.expect(page.locator(".taken .message")).to_have_count(3)
+        assert [one.bounding_box()["y"] for one in watched] == places
+        for message in taken:
+            message.done()
+        largest.get_by_role("link", name="200 blocked messages").click()
+        api.expect(page.locator(".message .text").first).to_have_text("customer 7: 1")
+        page.go_back()
+        largest.get_by_role("link", name=f"ID {first_id}").click()
+        api.expect(page.locator("pre.body")).to_have_text("customer 7: 0")
+        client.delete("stuck/", prefix=True)
+
+
+def test_the_finding_about_a_group_names_it_and_shows_its_command_as_code(
+    one_node: LocalCluster, open_page: Open
+) -> None:
+    family = "👨\u200d👩\u200d👧"
+    with one_node.client() as client:
+        orders = client.namespace("late/").queue(family, retry_delay_s=1800)
+        for text in "abc":
+            orders.put(text, group="ann")
+        orders.take().fail("HTTP 503")
+        (record,) = client.range(f"late/_queues/{family}/#".encode() + GROUPS, prefix=True)
+        group = Group.parse(record.value)
+        client.put(
+            record.key, group._replace(blocked_since_ms=group.blocked_since_ms - 10**6).encode()
+        )
+        finding = open_page(one_node.etcd_endpoints[0], "jobs?prefix=late/").locator(".finding")
+        api.expect(finding).to_contain_text(f"'late/{family}' has 2 messages")
+        api.expect(finding.locator("code")).to_have_text(re.compile("^metastore queues .* ann$"))
+        assert "`" not in finding.inner_text()
+        client.delete("late/", prefix=True)
 
 
 @pytest.mark.parametrize("width", [1280, 390])
@@ -529,12 +605,6 @@ def test_a_hidden_page_sends_no_requests(cluster: LocalCluster, open_page: Open)
         page.evaluate(HIDE, False)
 
 
-def sign_in(page: "api.Page", user: str, password: str) -> None:
-    page.get_by_label("User").fill(user)
-    page.get_by_label("Password or token").fill(password)
-    page.get_by_role("button", name="Sign in").click()
-
-
 def refusal(page: "api.Page", user: str, password: str) -> str:
     sign_in(page, user, password)
     api.expect(page.locator("#login-error")).not_to_be_empty()
@@ -573,58 +643,89 @@ def test_with_users_the_page_shows_nothing_before_the_login_and_alarms_after_it(
         api.expect(page.locator("#timeline .band rect").last).to_have_css("fill", blocked)
 
 
-def test_with_a_secret_the_page_has_the_permissions_of_a_token(open_page: Open) -> None:
-    with LocalCluster(1, etcd=True, secret=True, settings={"sync": "never"}) as cluster:
-        token = url_of(cluster, add_token(cluster.client(), "ann", read="a/"))
-        cluster.client().put("a/key", "value")
-        cluster.client().put("b/key", "hidden")
-        page = open_page(cluster.etcd_endpoints[0])
-        headline(page, "^Sign in to see the cluster.$")
-        for _ in range(3):
-            page.keyboard.press("Escape")
-        assert "Enter a token" in refusal(page, "", "")
-        assert "not a complete token" in refusal(page, "", token[:40])
-        assert "no passwords" in refusal(page, "ann", "guess")
-        assert "secret does not work" in refusal(page, "", cluster.secret_file.read_text().strip())
-        assert "wrong or was revoked" in refusal(page, "", url_of(cluster, new_keys()))
+@pytest.fixture(scope="module")
+def guarded() -> Iterator[LocalCluster]:
+    with LocalCluster(1, etcd=True, secret=True, settings={"sync": "never"}) as one:
+        yield one
+
+
+def test_with_a_secret_a_gateway_asks_for_a_token_and_explains_each_refusal(
+    guarded: LocalCluster, open_page: Open
+) -> None:
+    token = url_of(guarded, add_token(guarded.client(), "ann", read="a/"))
+    page = open_page(guarded.etcd_endpoints[0])
+    headline(page, "^Sign in to see the cluster.$")
+    for _ in range(3):
+        page.keyboard.press("Escape")
+    assert "Enter a token" in refusal(page, "", "")
+    assert "not a complete token" in refusal(page, "", token[:40])
+    assert "no passwords" in refusal(page, "ann", "guess")
+    assert "secret does not work" in refusal(page, "", guarded.secret_file.read_text().strip())
+    assert "wrong or was revoked" in refusal(page, "", url_of(guarded, new_keys()))
+    sign_in(page, "", token)
+    headline(page, "^The only node is up. Node 1 is the leader.$")
+
+
+@pytest.fixture(params=SERVERS)
+def open_as(
+    request: pytest.FixtureRequest, guarded: LocalCluster, open_page: Open
+) -> Iterator[Open]:
+    """Returns a function that opens a view with a token, at a gateway or through the command."""
+
+    def open_(token: str, view: str) -> "api.Page":
+        if request.param == "command":
+            command = stack.enter_context(running_dashboard(token))
+            return open_page(command.url, view, secret=command.secret)
+        page = open_page(guarded.etcd_endpoints[0], view)
         sign_in(page, "", token)
-        headline(page, "^The only node is up. Node 1 is the leader.$")
-        page.get_by_role("link", name="Keys").click()
-        api.expect(page.locator("#list")).to_contain_text("permission to read")
-        page.get_by_role("link", name="a/").click()
-        page.locator("#rows a").click()
-        api.expect(page.locator("#key pre")).to_have_text("value")
-        assert page.get_by_role("button", name="Edit").count() == 0
-        api.expect(page.locator("#create")).to_be_hidden()
-        cluster.client().admin.token_revoke("ann")
-        headline(page, "^Sign in to see the cluster.$")
-        api.expect(page.locator("#key pre")).to_be_hidden()
+        return page
+
+    with ExitStack() as stack:
+        yield open_
 
 
-def test_a_token_sees_the_jobs_or_the_queue_that_it_may_read(open_page: Open) -> None:
-    with LocalCluster(1, etcd=True, secret=True, settings={"sync": "never"}) as cluster:
-        admin = cluster.client()
-        admin.put("_jobs/every/report", Record(writer=1, schedule="x").encode())
-        for queue in (admin.queue("mails"), admin.queue("texts"), admin.namespace("a/").queue("b")):
-            queue.put("message")
-        for user, prefix, problems, names in (
-            ("web", "_jobs/", "1 job needs attention", ["report"]),
-            ("mailer", "_queues/mails/", "", ["mails"]),
-            ("shop", "a/", "", ["a/b"]),
-            ("other", "config/", "", []),
-        ):
-            page = open_page(cluster.etcd_endpoints[0], "jobs")
-            sign_in(page, "", url_of(cluster, add_token(admin, user, write=prefix)))
-            api.expect(page.locator("#jobs .detail")).to_contain_text("only what you have permiss")
-            api.expect(page.locator("#jobs a.name")).to_have_text(names)
-            api.expect(page.locator("#problems")).to_have_text(problems)
-            assert page.get_by_role("button", name="Pause").count() == len(names)
-        api.expect(page.locator("#jobs .headline")).to_have_text("No jobs or queues were found.")
-        page.get_by_label("Namespace").fill("a/")
-        api.expect(page.locator("#jobs .denial")).to_contain_text("in the namespace a/")
-        page.get_by_role("link", name="Keys").click()
-        page.get_by_role("link", name="config/").click()
-        api.expect(page.get_by_role("link", name="New key")).to_be_visible()
+def test_a_token_sees_the_keys_that_it_may_read_until_it_is_revoked(
+    guarded: LocalCluster, open_as: Open
+) -> None:
+    admin = guarded.client()
+    admin.put("shown/key", "value")
+    admin.put("hidden/key", "hidden")
+    page = open_as(url_of(guarded, add_token(admin, "bob", read="shown/")), "keys")
+    api.expect(page.locator("#list")).to_contain_text("permission to read")
+    page.get_by_role("link", name="shown/").click()
+    page.locator("#rows a").click()
+    api.expect(page.locator("#key pre")).to_have_text("value")
+    assert page.get_by_role("button", name="Edit").count() == 0
+    api.expect(page.locator("#create")).to_be_hidden()
+    admin.admin.token_revoke("bob")
+    api.expect(page.get_by_text("This token was revoked")).to_be_visible()
+    api.expect(page.locator("#key pre")).to_be_hidden()
+
+
+def test_a_token_sees_the_jobs_or_the_queue_that_it_may_read(
+    guarded: LocalCluster, open_as: Open
+) -> None:
+    admin = guarded.client()
+    admin.put("_jobs/every/report", Record(writer=1, schedule="x").encode())
+    for queue in (admin.queue("mails"), admin.queue("texts"), admin.namespace("a/").queue("b")):
+        queue.put("message")
+    for user, prefix, problems, names in (
+        ("web", "_jobs/", "1 job needs attention", ["report"]),
+        ("mailer", "_queues/mails/", "", ["mails"]),
+        ("shop", "a/", "", ["a/b"]),
+        ("other", "config/", "", []),
+    ):
+        page = open_as(url_of(guarded, add_token(admin, user, write=prefix)), "jobs")
+        api.expect(page.locator("#jobs .detail")).to_contain_text("only what you have permiss")
+        api.expect(page.locator("#jobs a.name")).to_have_text(names)
+        api.expect(page.locator("#problems")).to_have_text(problems)
+        assert page.get_by_role("button", name="Pause").count() == len(names)
+    api.expect(page.locator("#jobs .headline")).to_have_text("No jobs or queues were found.")
+    page.get_by_label("Namespace").fill("a/")
+    api.expect(page.locator("#jobs .denial")).to_contain_text("in the namespace a/")
+    page.get_by_role("link", name="Keys").click()
+    page.get_by_role("link", name="config/").click()
+    api.expect(page.get_by_role("link", name="New key")).to_be_visible()
 
 
 def test_the_badge_counts_all_namespaces_whatever_the_filter(

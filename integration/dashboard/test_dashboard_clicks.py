@@ -133,7 +133,7 @@ def test_a_button_ignores_clicks_while_it_is_pending_and_just_after_it_has_moved
 ) -> None:
     click_when_moved = """button => {
         const observer = new MutationObserver(() => [button.click(), observer.disconnect()]);
-        observer.observe(button.closest("td:has(.message)"), { childList: true });
+        observer.observe(button.closest(".dead"), { childList: true });
     }"""
     first, *_ = add_dead_letters(client, "mails", 3)
     page = open_page(url, "jobs?open=_queues/mails/%23")
@@ -290,6 +290,28 @@ def test_white_space_at_the_end_of_a_key_or_a_value_is_visible(
         drawn = "all => all.map(one => getComputedStyle(one, '::before').content)"
         shown = page.locator("#key [data-mark]").evaluate_all(drawn)
         assert [re.sub(r"\\(.)", r"\1", one[1:-1]) for one in shown] == marks
+
+
+def test_names_that_differ_look_different_and_an_emoji_stays_whole(
+    client: Client, url: str, open_page: Open
+) -> None:
+    family = "👨\u200d👩\u200d👧"
+    names = {
+        "a  b": "a\\x20\\x20b",
+        "a b": "a b",
+        "🍎\u200d🍎": "🍎\\xe2\\x80\\x8d🍎",  # no emoji, so it would look like two apples
+        family * 12: family * 12,
+    }
+    for name in names:
+        client.put(f"_alike/{name}", family)
+    page = open_page(url, "keys?prefix=_alike/")
+    api.expect(page.locator("#rows .one-line")).to_have_text(list(names.values()))
+    assert page.locator("#rows .one-line").last.locator("span").first.text_content() == family * 12
+    page.locator("#rows a").first.click()
+    api.expect(page.locator("#key pre")).to_have_text(family)
+    assert page.locator("#key [data-mark]").count() == 0
+    page.get_by_role("button", name="Delete", exact=True).click()
+    api.expect(page.locator("#confirm dd")).to_have_text("_alike/a\\x20\\x20b")
 
 
 def test_edited_and_pasted_text_keeps_its_line_endings(

@@ -25,3 +25,9 @@ def running_browser() -> Iterator[Any]:
         browser = playwright.chromium.launch(executable_path=CHROMIUM, args=[*options, *NO_GPU])
         yield browser
         browser.close()
+
+
+def sign_in(page: Any, user: str, password: str) -> None:
+    page.get_by_label("User").fill(user)
+    page.get_by_label("Password or token").fill(password)
+    page.get_by_role("button", name="Sign in").click()

@@ -26,8 +26,13 @@ import environment
 GUIDE = environment.ROOT / "docs" / "operations"
 # Width and height in pixels, and the colour scheme.
 DEVICES = {"desktop": (1100, 760, "light"), "phone": (390, 760, "dark")}
-# The screens that the guide shows, with their height in pixels.
-IN_THE_GUIDE = {"failover": 1610, "keys": 660, "activity": 946}
+# The screens that the guide shows, with the top and the height of each picture in pixels.
+IN_THE_GUIDE = {
+    "failover": (0, 1610),
+    "keys": (0, 660),
+    "activity": (0, 1056),
+    "group": (720, 562),
+}
 PLOTTED_S = 25  # before and after the failure; the plots get a value every five seconds
 TIMEOUTS = {"heartbeat_ms": 100, "election_timeout_ms": 1000}  # the defaults of a real node
 SHOWN_MS = 1_000
@@ -78,7 +83,8 @@ def main() -> int:
                 if folder is not None:
                     page.screenshot(path=folder / f"{screen}-{device}.png", full_page=True)
                 elif screen in IN_THE_GUIDE and device == "desktop":
-                    clip = {"x": 0, "y": 0, "width": 1100, "height": IN_THE_GUIDE[screen]}
+                    top, height = IN_THE_GUIDE[screen]
+                    clip = {"x": 0, "y": top, "width": 1100, "height": height}
                     path = GUIDE / f"dashboard-{screen}.png"
                     page.screenshot(path=path, full_page=True, clip=clip)
     return 0
@@ -145,6 +151,9 @@ def run_worker(endpoints: list[str], host: str) -> None:
     def make_thumbnail(message: Any) -> None:
         work(2)
 
+    def call_webhook(message: Any) -> None:
+        raise ConnectionError(f"https://{message.group}.example.org/hook returned HTTP 503")
+
     logging.disable()
     socket.gethostname = lambda: host  # the pictures are published
     store = Client(endpoints)
@@ -155,6 +164,7 @@ def run_worker(endpoints: list[str], host: str) -> None:
     store.every(60, sync_stock)
     store.queue("mails", max_attempts=1).consume(send_mail, concurrency=4)
     store.queue("thumbnails").consume(make_thumbnail, concurrency=2)
+    store.queue("webhooks", retry_delay_s=1800).consume(call_webhook)
     threading.Event().wait()
 
 
@@ -190,6 +200,9 @@ def start_workers(cluster: Any, stack: contextlib.ExitStack) -> None:
         mails.put(json={"to": f"user{number}@example.org"}, delay_s=3600)
     for number in range(240):
         thumbnails.put(f"photos/{number}.jpg")
+    for customer, count in (("customer-7", 201), ("customer-12", 4)):
+        for number in range(count):
+            store.queue("webhooks").put(json={"order": 5000 + number}, group=customer)
 
 
 def screens(cluster: Any, pages: list[Any], stack: contextlib.ExitStack) -> Iterator[str]:
@@ -209,6 +222,7 @@ def screens(cluster: Any, pages: list[Any], stack: contextlib.ExitStack) -> Iter
     yield show("activity", "jobs", "2 jobs")
     yield show("failures", "jobs?open=_jobs/every/sync_stock", "Recent failures")
     yield show("dead-letters", "jobs?open=_queues/mails/%23", "550 mailbox")
+    yield show("group", "jobs?open=_queues/webhooks/%23", "200 blocked messages")
     yield show("locks", "locks", "invoices/2041")
     yield show("healthy", "cluster", "All 3 nodes are up.")
     yield show("folders", "keys", "users/")
@@ -232,7 +246,7 @@ def screens(cluster: Any, pages: list[Any], stack: contextlib.ExitStack) -> Iter
     cluster.kill(serving)
     for page in pages:
         page.click("#show-cluster")
-        page.locator("#cluster-notice").filter(has_text="not responding").wait_for()
+        page.locator("#cluster-notice").filter(has_text="No gateway can be reached").wait_for()
     pages[0].wait_for_timeout(SHOWN_MS)
     yield "no-response"
 

@@ -3,6 +3,7 @@
 page_server  serves the page's files and its API
 overview     collects the state of all nodes, once for all open pages
 time_series  merges the nodes' measurements of the last hour
+periods      derives the leaders, outages and alarms of that hour
 contents     lists folders, and reads and changes keys, as the signed-in user
 activity     reads jobs, queues, locks and leases, as the signed-in user
 permitted    limits those reads to the keys that the user may read

@@ -133,9 +133,16 @@ def _key_of(info: JobInfo | QueueInfo) -> bytes:
     return encode_name(info.namespace) + FOLDER_OF[info.kind] + encode_name(info.name)
 
 
-async def read_message(calls: UserCalls, prefix: bytes, message_id: str) -> dict[str, Any]:
-    """Returns a message of the queue with this prefix, with its whole body, or None."""
-    message = await QueueLookup(calls, prefix).message(message_id)
+async def read_message(
+    calls: UserCalls, prefix: bytes, message_id: str, group: bytes
+) -> dict[str, Any]:
+    """Returns a message of the queue with this prefix, with its whole body, or None. With a
+    `group`, that is the first message of the group."""
+    lookup = QueueLookup(calls, prefix)
+    if group:
+        message = next(iter(await lookup.first_of(group)), None)
+    else:
+        message = await lookup.message(message_id)
     if message is None:
         return {"message": None}
     # Convert the failures separately, because `_to_json` truncates nested lists to INNER_ROWS_MAX.

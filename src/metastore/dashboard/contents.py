@@ -7,7 +7,6 @@ integers above 2^53.
 import asyncio
 from base64 import b64encode
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Any
 
 from metastore.client import errors, ops
@@ -20,11 +19,12 @@ from metastore.client.results import (
     decode_only,
     decode_result,
 )
-from metastore.dashboard.permitted import KeyRange, parts_within
+from metastore.dashboard.permitted import KeyRange, covers, parts_within
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import ResultTooLarge
 from metastore.etcd.node_client import NodeClient
 from metastore.transport.protocol.auth_ops import (
+    ROOT,
     Need,
     Permission,
     PermissionCheck,
@@ -64,6 +64,7 @@ class UserCalls:
         self.caller = caller
         self._level = level
         self.is_current = True  # False if reads may be stale because the leader was not reached
+        self._all_grants: list[tuple[int, bytes, bytes]] | None = None
 
     async def allow_local_reads(self) -> None:
         """Checks that the caller is a user, and lets the local node serve the reads unless it is
@@ -112,13 +113,17 @@ class UserCalls:
         whole = range_of(prefix)
         if await self._may(need, *whole):
             return [whole]
-        return parts_within(whole, await self._grants(need))
+        # A single key is left out, because it is only a fragment of a job or a queue.
+        return parts_within(whole, (grant for grant in await self._grants(need) if grant.end))
 
     async def readable_prefixes(self) -> list[bytes]:
         grants = await self._grants(Need.READ)
         return sorted({key for key, end in grants if end == prefix_end(key)})
 
     async def _may(self, need: Need, key: bytes, range_end: bytes) -> bool:
+        if self._node_client.token_user:
+            # Without a leader, a node does not deny the request of a token, but lets it time out.
+            return covers(await self._grants(need), KeyRange(key, range_end))
         try:
             await self._execute(PermissionCheck(need, key, range_end))
         except ApiError as error:
@@ -128,18 +133,25 @@ class UserCalls:
         return True
 
     async def _grants(self, need: Need) -> list[KeyRange]:
-        """Returns the ranges that the roles of the user permit, if the user has a name. A single
-        key is left out, because it is only a fragment of a job or a queue."""
+        """Returns the ranges that the roles of the user permit, if the user has a name. The user
+        is the same whether a gateway has received the token or the command connects with it."""
+        if self._all_grants is None:
+            self._all_grants = await self._read_grants()
         other = Permission.WRITE if need == Need.READ else Permission.READ
-        grants: list[KeyRange] = []
-        if (access := self._node_client.access) is not None:
-            with suppress(ApiError):
-                user = (await access.identity_of(self.caller, self._level)).user
+        return [KeyRange(key, end) for right, key, end in self._all_grants if right != other]
+
+    async def _read_grants(self) -> list[tuple[int, bytes, bytes]]:
+        grants: list[tuple[int, bytes, bytes]] = []
+        try:
+            if user := await self._node_client.user_of(self.caller, self._level):
                 for role in (await self._execute(UserGet(user))).names:
-                    found = (await self._execute(RoleGet(role))).grants
-                    grants += (
-                        KeyRange(k, end) for right, k, end in found if end and right != other
-                    )
+                    if role == ROOT:
+                        return [(Permission.READWRITE, *range_of(b""))]
+                    grants += (await self._execute(RoleGet(role))).grants
+        except ApiError as error:
+            # The user or a role may not exist. Other errors must not look like missing permissions.
+            if error.code in (Status.UNAVAILABLE, Status.UNAUTHENTICATED):
+                raise
         return grants
 
     async def _execute(self, operation: Returning[Success]) -> Success:

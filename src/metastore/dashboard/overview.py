@@ -4,14 +4,16 @@ The nodes' status sockets reply even without a leader. Nothing is read unless a 
 """
 
 import asyncio
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Any
 
 from msgspec.structs import asdict
 
 from metastore.base import clock
 from metastore.client.cluster.status_client import STATUS_TIMEOUT_S, replies_by_member
-from metastore.etcd.calls import ApiError
+from metastore.dashboard.periods import blocks_a_quorum
+from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.failures import revoked_token
 from metastore.etcd.node_client import NodeClient
 from metastore.health.verdict import Verdict, evaluate
 from metastore.transport.addresses import IPC
@@ -24,9 +26,14 @@ from metastore.transport.protocol.detailed_status import (
     parse_statuses,
 )
 from metastore.transport.protocol.operations import ListAlarms
+from metastore.transport.status_socket import UNKNOWN_KEY
 
 READ_S = 0.5  # timeout of the read that measures latency
 FRESH_S = 0.2  # how long the overview is cached
+_UNKNOWN_TOKEN = StatusError(
+    code=UNKNOWN_KEY.code,
+    message="a node does not know this token, either because it lags or because of a revocation",
+)
 
 
 class Overview:
@@ -38,11 +45,13 @@ class Overview:
         self._allows_anonymous = allows_anonymous
         self._node_client = node_client
         self._addresses: dict[int, str] = {}  # the address of each node's status socket, by node id
+        self._members: Sequence[MemberStatus] = ()  # kept while no node replies
         self._task: asyncio.Task[dict[str, Any]] | None = None
         self._read_at = 0.0
 
     async def read(self) -> dict[str, Any]:
-        """Returns an overview that JSON can encode. Raises ApiError if no node has ever replied.
+        """Returns an overview that JSON can encode. Raises ApiError if no node has ever replied,
+        or if the token of the connection was revoked.
 
         Node ids are strings, because JavaScript rounds integers above 2^53."""
         task = self._task
@@ -71,9 +80,13 @@ class Overview:
             self._read_at = clock.now()
         replies = replies_by_member(self._addresses, found)
         statuses = parse_statuses(replies)
+        _check_token(statuses, self._members)
+        statuses |= dict.fromkeys(_refusing(statuses), _UNKNOWN_TOKEN)
         # If new nodes have taken over all known addresses, use the member list in their replies.
-        members = newest_members(statuses.values()) or newest_members(
-            parse_statuses(found).values()
+        members = self._members = (
+            newest_members(statuses.values())
+            or newest_members(parse_statuses(found).values())
+            or self._members
         )
         self._addresses = self._with_local(_addresses_of(members) or self._addresses)
         nodes = {str(n): _node_as_json(status, replies[n]) for n, status in statuses.items()}
@@ -81,7 +94,7 @@ class Overview:
         if self._allows_anonymous and isinstance(own, DetailedStatus):
             own.open_gateway = True
             nodes[str(self._node_client.node_id)]["open_gateway"] = True
-        return _verdict_as_json(evaluate(statuses)) | {
+        return _verdict_as_json(evaluate(statuses, has_timeout_option=False)) | {
             "members": list(map(_member_as_json, members)),
             "nodes": nodes,
             "served_by": str(self._node_client.node_id),
@@ -110,9 +123,31 @@ class Overview:
         started = clock.now()
         try:
             await self._node_client.execute_unchecked(ListAlarms(), timeout_s=READ_S)
-        except ApiError:
+        except ApiError as error:
+            if error.code == Status.UNAUTHENTICATED:
+                raise
             return None
         return round((clock.now() - started) * 1000, 2)
+
+
+def _check_token(statuses: Mapping[int, StatusOrError], members: Sequence[MemberStatus]) -> None:
+    """Raises ApiError if the nodes refuse the token, so that they do not look as if they were down.
+
+    A node that lags refuses a new token too, and a node that does not reply says nothing. A token
+    is therefore revoked only if no node accepts it, and every majority has a node that refuses."""
+    errors = [status for status in statuses.values() if isinstance(status, StatusError)]
+    refusing = _refusing(statuses)
+    voters = [member.node_id for member in members if member.role == "voter"] or list(statuses)
+    if len(errors) == len(statuses) and blocks_a_quorum(refusing, voters):
+        raise revoked_token()
+
+
+def _refusing(statuses: Mapping[int, StatusOrError]) -> set[int]:
+    return {
+        node_id
+        for node_id, status in statuses.items()
+        if isinstance(status, StatusError) and status.code == UNKNOWN_KEY.code
+    }
 
 
 def _addresses_of(members: Iterable[MemberStatus]) -> dict[int, str]:

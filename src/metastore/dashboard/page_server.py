@@ -30,7 +30,7 @@ from metastore.dashboard.overview import Overview
 from metastore.etcd import limits
 from metastore.etcd.audit import administer, log_refusal
 from metastore.etcd.calls import ApiError, Caller, Status
-from metastore.etcd.failures import translated
+from metastore.etcd.failures import TIMED_OUT, translated
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.web.browsers import BrowserRules
 from metastore.etcd.web.http_server import (
@@ -70,9 +70,12 @@ _HEADERS = {
 
 PATH = "/dashboard"
 TRANSFER_S = 15.0
+CHECK_S = 3.5  # timeout for checking the user of an overview; less than REPLY_MS in main.js
 SERIES_S = 3.0  # timeout for fetching the nodes' time series
 SERIES_FRESH_S = 1.0  # how long the time series are cached
 SMALL_BODY_BYTES = 64 << 10
+# gateway.js recognizes this text.
+NEEDS_LEADER = "metastore: a node replies, but it needs a leader to check your permissions"
 _JOB_ACTIONS = {
     "run_now": JobControl.run_now,
     "pause": JobControl.pause,
@@ -179,7 +182,12 @@ class PageServer:
             return error_response(translated(error))
 
     async def _read_overview(self, caller: Caller, _: Any) -> dict[str, Any]:
-        await self._check_user(caller)
+        try:
+            # The page must hear that the node is unreachable before it gives up on this server.
+            async with asyncio.timeout(CHECK_S):
+                await self._check_user(caller)
+        except TimeoutError:
+            raise ApiError(Status.UNAVAILABLE, TIMED_OUT) from None
         folder = folder_or_none(self._node_client.client_address)
         return await self._overview.read() | {
             "folder": folder and folder.name,
@@ -198,6 +206,8 @@ class PageServer:
                 replies = {
                     node: found[at] for node, at in addresses.items() if "samples" in found[at]
                 }
+                if not replies:  # an empty history would say that nothing has happened
+                    raise ApiError(Status.UNAVAILABLE, TIMED_OUT)
                 self._series = clock.now(), time_series.join(replies, clock.now())
         return self._series[1]
 
@@ -227,11 +237,13 @@ class PageServer:
         return {}
 
     async def _read_message(self, caller: Caller, body: Any) -> dict[str, Any]:
-        return await self._read(caller, activity.read_message, _queue_in(body), body.get("id"))
+        prefix, group = _queue_in(body), _bytes_in(body, "group")
+        return await self._read(caller, activity.read_message, prefix, body.get("id"), group)
 
     async def _read_messages(self, caller: Caller, body: Any) -> dict[str, Any]:
         prefix = _queue_in(body)
-        start = Cursor(_choice_in(body, "state", MESSAGE_STATES), _bytes_in(body, "start"))
+        state, group = _choice_in(body, "state", MESSAGE_STATES), _bytes_in(body, "group")
+        start = Cursor(state, _bytes_in(body, "start"), group=group)
         return await self._read(caller, activity.read_messages, prefix, start)
 
     async def _act_on_queue(self, caller: Caller, body: Any) -> dict[str, Any]:
@@ -275,7 +287,13 @@ class PageServer:
     ) -> dict[str, Any]:
         reads = UserCalls(self._node_client, caller)
         await reads.allow_local_reads()
-        return await read(reads, *arguments) | {"is_current": reads.is_current}
+        try:
+            return await read(reads, *arguments) | {"is_current": reads.is_current}
+        except ApiError as error:
+            # The node has just served a read. It leaves only the denial of one to the leader.
+            if error.code == Status.UNAVAILABLE and not reads.is_current:
+                raise ApiError(Status.UNAVAILABLE, NEEDS_LEADER) from None
+            raise
 
     async def _describe_session(self, caller: Caller, _: Any) -> dict[str, Any]:
         await self._check_user(caller)

@@ -40,6 +40,23 @@ def parts_within(wanted: KeyRange, grants: Iterable[KeyRange]) -> list[KeyRange]
     return parts
 
 
+def covers(grants: Iterable[KeyRange], wanted: KeyRange) -> bool:
+    """Returns whether the grants together cover a range. An empty `end` means a single key."""
+    wanted = _with_end(wanted)
+    position = wanted.key
+    for part in parts_within(wanted, map(_with_end, grants)):
+        if part.key != position:
+            return False
+        if part.end == wanted.end:
+            return True
+        position = part.end
+    return False
+
+
+def _with_end(keys: KeyRange) -> KeyRange:
+    return KeyRange(keys.key, keys.end or keys.key + b"\0")
+
+
 class PermittedReader:
     """Implements Reader of activity/reader.py as if the store had no keys outside the grants."""
 
@@ -59,7 +76,7 @@ class PermittedReader:
         await self._reader.checkpoint()
 
     def _parts_of(self, read: Range) -> list[Range]:
-        wanted = KeyRange(read.key, read.range_end or read.key + b"\0")
+        wanted = _with_end(KeyRange(read.key, read.range_end))
         parts = parts_within(wanted, self._grants)
         return [replace(read, key=part.key, range_end=part.end) for part in parts]
 

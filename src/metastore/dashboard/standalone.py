@@ -4,21 +4,24 @@ The page has the permissions of the client that started the command. Every data 
 needs the secret in the printed URL, which other users of the machine do not have.
 """
 
+import asyncio
 import hmac
 import secrets
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 from aiohttp import web
 
 from metastore.client.connections.client_keys import ClientSecurity
+from metastore.dashboard.contents import LEADER_S
 from metastore.dashboard.page_server import PATH, PageServer
 from metastore.etcd import limits
-from metastore.etcd.calls import ApiError, Status
+from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.listener import Listener
 from metastore.etcd.node_client import NodeClient
 from metastore.etcd.web.browsers import BrowserRules
 from metastore.etcd.web.http_server import caller_of, error_response, http_server
+from metastore.transport.protocol.envelope import ReadLevel
 
 NO_SECRET = "metastore: open the full URL that `metastore dashboard` printed"
 HOST = "127.0.0.1"
@@ -41,6 +44,9 @@ async def serving_page(
         node_client = NodeClient(*node, security=security)
         stack.push_async_callback(node_client.close)
         await node_client.start(REACH_S)
+        # Ask now, because a node names the user of a token only while there is a leader.
+        with suppress(ApiError, TimeoutError):
+            await asyncio.wait_for(node_client.user_of(Caller(), ReadLevel.LOCAL), LEADER_S)
         server = http_server(_PrivatePage(node_client, secret).serve)
         listener = Listener([f"http://{HOST}:{port}"], server, connections_max=CONNECTIONS_MAX)
         stack.push_async_callback(listener.close)

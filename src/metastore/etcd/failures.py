@@ -4,6 +4,9 @@ See node_connection.py. The client library classifies errors by what the caller 
 whereas etcd clients match on the error text.
 """
 
+import re
+from ast import literal_eval
+
 from metastore.client import errors
 from metastore.etcd.calls import ApiError, Status
 from metastore.transport.protocol.failures import Reason
@@ -22,6 +25,8 @@ OTHER_CLUSTER = (
 )
 TOO_MANY_WATCHES = "metastore: too many watches"
 _SOURCES = ("etcdserver", "metastore")  # error message prefixes that are not node addresses
+# The denial of a token's request, which quotes the name as Python does (see wire-format.md).
+_DENIED_USER = re.compile(r"""the user ('(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*") may not """)
 
 
 class WatchCompacted(ApiError):
@@ -40,6 +45,22 @@ class ResultTooLarge(ApiError):
         super().__init__(Status.RESOURCE_EXHAUSTED, message)
 
 
+class ConnectionDenied(ApiError):
+    """Raised if the key of the connection itself lacks a permission. `user` is the user of that
+    token, or "" if the node has not named one."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(Status.PERMISSION_DENIED, Reason.PERMISSION_DENIED.message)
+        named = _DENIED_USER.search(text)
+        self.user: str = literal_eval(named[1]) if named else ""
+
+
+def revoked_token() -> ApiError:
+    """Returns the error for a connection whose own token the cluster no longer knows."""
+    reason = Reason.UNKNOWN_TOKEN
+    return ApiError(Status.UNAUTHENTICATED, f"metastore: {reason.message}", reason)
+
+
 def translated(error: errors.MetastoreError) -> ApiError:
     """Returns the etcd error that corresponds to a client library error."""
     text = _without_address(str(error))
@@ -50,7 +71,8 @@ def translated(error: errors.MetastoreError) -> ApiError:
     if isinstance(error, errors.ReplicaCorrupt):
         return ApiError(Status.DATA_LOSS, Reason.CORRUPT_CLUSTER.message)
     if isinstance(error, errors.PermissionDenied):
-        return ApiError(Status.PERMISSION_DENIED, Reason.PERMISSION_DENIED.message)
+        is_revoked = text.endswith(Reason.UNKNOWN_TOKEN.message)
+        return revoked_token() if is_revoked else ConnectionDenied(text)
     if isinstance(error, errors.WrongCluster):
         return ApiError(Status(error.code), OTHER_CLUSTER)
     if isinstance(error, errors.InvalidRequest | errors.RequestRefused):

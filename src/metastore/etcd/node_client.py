@@ -10,9 +10,9 @@ from collections.abc import Callable, Sequence
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.etcd.batcher import BATCH_SIZE_MAX, Batcher
 from metastore.etcd.calls import NOBODY, Access, ApiError, AuthError, Caller, Status, UserIdentity
+from metastore.etcd.failures import ConnectionDenied
 from metastore.etcd.node_connection import REQUEST_TIMEOUT_S, NodeConnection, as_request, success_of
-from metastore.transport.protocol import auth_ops
-from metastore.transport.protocol.auth_ops import PermissionCheck
+from metastore.transport.protocol.auth_ops import Need, PermissionCheck
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import LeaseKeepAlive, Operation, Returning, Success
@@ -50,6 +50,7 @@ class NodeClient(NodeConnection):
             timeout_s=timeout_s,
         )
         self.access: Access | None = None
+        self.token_user = ""  # the user of this connection's own token, once `user_of` has found it
         # By user, read level, and operation, so that a keep-alive never queues behind puts.
         self._batchers: dict[tuple[UserIdentity, ReadLevel, type], Batcher] = {}
 
@@ -102,6 +103,19 @@ class NodeClient(NodeConnection):
             await self.access.refresh(lookup_level)
         raise _error_for(failure, identity.user)
 
+    async def user_of(self, caller: Caller, level: ReadLevel) -> str:
+        """Returns the user whose permissions the caller has, or "" if that is an anonymous caller
+        or the administrator. Raises ApiError."""
+        if self.access is not None:
+            return (await self.access.identity_of(caller, level)).user
+        if not self.token_user:
+            # A token does not contain the name of its user. A node tells it only in a denial.
+            try:
+                await self.execute(caller, PermissionCheck(Need.ADMIN, b"", b""), level=level)
+            except ConnectionDenied as denial:
+                self.token_user = denial.user
+        return self.token_user
+
     def submit(
         self,
         caller: Caller,
@@ -143,7 +157,7 @@ class NodeClient(NodeConnection):
     async def check(
         self,
         caller: Caller,
-        need: auth_ops.Need,
+        need: Need,
         key: bytes = b"",
         range_end: bytes = b"",
         *,

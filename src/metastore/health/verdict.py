@@ -46,11 +46,15 @@ class Verdict(NamedTuple):
 
 
 def evaluate(
-    statuses: Mapping[int, StatusOrError], now: datetime | None = None, more: Iterable[Finding] = ()
+    statuses: Mapping[int, StatusOrError],
+    now: datetime | None = None,
+    more: Iterable[Finding] = (),
+    *,
+    has_timeout_option: bool = True,
 ) -> Verdict:
     """Returns the verdict on the queried nodes, given their statuses by node id. `more` contains
-    the caller's own findings."""
-    cluster = Statuses(statuses, now or datetime.now(UTC))
+    the caller's own findings. The advice names `--timeout` only with `has_timeout_option`."""
+    cluster = Statuses(statuses, now or datetime.now(UTC), has_timeout_option=has_timeout_option)
     found = (one._replace(rule=rule.__name__) for rule in rules.RULES for one in rule(cluster))
     leader = max((status.leader_id for status in cluster.running.values()), default=0)
     count = len(cluster.members)

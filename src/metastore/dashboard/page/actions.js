@@ -11,16 +11,18 @@ const UNSEEN = "including any that are not shown here";
 // `done(reply)` returns the report. An action that deletes something, or changes many messages for
 // good, has a `question`.
 
-const ofJob = (job, { kind }) => ({
-  run_now: { done: () => `Requested a run of the job ${job}.` },
+const ofJob = (job, { kind }, { wait }) => ({
+  run_now: { done: () => `Requested a run of the job ${job}.${wait ? ` It ${wait}.` : ""}` },
   pause: { done: () => `Paused the job ${job}.` },
   resume: { done: () => `Resumed the job ${job}.` },
   remove: {
     question: {
       title: `Remove the job ${job}?`,
       text:
-        "This deletes its record and its recent runs." +
-        (kind === "once" ? " The job will run again when an application calls it." : ""),
+        "This deletes its record and its recent runs, and does not end a run that hangs. " +
+        (kind === "once"
+          ? "The job will run again when an application calls it."
+          : "An application that still declares the job will create it again."),
       action: "Remove the job",
     },
     done: () => `Removed the job ${job}.`,
@@ -56,7 +58,8 @@ const ofQueue = (queue) => ({
   },
 });
 
-function ofMessage(queue, { id }) {
+function ofMessage(queue, { id }, { group, body }) {
+  const facts = { ...(group !== null && { Group: group }), Body: body || "(empty)" };
   const message = `the message ${id} of ${queue}`;
   return {
     retry_now: { done: () => `Made ${message} ready for a retry.` },
@@ -65,7 +68,9 @@ function ofMessage(queue, { id }) {
       question: {
         title: `Delete ${message}?`,
         text: "This permanently deletes the message, so that it is never delivered again.",
+        facts,
         action: "Delete the message",
+        refusal: "Keep the message",
       },
       done: () => `Deleted ${message}.`,
     },
@@ -73,7 +78,9 @@ function ofMessage(queue, { id }) {
       question: {
         title: `Discard ${message}?`,
         text: "This permanently deletes the message.",
+        facts,
         action: "Discard the message",
+        refusal: "Keep the message",
       },
       done: () => `Discarded ${message}.`,
     },
@@ -85,7 +92,8 @@ export function act(gateways, button, refresh) {
   const request = JSON.parse(button.dataset.request);
   const actionsOf = request.kind ? ofJob : request.id ? ofMessage : ofQueue;
   const name = keyText(request.namespace) + keyText(request.name);
-  const { question, done } = actionsOf(name, request)[request.action];
+  const about = JSON.parse(button.dataset.about);
+  const { question, done } = actionsOf(name, request, about)[request.action];
   const path = `/dashboard/api/${request.kind ? "job" : "queue"}`;
   const perform = () => gateways.write(path, request).then(done).finally(refresh);
   if (question) return confirmed({ ...question, perform });

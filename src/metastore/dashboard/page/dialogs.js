@@ -1,7 +1,7 @@
 // The dialogs: the login, and the confirmation of a change.
 
 import { hold, holdActions } from "./clicks.js";
-import { $, setText } from "./dom.js";
+import { $, facts, setText, update } from "./dom.js";
 import { reasonOf } from "./gateway.js";
 import { clearOutcome, reportChange } from "./outcome.js";
 
@@ -36,8 +36,11 @@ function ask(name, perform, { isOptional }) {
   dialog.showModal();
 }
 
-/** Asks before a change. `perform()` makes it, and returns a sentence that says what has changed. */
-export function confirmed({ title, text, action, perform }) {
+/** Asks before a change. `perform()` makes it, and returns a sentence that says what has changed.
+ * `facts` identify its subject. `action` and `refusal` are the labels of the two buttons. */
+export function confirmed({ title, text, facts: values = {}, action, refusal = "Cancel", perform }) {
+  update($("confirm-facts"), facts(values));
+  setText($("confirm-no"), refusal);
   setText($("confirm-title"), title);
   setText($("confirm-text"), text);
   setText($("confirm-yes"), action);
@@ -46,14 +49,16 @@ export function confirmed({ title, text, action, perform }) {
   ask("confirm", async () => reportChange(await perform()), { isOptional: true });
 }
 
-/** `signIn(user, password)` throws an error if they are wrong. */
-export function askUser(signIn) {
+/** `cause` says why an earlier login has ended. `signIn(user, password)` throws an error if they are
+ * wrong. */
+export function askUser(cause, signIn) {
   const perform = () => {
     const password = $("password").value;
     $("password").value = "";
     return signIn($("user").value, password);
   };
   ask("login", perform, { isOptional: false });
+  setText($("login-error"), cause);
 }
 
 $("confirm-no").addEventListener("click", () => $("confirm").close());

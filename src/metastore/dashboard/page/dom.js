@@ -1,5 +1,7 @@
 // Creates and updates elements. Text always becomes a text node, never HTML.
 
+import { lettersOf } from "./format.js";
+
 export const $ = (id) => document.getElementById(id);
 
 const SVG = "http://www.w3.org/2000/svg";
@@ -94,7 +96,7 @@ function patchNode(old, node) {
 /** Returns a text on one line. If it is too long, its middle is left out, because long keys often
  * differ at their end. */
 export function oneLine(text) {
-  const letters = Array.from(text);
+  const letters = lettersOf(text);
   const end = letters.length > 24 ? letters.splice(-10) : [];
   const parts = [letters.slice(0, 200), end].map((part) => el("span", {}, part.join("")));
   return el("span", { class: "one-line", title: text.slice(0, 1000) }, parts);

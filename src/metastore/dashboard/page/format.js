@@ -71,16 +71,41 @@ export function textOrNull(bytes) {
 
 const hex = (byte) => byte.toString(16).padStart(2, "0");
 const escaped = (bytes) => Array.from(bytes, (byte) => `\\x${hex(byte)}`).join("");
-// Invisible characters could make one key look like another, and so could a space at either end of
-// a key or a folder. A backslash could begin an escape.
-const UNCLEAR = /(?! )[\p{C}\p{Z}]|(?<=^|\/) | (?=$|\/)|\\(?=x[0-9a-fA-F]{2})/gu;
+// Different names must look different. Invisible characters would break that rule, and so would a
+// space beside another one, or at either end of a key or a folder. A backslash could begin an escape.
+const UNCLEAR = /(?! )[\p{C}\p{Z}]|(?<=^|\/| ) | (?=$|\/| )|\\(?=x[0-9a-fA-F]{2})/u;
+
+// The invisible characters within a standard emoji are not hidden, because they change its picture.
+// An older browser does not know these sequences, and shows their parts.
+const EMOJI =
+  "unicodeSets" in RegExp.prototype
+    ? new RegExp(String.raw`((?=\p{Extended_Pictographic})\p{RGI_Emoji})`, "gv")
+    : /(?!)/gu;
+
+/** Returns the matches of a pattern, except those within an emoji. */
+export function matchesOutsideEmoji(text, pattern) {
+  const inside = new Set();
+  for (const { 0: emoji, index } of text.matchAll(EMOJI))
+    for (let at = 0; at < emoji.length; at++) inside.add(index + at);
+  return [...text.matchAll(new RegExp(pattern, "gu"))].filter(({ index }) => !inside.has(index));
+}
+
+/** Replaces the matches of a pattern, except those within an emoji. */
+export function outsideEmoji(text, pattern, replace) {
+  const places = new Set(matchesOutsideEmoji(text, pattern).map(({ index }) => index));
+  return text.replace(new RegExp(pattern, "gu"), (one, at) => (places.has(at) ? replace(one) : one));
+}
+
+/** Returns the characters of a text, in which an emoji counts as one, so that no cut divides it. */
+export const lettersOf = (text) =>
+  text.split(EMOJI).flatMap((part, at) => (at % 2 ? part : Array.from(part)));
 
 /** Returns a key as text, given its base64. Other bytes than printable text become escapes such as
  * \xff. */
 export function keyText(base64) {
   const bytes = fromBase64(base64);
   const text = textOrNull(bytes);
-  if (text !== null) return text.replace(UNCLEAR, (letter) => escaped(toBytes(letter)));
+  if (text !== null) return outsideEmoji(text, UNCLEAR, (letter) => escaped(toBytes(letter)));
   const isPlain = (byte) => byte > 32 && byte < 127 && byte !== 92;
   return Array.from(bytes, (b) => (isPlain(b) ? String.fromCharCode(b) : escaped([b]))).join("");
 }

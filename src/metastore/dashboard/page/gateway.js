@@ -5,7 +5,15 @@ import { secret } from "./route.js";
 
 const REPLY_MS = 20_000; // read timeout; listing a large store's activity takes many reads
 const WRITE_MS = 15_000;
-const UNKNOWN = "the cluster did not respond, so the change may or may not have been made";
+const UNKNOWN = "so the change may or may not have been made";
+// Who has failed to reply. The page says nothing about the cluster that no node has told it.
+const SERVER = secret ? "the dashboard" : "the gateway";
+const NO_CLUSTER = `${SERVER} cannot reach the cluster`;
+const TOO_LATE = `${SERVER} did not reply in time`;
+const NO_SERVER = secret
+  ? "the dashboard has stopped, or the connection to it is lost"
+  : "no gateway can be reached";
+const RESTART = "run `metastore dashboard` again, and open the URL that it prints";
 const UNAVAILABLE = 503; // the HTTP status if the gateway cannot reach its node
 const INVALID_ARGUMENT = 3;
 const NOT_FOUND = 5;
@@ -14,6 +22,7 @@ const OUT_OF_RANGE = 11;
 const UNAUTHENTICATED = 16;
 const NO_REPLY = 14; // gRPC's UNAVAILABLE
 const NO_USER = "etcdserver: user name is empty";
+const NEEDS_LEADER = "a node replies, but it needs a leader to check your permissions";
 const NO_PASSWORDS = "etcdserver: authentication is not enabled";
 const TOKEN_ADVICE = 'enter the whole URL that "metastore token create NAME" printed';
 
@@ -42,9 +51,9 @@ export class Refused extends Error {
     return this.code === OUT_OF_RANGE;
   }
 
-  get needsLogin() {
-    const isSecret = this.message.includes("`metastore dashboard`"); // the URL's secret was refused
-    return (this.code === UNAUTHENTICATED && !isSecret) || this.message === NO_USER;
+  /** The token, the login or the secret in the address is missing or no longer valid. */
+  get isUnauthenticated() {
+    return this.code === UNAUTHENTICATED || this.message === NO_USER;
   }
 }
 
@@ -52,13 +61,26 @@ export class Refused extends Error {
 export const reasonOf = (error) =>
   sentence(error.message.replace(/^(metastore|etcdserver): (mvcc: )?/, ""));
 
-/** No gateway responds. */
+/** No gateway responds, or `metastore dashboard` does not. */
 export class Unreachable extends Error {}
+
+/** Returns why a read has failed that may succeed later, and what happens next. */
+export function outageOf(error) {
+  if (error instanceof Refused)
+    return sentence(`${error.message.endsWith(NEEDS_LEADER) ? NEEDS_LEADER : NO_CLUSTER}; retrying`);
+  return sentence(`${error.message}; ${secret && error.message === NO_SERVER ? RESTART : "retrying"}`);
+}
 
 export class Gateways {
   // The secret of `metastore dashboard` stays in the address, and a session only in this object.
   #token = secret;
   #urls = [location.origin];
+  #expiry = ""; // what it means if the token is refused
+
+  /** Returns why the page has lost its access, as a sentence, or "" if it never had a token. */
+  whySignedOut(error) {
+    return secret ? reasonOf(error) : this.#expiry;
+  }
 
   /** The gateway currently in use. */
   get current() {
@@ -76,6 +98,11 @@ export class Gateways {
     if (!name && !password) throw new Error("enter a token, or a user and a password");
     try {
       this.#token = (await this.ask("/v3/auth/authenticate", { name, password })).token;
+      // A gateway returns a token of the cluster unchanged.
+      this.#expiry =
+        this.#token === password.trim()
+          ? "This token was revoked, or the cluster's secret was replaced."
+          : "Your login has expired, or your user has changed.";
     } catch (error) {
       throw new Error(loginProblemOf(error, name));
     }
@@ -86,13 +113,15 @@ export class Gateways {
     try {
       return await this.ask(path, body, { timeoutMs: WRITE_MS, isWrite: true });
     } catch (error) {
-      throw error instanceof Refused && !error.isTemporary ? error : new Error(UNKNOWN);
+      if (error instanceof Refused && !error.isTemporary) throw error;
+      const cause = error instanceof Refused ? "the cluster did not respond" : error.message;
+      throw new Error(`${cause}, ${UNKNOWN}`);
     }
   }
 
   /** Returns the reply to one request. Throws Refused or Unreachable. */
   async ask(path, body = {}, { timeoutMs = REPLY_MS, isWrite = false } = {}) {
-    let refusal = null;
+    let [refusal, silence] = [null, NO_SERVER];
     for (let tries = isWrite ? 1 : this.#urls.length; tries > 0; tries--) {
       const url = this.#urls[0];
       let response, reply;
@@ -103,7 +132,8 @@ export class Gateways {
           refusal = new Refused(reply.code, reply.message);
           throw refusal;
         }
-      } catch {
+      } catch (error) {
+        if (error.name === "TimeoutError") silence = TOO_LATE;
         // Another request may have moved this gateway to the end already.
         if (this.#urls[0] === url) this.#urls.push(this.#urls.shift());
         continue;
@@ -111,7 +141,7 @@ export class Gateways {
       if (!response.ok) throw new Refused(reply.code, reply.message);
       return reply;
     }
-    throw refusal ?? new Unreachable("no gateway is responding");
+    throw refusal ?? new Unreachable(silence);
   }
 
   #post(url, path, body, signal) {

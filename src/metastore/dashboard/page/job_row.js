@@ -24,7 +24,7 @@ const PROBLEMS = {
 export function jobRow(job, { title, href, isOpen }) {
   const isPeriodic = job.kind === "every";
   const buttons = [
-    isPeriodic && actionButton("Run now", "run_now", job),
+    isPeriodic && actionButton("Run now", "run_now", job, { about: { wait: waitOf(job) } }),
     isPeriodic && !job.is_paused && actionButton("Pause", "pause", job),
     isPeriodic && job.is_paused && actionButton("Resume", "resume", job),
     !job.leader && actionButton("Remove", "remove", job), // a running job would reappear
@@ -39,6 +39,12 @@ export function jobRow(job, { title, href, isOpen }) {
   return { key: job.key, cells, details: isOpen && detailsOf(job) };
 }
 
+/** Says what a requested run would have to wait for, or returns "". */
+function waitOf({ leader, current_run: run }) {
+  if (!leader) return "waits for a process";
+  return run ? "waits for the current run" : "";
+}
+
 function stateOf(job) {
   const { state, rules, leader, current_run: run, next_tick: dueS } = job;
   const rule = Object.keys(PROBLEMS).find((one) => rules.includes(one));
@@ -50,8 +56,8 @@ function stateOf(job) {
     plan = dueS < 1 ? `next in ${age(-dueS)}` : `overdue by ${age(dueS)}`;
   const remarks = [
     leader && processOf(leader),
-    job.is_paused && state !== "paused" && "paused",
-    job.is_requested && "run requested",
+    job.is_paused && word !== "paused" && "paused",
+    job.is_requested && (waitOf(job) ? `requested run ${waitOf(job)}` : "run requested"),
   ];
   const badge = el("span", { class: `state ${tone}` }, word);
   return [line(badge, note(plan)), note(remarks.filter(Boolean).join(", "))];
@@ -61,7 +67,9 @@ function resultOf({ outcome, started, duration_s, error }, href) {
   const word = el("span", { class: outcome !== "ok" && "bad" }, outcome);
   const took = duration_s === null ? "" : `took ${brief(duration_s)}`;
   const reason = el("a", { class: "reason", href, title: error }, error);
-  return [line(word, note(`${age(started)} ago`)), error ? reason : note(took)];
+  // A run without a result has no recorded end.
+  const when = duration_s === null ? `started ${age(started)}` : age(started - duration_s);
+  return [line(word, note(`${when} ago`)), error ? reason : note(took)];
 }
 
 /** Returns a bar for each run, the newest on the right. The height shows the duration. */
@@ -108,7 +116,7 @@ function detailsOf(job) {
     failure({
       key: `${run.number} ${run.attempt}`,
       title: run.error,
-      facts: [`run ${number(run.number)}`, `, ${age(run.started)} ago`, ` on ${processOf(run)}`],
+      facts: [`run ${number(run.number)}`, `, started ${age(run.started)} ago`, ` on ${processOf(run)}`],
       traceback: run.traceback,
       isOpen: at === 0,
     });

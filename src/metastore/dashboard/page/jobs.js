@@ -9,7 +9,7 @@ import { NO_SELECTION, readSelected } from "./messages.js";
 import { Poll } from "./poll.js";
 import { QUEUE_HEADINGS, queueRow } from "./queue_row.js";
 import { addressOf, followInput, route } from "./route.js";
-import { lines, linkTo, section } from "./rows.js";
+import { adviceOf, findingText, lines, linkTo, section } from "./rows.js";
 
 const BADGE_INTERVAL_MS = 10_000;
 
@@ -97,7 +97,7 @@ export class Jobs {
   #onFind(event) {
     event.preventDefault();
     const message = event.target.elements.message.value.trim();
-    location.assign(addressOf({ ...this.#parameters, message }));
+    location.assign(addressOf({ ...this.#parameters, group: "", message }));
   }
 }
 
@@ -138,8 +138,8 @@ function viewOf(reply, parameters) {
       subject === "lock"
         ? addressOf({ view: "locks", prefix: keyText(namespace) + keyText(name) })
         : at({ ...NO_SELECTION, open: keyText(key) });
-    const link = el("a", { href }, sentence(text));
-    return el("p", { class: "finding" }, link, " ", el("small", {}, sentence(advice)));
+    const link = el("a", { href }, findingText(text));
+    return el("p", { class: "finding" }, link, " ", adviceOf(advice));
   };
   const page = Number(parameters.page ?? 0);
   const pageLink = (text, to) =>

@@ -3,7 +3,7 @@
 import { confirmed } from "./dialogs.js";
 import { $, el, facts } from "./dom.js";
 import { Editor, change } from "./editor.js";
-import { fromBase64, keyBase64, number, size } from "./format.js";
+import { fromBase64, keyBase64, lettersOf, number, size } from "./format.js";
 import { reasonOf } from "./gateway.js";
 import { Poll } from "./poll.js";
 import { addressOf, addressOfKey, folderOf, route } from "./route.js";
@@ -134,7 +134,8 @@ export class KeyDetails {
   #delete(key, item) {
     confirmed({
       title: "Delete this key?",
-      text: shortened(key),
+      text: "This permanently deletes the key.",
+      facts: { Key: key }, // in full, because two keys can differ anywhere
       action: "Delete the key",
       perform: async () => {
         const { isDone } = await change(this.#gateways, key, item, null);
@@ -148,7 +149,7 @@ export class KeyDetails {
 }
 
 function shortened(key) {
-  const letters = Array.from(key);
+  const letters = lettersOf(key);
   if (letters.length <= TITLE_LETTERS_MAX) return key;
   return `${letters.slice(0, TITLE_LETTERS_MAX - 25).join("")}…${letters.slice(-24).join("")}`;
 }

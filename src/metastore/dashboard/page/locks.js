@@ -1,11 +1,11 @@
 // The view "Locks": the locks, leaders and leases of applications.
 
 import { $, el, oneLine, update } from "./dom.js";
-import { duration, keyBase64, keyText, number, sentence } from "./format.js";
+import { duration, keyBase64, keyText, number } from "./format.js";
 import { denial } from "./keys.js";
 import { Poll } from "./poll.js";
 import { addressOf, addressOfKey, followInput, route } from "./route.js";
-import { age, line, lines, linkTo, none, note, processOf, section } from "./rows.js";
+import { adviceOf, age, findingText, line, lines, linkTo, none, note, processOf, section } from "./rows.js";
 
 export class Locks {
   #poll;
@@ -45,7 +45,7 @@ function listsOf({ findings, locks, leaders, leases, searched_keys }) {
 }
 
 const finding = ({ text, advice }) =>
-  el("p", { class: "finding" }, sentence(text), " ", el("small", {}, sentence(advice)));
+  el("p", { class: "finding" }, findingText(text), " ", adviceOf(advice));
 const who = (one) => oneLine(processOf(one));
 const participant = (one) => line(who(one), one.since !== null && note(`for ${age(one.since)}`));
 

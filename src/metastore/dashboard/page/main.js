@@ -11,7 +11,7 @@
 // dom, format               elements, numbers and bytes
 
 import { askUser, confirmed } from "./dialogs.js";
-import { $, setText } from "./dom.js";
+import { $, setText, update, withCode } from "./dom.js";
 import { keyText } from "./format.js";
 import { Gateways, reasonOf } from "./gateway.js";
 import { Jobs } from "./jobs.js";
@@ -28,8 +28,10 @@ import { TimeSeries } from "./time_series.js";
 
 const OVERVIEW_MS = 1000;
 const SERIES_MS = 5000;
+const ACCESS_MS = 2000;
 const REPLY_MS = 5000; // after this timeout, the page tries another gateway
 const TRANSFER_MS = 20_000;
+const UNKNOWN_STATE = "The present state is unknown.";
 
 const gateways = new Gateways();
 const session = { isAdmin: null, prefixes: [], isSignedOut: false }; // null: not known yet
@@ -49,7 +51,7 @@ const overviews = new Poll({
   intervalMs: () => OVERVIEW_MS,
   onMark: (isStale) => {
     $("data").classList.toggle("stale", isStale);
-    if (isStale) showVerdict({ tone: "", verdict: "Out of date" });
+    if (isStale) showVerdict({ tone: "", verdict: "Out of date", headline: UNKNOWN_STATE });
   },
 });
 const views = {
@@ -133,20 +135,40 @@ async function askPermissions() {
   }
 }
 
-Poll.onSignedOut = () => {
-  if ($("login").open) return;
+Poll.onSignedOut = (error) => {
+  if (session.isSignedOut) return;
+  const cause = gateways.whySignedOut(error);
   session.isSignedOut = true;
   showProblems("");
   clearOutcome();
   showView();
+  $("confirm").close();
+  if (secret) {
+    // The command has the token, so there is nothing to enter.
+    update($("no-access"), withCode(cause));
+    setTimeout(retryAccess, ACCESS_MS);
+    return showVerdict({ tone: "", verdict: "No access" });
+  }
   showVerdict({ tone: "", verdict: "Signed out", headline: "Sign in to see the cluster." });
-  askUser(async (user, password) => {
+  askUser(cause, async (user, password) => {
     await gateways.signIn(user, password);
     Object.assign(session, { isAdmin: null, isSignedOut: false });
     $("sign-out").hidden = false;
     resume();
   });
 };
+
+/** No refusal is final for the command's page, because nodes can refuse until they have caught up. */
+async function retryAccess() {
+  const ask = () => gateways.ask("/dashboard/api/overview", {}, { timeoutMs: REPLY_MS });
+  const overview = !document.hidden && (await ask().catch(() => null));
+  const isAccepted = overview && Object.values(overview.nodes).some((node) => !node.error);
+  if (!isAccepted) return setTimeout(retryAccess, ACCESS_MS);
+  Object.assign(session, { isAdmin: null, isSignedOut: false });
+  update($("no-access"), false);
+  resume();
+}
+
 $("sign-out").addEventListener("click", () => location.reload());
 
 // Views

@@ -13,8 +13,8 @@ export function modelOf(overview, before, now) {
     .sort(([, one], [, other]) => other.term - one.term);
   let leader = leading[0]?.[0] ?? null;
   let silentSince = null;
+  const named = Object.values(replies).find((reply) => reply.leader_id > 0)?.leader_id;
   if (leader === null) {
-    const named = Object.values(replies).find((reply) => reply.leader_id > 0)?.leader_id;
     if (named && overview.read_ms !== null && replies[named]?.error !== undefined) {
       silentSince = before?.silentSince ?? now;
       if (now - silentSince >= SILENT_LEADER_MS) leader = named;
@@ -28,6 +28,8 @@ export function modelOf(overview, before, now) {
   return {
     nodes,
     leader,
+    // The leader according to a follower, if that leader itself has not replied.
+    namedLeader: replies[named]?.error === undefined ? null : named,
     silentSince,
     // A folder on one machine has no replication, so the page hides the details of Raft.
     isSingle: Boolean(overview.folder) && nodes.length === 1,

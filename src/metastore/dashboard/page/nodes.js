@@ -94,7 +94,7 @@ function roleOf(node, model) {
   if (node.member.state !== "member")
     return { joining: "Joining", awaited: "Not started" }[node.member.state] ?? "Leaving";
   if (node.member.role === "learner") return "Learner";
-  return node.follows ? "Follower" : "No leader";
+  return node.reply.leader_id > 0 ? "Follower" : "No leader";
 }
 
 /** Shows sizes and counts of the store. */

@@ -1,9 +1,9 @@
 // Repeats a request while its view is visible, and dims the view when its data are not current.
 
 import { steadily } from "./clicks.js";
-import { setText } from "./dom.js";
+import { update, withCode } from "./dom.js";
 import { time } from "./format.js";
-import { Refused, reasonOf } from "./gateway.js";
+import { Refused, outageOf, reasonOf } from "./gateway.js";
 
 const LATE_MS = 4000; // a view is marked as stale if a reply is this late
 const INTERVAL_MS_MAX = 30_000;
@@ -11,13 +11,14 @@ const INTERVAL_MS_MAX = 30_000;
 const INTERVAL_FACTOR = 10;
 
 export class Poll {
-  /** Is called if the user must sign in. */
+  /** Is called with the error if the page has no valid token. */
   static onSignedOut = () => {};
 
   #options;
   #run = 0; // replies to the requests of an earlier run are dropped
   #timers = [];
   #shownAt = 0;
+  #outage = ""; // why the last request has failed
 
   /** `read()` returns a reply, and `show(reply)` shows it in `element`. `refused(error)` removes the
    * data after a lasting refusal. `notice` is the element that explains why data are dimmed.
@@ -43,7 +44,7 @@ export class Poll {
   async #ask(run) {
     const { read, intervalMs, intervalMsMin } = this.#options;
     const began = Date.now();
-    const dim = () => this.#dim("The cluster is responding slowly.");
+    const dim = () => this.#dim(this.#outage || "The reply is late.");
     const late = setTimeout(steadily, LATE_MS, dim);
     this.#timers = [late];
     const { reply, error } = await read().then(
@@ -52,18 +53,19 @@ export class Poll {
     );
     clearTimeout(late);
     if (run !== this.#run) return;
-    if (error?.needsLogin) return Poll.onSignedOut();
+    if (error?.isUnauthenticated) return Poll.onSignedOut(error);
     const tookMs = reply && reply.is_current !== false ? Date.now() - began : 0;
     const leastMs = Math.max(2000, intervalMsMin?.() ?? 0);
     const restMs = Math.min(INTERVAL_MS_MAX, Math.max(leastMs, INTERVAL_FACTOR * tookMs));
     this.#timers = [setTimeout(() => this.#ask(run), intervalMs?.(reply) ?? restMs)];
+    this.#outage = "";
     steadily(() => (error ? this.#fail(error) : this.#show(reply)));
   }
 
   #show(reply) {
     this.#shownAt = Date.now();
     const isOld = reply.is_current === false;
-    this.#mark(isOld, isOld ? "There is no leader, so this data may be outdated." : "");
+    this.#mark(isOld, isOld ? "No leader has confirmed this data, so it may be outdated." : "");
     this.#options.show(reply);
   }
 
@@ -73,7 +75,8 @@ export class Poll {
       this.#mark(false, error.isDenied ? "" : reasonOf(error));
       this.#options.refused?.(error);
     } else {
-      this.#dim("The cluster is not responding; retrying.");
+      this.#outage = outageOf(error);
+      this.#dim(this.#outage);
     }
   }
 
@@ -87,7 +90,7 @@ export class Poll {
   #mark(isStale, text) {
     const { element, notice, onMark } = this.#options;
     element.classList.toggle("stale", isStale);
-    if (notice) setText(notice, text);
+    if (notice) update(notice, text !== "" && withCode(text));
     onMark?.(isStale);
   }
 }

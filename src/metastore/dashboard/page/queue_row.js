@@ -25,6 +25,10 @@ export function queueRow(queue, { title, href, isOpen, selection }) {
   const oldest = (ageS) =>
     ageS >= 1 && note(`oldest ${age(ageS)}`, isOld && ageS === longestS && "warn");
   const hung = queue.rules.includes("queue_hanging") && queue.oldest_claim;
+  // A finding needs 15 minutes, but the row shows at once that a retry holds back a group.
+  const blocked = queue.blocked_groups.rows.some((group) => group.first_reason !== "")
+    ? [el("a", { class: "count warn", href }, number(queue.blocked_count)), note("stuck", "warn")]
+    : count(queue.blocked_count);
   // The limit has its own line, because the column is too narrow for it beside the process.
   const consumer = (one) =>
     el(
@@ -53,7 +57,7 @@ export function queueRow(queue, { title, href, isOpen, selection }) {
     [title, el("small", { title: called }, called.replace(/^.*[.:]/, "")), paused, mark],
     consumers.count ? lines(consumers, consumer) : none(),
     [count(queue.ready_count), oldest(waitedS)],
-    [count(queue.blocked_count), oldest(queue.blocked_since)],
+    [blocked, oldest(queue.blocked_since)],
     count(queue.delayed_count),
     [count(queue.taken_count), hung && note(`oldest ${age(hung.since)}`, "warn")],
     dead ? el("a", { class: "count bad", href }, number(dead)) : count(0),

@@ -1,7 +1,7 @@
 // The tables of the views "Jobs" and "Locks", and the parts of their rows.
 
-import { el, oneLine } from "./dom.js";
-import { duration, number } from "./format.js";
+import { el, oneLine, withCode } from "./dom.js";
+import { duration, number, outsideEmoji, sentence } from "./format.js";
 
 const LINES_OPEN = 3; // lines shown of a list in a table cell; the rest are collapsed
 
@@ -44,6 +44,13 @@ export const processOf = ({ host, pid, lease }) =>
 // The clock of another machine can be ahead.
 export const age = (seconds) => duration(Math.max(0, seconds));
 
+/** Returns the text of a finding. It quotes a name as Python does, which escapes the joiners of an
+ * emoji. */
+export const findingText = (text) =>
+  outsideEmoji(sentence(text).replaceAll("\\u200d", "\u200d"), /\u200d/u, () => "\\u200d");
+
+export const adviceOf = (advice) => el("small", {}, withCode(sentence(advice)));
+
 /** Returns the lines of a list, of which only the first ones are open. */
 export function lines({ count, rows }, lineOf) {
   if (!count) return none();
@@ -54,13 +61,14 @@ export function lines({ count, rows }, lineOf) {
   return [all.slice(0, LINES_OPEN), el("details", {}, summary, all.slice(LINES_OPEN), rest)];
 }
 
-/** Returns a button for an action on a job or a queue. actions.js performs it. */
-export function actionButton(text, action, { namespace, name, kind, may_write }, id) {
+/** Returns a button for an action on a job or a queue. actions.js performs it. `id` selects a
+ * message, and `about` has the facts that the question or the report needs. */
+export function actionButton(text, action, subject, { id, about = {} } = {}) {
+  const { namespace, name, kind, may_write } = subject;
   const request = JSON.stringify({ action, namespace, name, kind, id });
   const key = action === "resume" ? "pause" : action; // one button, which keeps the focus
-  return (
-    may_write && el("button", { class: "plain", "data-key": key, "data-request": request }, text)
-  );
+  const data = { "data-key": key, "data-request": request, "data-about": JSON.stringify(about) };
+  return may_write && el("button", { class: "plain", ...data }, text);
 }
 
 /** Returns a failed run or attempt. Its traceback, if it has one, is folded unless `isOpen` is

@@ -28,6 +28,12 @@ export function describe(health, model, formerId) {
   if (model.isSingle) {
     const state = tone === "bad" ? "running, but writes are failing" : "running";
     [headline, detail] = [`The store is ${missing.length ? "not responding" : state}.`, ""];
+  } else if (nodes.every((node) => node.misses > 0)) {
+    // The nodes may well be running, behind a failed network.
+    const headline = "The cluster cannot be reached.";
+    return { tone, verdict: "Unreachable", headline, detail: "No node reports its state." };
+  } else if (!leader && model.namedLeader) {
+    headline = `${model.nameOf(model.namedLeader)} was the leader, but does not reply.`;
   } else if (!leader) {
     headline = `There is no leader.${tone === "bad" ? " Writes are blocked." : ""}`;
   } else if (tone === "bad") {

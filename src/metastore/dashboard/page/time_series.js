@@ -9,14 +9,16 @@ const SPANS = { 5: "5 min", 15: "15 min", 60: "1 hour" }; // minutes -> label
 const SPAN_S_MIN = 60; // the shortest time axis, used while the cluster is new
 const TICKS_S = [15, 30, 60, 120, 300, 600, 900, 1200, 1800];
 const TICK_PIXELS = 80;
-const START_S = 30; // tolerance for uptimes, because nodes do not all start at once
+const START_S = 10; // tolerance for uptimes, because nodes do not all start at once
 const EVENTS_MAX = 200;
 const EVENTS_OPEN = 8; // the number of events shown; older ones are collapsed
+const EVENTS_OPEN_MAX = 30;
+const FIRST_ELECTION_S = 5; // every node starts without a leader
 const BRIEF_S = 0.5; // a shorter time without a leader is normal in a leadership transfer
 
 const stopsWrites = ({ kind }) => ["leaderless", "stalled", "alarm"].includes(kind);
 // A higher layer covers a lower one, so a leader that was elected during an alarm cannot hide it.
-const layerOf = (period) => (period.kind === "silent" ? 2 : Number(stopsWrites(period)));
+const layerOf = ({ kind }) => ({ responding: 0, leader: 1, silent: 3 })[kind] ?? 2;
 const withUnit = (unit) => (value) => `${short(value)}${unit}`;
 const PLOTS = [
   { name: "changes_per_s", title: "Key changes", text: withUnit(" per s"), least: 10 },
@@ -52,10 +54,13 @@ export class TimeSeries {
 
   show(reply, model) {
     [this.#reply, this.#model, this.#at] = [reply, model, Date.now()];
-    const items = eventsOf(reply, model).map(([ageS, text, tone]) =>
+    const events = eventsOf(reply, model);
+    const items = events.map(({ ageS, text, tone }) =>
       el("li", { class: tone }, el("time", {}, time(this.#at - 1000 * ageS)), el("span", {}, text)),
     );
-    const older = items.splice(EVENTS_OPEN);
+    // The latest outage is never folded away by the events that followed from it.
+    const outageAt = events.slice(0, EVENTS_OPEN_MAX).findIndex(({ isOutage }) => isOutage);
+    const older = items.splice(Math.max(EVENTS_OPEN, outageAt + 1));
     const summary = el("summary", {}, counted(older.length, "older event"));
     update(
       $("events"),
@@ -82,7 +87,9 @@ export class TimeSeries {
       ({ id, isAwaited }) => !isAwaited && !(uptimes[id] > shownS - START_S),
     );
     const names = list(lost.map(({ name }) => within(name)));
-    setText($("gaps"), names && `Some measurements from ${names} are missing.`);
+    const start = knownS < 60 * minutes && `No record is older than ${time(this.#at - 1000 * knownS)}.`;
+    const gaps = [start, names && `Some measurements from ${names} are missing.`];
+    setText($("gaps"), gaps.filter(Boolean).join(" "));
     update($("timeline"), this.#bands(scale));
     update(
       $("plots"),
@@ -90,13 +97,13 @@ export class TimeSeries {
     );
   }
 
-  /** Returns a row for each node, which shows when it led and when it was silent. */
+  /** Returns a row for each node, which shows when it led, responded or was silent. The row is
+   * hatched where no record shows the node. */
   #bands(scale) {
-    const { periods, known_s } = this.#reply;
-    const known = { kind: "known", begin_age_s: known_s, end_age_s: null };
+    const { periods } = this.#reply;
     const band = ({ id, name }) => {
       const own = periods.filter((one) => one.subject === id || stopsWrites(one));
-      const shown = [known, ...own.sort((first, second) => layerOf(first) - layerOf(second))];
+      const shown = own.sort((first, second) => layerOf(first) - layerOf(second));
       const picture = svg("svg", { class: "band" }, scale.boxes(shown));
       return [el("span", {}, name), picture];
     };
@@ -198,44 +205,84 @@ function niceTop(value, base = 1000) {
   return unit * [1, 2, 5, 10, 20, 50, 100, 200, 500, base].find((step) => step * unit >= value);
 }
 
-/** Returns [age in seconds, sentence, tone] for each change, the newest first. */
-function eventsOf({ periods, uptimes_s, known_s }, { nameOf, isSingle }) {
-  const started = ([id, s]) => [s, `${isSingle ? "The store" : nameOf(id)} started.`];
-  const outage = isSingle ? "The store did not run" : "The cluster had no leader";
+/** Returns {ageS, text, tone, isOutage} for each change, the newest first. A time or a duration is
+ * stated only if records show it; periods.py has the rule. */
+function eventsOf({ periods, uptimes_s, known_s }, model) {
+  const started = ([id, ageS]) => ({
+    ageS,
+    text: `${model.isSingle ? "The store" : model.nameOf(id)} started.`,
+  });
   const events = Object.entries(uptimes_s).map(started);
-  let [leader, leaderTerm] = [null, 0];
+  let former = null;
   for (const period of periods) {
-    const { kind, subject, term, begin_age_s: begin, end_age_s: end } = period;
-    const [name, lastedS] = [nameOf(subject), begin - end];
-    const lasted = brief(lastedS);
-    if (kind === "leader") {
-      const from = leader && leader !== subject ? within(nameOf(leader)) : null;
-      const text = from ? `took over from ${from}` : "became the leader";
-      if (!isSingle && term !== leaderTerm) events.push([begin, `${name} ${text} in term ${term}.`]);
-      [leader, leaderTerm] = [subject, term];
-    } else if (kind === "leaderless") {
-      if (end === null) events.push([begin, "The cluster has no leader.", "bad"]);
-      else if (leader && lastedS >= BRIEF_S)
-        events.push([begin, `${outage} for ${lasted}.`, "warn"]);
-    } else if (kind === "alone") {
-      const doubt = "Too few nodes have records from then to tell whether writes succeeded.";
-      if (end === null) events.push([begin, `${name} lost the leader. ${doubt}`, "bad"]);
-      else if (leader && lastedS >= BRIEF_S)
-        events.push([begin, `${name} had no leader for ${lasted}. ${doubt}`, "warn"]);
-    } else if (kind === "stalled") {
-      events.push([begin, "Writes stalled.", "bad"]);
-      if (end !== null) events.push([end, `Writes resumed after at least ${lasted}.`]);
-    } else if (kind === "silent") {
-      events.push([begin, `${name} stopped responding to the other nodes.`, "warn"]);
-      const text = period.is_end_known
-        ? `${name} responded again after ${lasted}.`
-        : `${name} had not responded for ${lasted}. No remaining record shows for how much longer.`;
-      if (end !== null) events.push([end, text]);
-    } else {
-      events.push([begin, `The alarm ${subject} was raised. Writes are refused.`, "bad"]);
-      if (end !== null) events.push([end, `The alarm ${subject} was cleared after ${lasted}.`]);
-    }
+    events.push(...(EVENTS[period.kind]?.(period, model, former) ?? []).filter(Boolean));
+    if (period.kind === "leader") former = period;
   }
-  const recent = events.filter(([ageS]) => ageS <= known_s).reverse();
-  return recent.sort(([one], [other]) => one - other).slice(0, EVENTS_MAX);
+  const recent = events.filter(({ ageS }) => ageS <= known_s).reverse();
+  return recent.sort((one, other) => one.ageS - other.ageS).slice(0, EVENTS_MAX);
 }
+
+const NO_BEGIN = " No record shows since when.";
+const NO_END = " No record shows when that ended.";
+
+function lasted({ begin_age_s: begin, end_age_s: end, is_begin_known, is_end_known }) {
+  return `${is_begin_known && is_end_known ? "" : "at least "}${brief(begin - end)}`;
+}
+
+const witnessesOf = ({ witnesses }, { nameOf }) => list(witnesses.map((id) => within(nameOf(id))));
+
+/** Returns the events at both ends of a period, given the words for each case. */
+function endsOf(period, tone, { began, held, ended }) {
+  const { begin_age_s, end_age_s, is_begin_known, is_end_known } = period;
+  const time = lasted(period);
+  return [
+    { ageS: begin_age_s, text: is_begin_known ? `${began}.` : `${held}.${NO_BEGIN}`, tone },
+    end_age_s !== null && {
+      ageS: end_age_s,
+      text: is_end_known ? `${ended} after ${time}.` : `${held} for ${time}.${NO_END}`,
+    },
+  ];
+}
+
+const EVENTS = {
+  leader({ subject, term, begin_age_s: ageS, is_begin_known }, { nameOf, isSingle }, former) {
+    if (isSingle || term === former?.term) return [];
+    let verb = is_begin_known ? "became the leader" : "was already the leader";
+    if (is_begin_known && former && former.subject !== subject)
+      verb = `took over from ${within(nameOf(former.subject))}`;
+    return [{ ageS, text: `${nameOf(subject)} ${verb} in term ${term}.` }];
+  },
+  leaderless(period, model) {
+    const { begin_age_s: ageS, end_age_s: end, is_begin_known } = period;
+    if (end !== null && ageS - end < (is_begin_known ? BRIEF_S : FIRST_ELECTION_S)) return [];
+    const witnesses = witnessesOf(period, model);
+    const [now, past] = model.isSingle
+      ? ["The store is not ready", "The store did not respond"]
+      : ["The cluster has no leader", "The cluster had no leader"];
+    let text = end === null ? now : `${past} for ${lasted(period)}`;
+    text += witnesses ? `, as far as ${witnesses} could tell. Other records are missing.` : ".";
+    text += is_begin_known ? "" : NO_BEGIN;
+    return [{ ageS, text, tone: end === null ? "bad" : "warn", isOutage: true }];
+  },
+  silent(period, model) {
+    if (model.isSingle) return [];
+    const [name, others] = [model.nameOf(period.subject), witnessesOf(period, model)];
+    return endsOf(period, "warn", {
+      began: `${name} stopped responding to ${others || "the other nodes"}`,
+      held: `${name} was not responding to ${others || "the other nodes"}`,
+      ended: `${name} responded again`,
+    });
+  },
+  // A stall is reported only after a grace period, so it began before its record.
+  stalled: (period) =>
+    endsOf({ ...period, is_begin_known: false }, "bad", {
+      held: "Writes were stalled",
+      ended: "Writes resumed",
+    }),
+  alarm: (period) =>
+    endsOf(period, "bad", {
+      began: `The alarm ${period.subject} was raised. Writes are refused`,
+      held: `The alarm ${period.subject} was active`,
+      ended: `The alarm ${period.subject} was cleared`,
+    }),
+};

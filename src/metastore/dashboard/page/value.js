@@ -1,7 +1,7 @@
 // Shows a value as JSON, as text, or as a hexadecimal dump.
 
 import { $, el, setText } from "./dom.js";
-import { hexDump, indentedJsonOrNull, size, textOrNull } from "./format.js";
+import { hexDump, indentedJsonOrNull, matchesOutsideEmoji, size, textOrNull } from "./format.js";
 
 const SHOWN_MAX = 65_536; // characters or bytes shown at first; the rest is shown on request
 const WIDE_PIXELS = 600; // the width needed for a hex dump with 16 bytes per line
@@ -15,7 +15,7 @@ const markOf = (letter) =>
 
 /** Returns a text with marks for what could not be seen. CSS draws them, so they are not copied. */
 export function marked(text) {
-  const found = [...text.matchAll(INVISIBLE)];
+  const found = matchesOutsideEmoji(text, INVISIBLE);
   found.splice(MARKS_MAX, Math.max(0, found.length - 2 * MARKS_MAX));
   const parts = [];
   let end = 0;

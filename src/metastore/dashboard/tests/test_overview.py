@@ -1,10 +1,14 @@
-"""How the overview matches the replies with the members."""
+"""The overview draws its conclusions from the replies of the nodes."""
 
 import asyncio
 from unittest.mock import AsyncMock
 
+import pytest
+
 from metastore.dashboard.overview import Overview
+from metastore.etcd.calls import ApiError
 from metastore.transport.protocol.detailed_status import parse_status
+from metastore.transport.status_socket import UNKNOWN_KEY
 from metastore.transport.tests.protocol.statuses import RAFT_FIELDS
 
 
@@ -18,3 +22,27 @@ def test_a_member_is_unreachable_if_another_node_has_its_address() -> None:
     overview = asyncio.run(Overview(node_client).read())
 
     assert overview["nodes"]["2"] == {"error": "node 9 replied instead at two"}
+
+
+REFUSAL = {"error": {"code": UNKNOWN_KEY.code, "message": UNKNOWN_KEY.message}}
+SILENCE = {"error": {"code": "no_reply", "message": "no reply"}}
+
+
+def overview_of(*replies):
+    members = [{"node_id": n, "status": str(n)} for n in (1, 2, 3)]
+    node_client = AsyncMock(node_id=1, status_address="1")
+    node_client.status.return_value = parse_status(RAFT_FIELDS | {"node_id": 1, "members": members})
+    node_client.statuses.return_value = dict(zip("123", replies, strict=True))
+    return asyncio.run(Overview(node_client).read())
+
+
+def test_a_token_is_revoked_only_if_every_majority_has_a_node_that_refuses_it() -> None:
+    assert "because it lags" in overview_of(SILENCE, SILENCE, REFUSAL)["nodes"]["3"]["error"]
+    assert "state" in overview_of(RAFT_FIELDS | {"node_id": 1}, REFUSAL, REFUSAL)["nodes"]["1"]
+    with pytest.raises(ApiError, match="revoked"):
+        overview_of(SILENCE, REFUSAL, REFUSAL)
+
+
+def test_the_page_is_not_advised_to_use_an_option_of_the_command_line() -> None:
+    (finding,) = overview_of(SILENCE, SILENCE, SILENCE)["findings"]
+    assert finding["advice"] == "start them, or check the addresses"

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from itertools import combinations, product
 
 from metastore.activity.reader import Item, Page, first_keys
-from metastore.dashboard.permitted import KeyRange, PermittedReader
+from metastore.dashboard.permitted import KeyRange, PermittedReader, covers
 from metastore.transport.protocol.operations import Range
 
 KEYS = [b"a", b"a1", b"b", b"b1", b"c", b"d", b"d1"]
@@ -27,6 +27,15 @@ class Store:
 
 def within(keys: list[bytes], ranges: Sequence[KeyRange]) -> list[bytes]:
     return [k for k in keys if any(a <= k and (k < b or b == b"\0") for a, b in ranges)]
+
+
+def test_grants_cover_a_range_if_they_contain_all_its_keys() -> None:
+    ranges = [*RANGES, KeyRange(b"b", b"b\0")]
+    for wanted, *grants in product(ranges, repeat=3):
+        is_covered = set(within(KEYS, [wanted])) <= set(within(KEYS, grants))
+        assert covers(grants, wanted) == is_covered, (wanted, grants)
+    assert covers([KeyRange(b"b", b"")], KeyRange(b"b", b""))
+    assert not covers([KeyRange(b"b", b"")], KeyRange(b"b1", b""))
 
 
 def test_each_read_returns_what_it_would_without_the_other_keys() -> None:
