@@ -24,7 +24,9 @@ from metastore import ops
 
 GROUPS = 1000
 CONCURRENCIES = (8, 100)
-CONSUMED, CLAIMS = 10_000, 500  # in one round
+CONSUMED = 10_000  # in one round
+# A round has many short turns, so that the median ignores those in which a snapshot is written.
+CLAIMS, TURNS = 50, 10
 FEW, BLOCKED, MANY_GROUPS, NAMES = 10, 500_000, 100_000, 700_000
 BATCH = 1000
 LIMIT_S = 600.0
@@ -111,7 +113,7 @@ def _claims(store: Store, rounds: int) -> Samples:
         store.add(queue, count, groups)
     samples: Samples = defaultdict(list)
     queues = list(sizes)
-    for (few, many), _ in itertools.product((queues[:2], queues[2:]), range(rounds)):
+    for (few, many), _ in itertools.product((queues[:2], queues[2:]), range(rounds * TURNS)):
         few_us, many_us = (
             store.cost_us(partial(_cycle, store, one), CLAIMS) for one in (few, many)
         )

@@ -24,6 +24,7 @@ from benchmark.comparison import EARLIER, Samples
 from benchmark.contenders import Contender, EarlierMetaStore, Gateways, MetaStore
 from support.environment import ROOT
 
+from metastore import __version__
 from metastore.base.system import sync_data
 
 RESULTS = ROOT / "docs" / "benchmarks" / "results.json"
@@ -39,7 +40,8 @@ def read() -> dict[str, Any]:
 
 def save(part: str, measured: Mapping[str, Any]) -> None:
     """Replaces the results of one part."""
-    context = {"date": datetime.now(UTC).date().isoformat(), "machine": describe_machine()}
+    today = datetime.now(UTC).date().isoformat()
+    context = {"version": __version__, "date": today, "machine": describe_machine()}
     results = read() | {part: {**context, **measured}}
     rounded = json.loads(json.dumps(results), parse_float=lambda text: round(float(text), 3))
     RESULTS.write_text(json.dumps(rounded, indent=1) + "\n")

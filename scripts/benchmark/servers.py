@@ -37,6 +37,10 @@ class Member(NamedTuple):
 class Servers:
     """The processes of one system. They run in a temporary folder, inside the `with` block."""
 
+    # Linux shares the processors among sessions, and the node of a folder always has its own. So
+    # must every server that is compared with one.
+    has_own_sessions = False
+
     def __init__(self, name: str) -> None:
         self.name = name
         self.missing = ""  # how to install the system, if it is not installed
@@ -83,8 +87,8 @@ class Servers:
         self._folder.cleanup()
 
     def launch(self, *places: int) -> None:
-        # Linux shares the processors among sessions, so a new session would change the results.
-        options = {"cwd": self._folder.name, "start_new_session": False} | self._options
+        options = {"cwd": self._folder.name, "start_new_session": self.has_own_sessions}
+        options |= self._options
         for place in places:
             log = self.folder / f"{place}.log"
             self.processes[place] = LoggedProcess(self._commands[place], log, **options)

@@ -11,6 +11,8 @@ from benchmark.comparison import Samples
 from benchmark.failover import ELECTION_TIMEOUT_MS
 from benchmark.programs import rows as programs
 from benchmark.programs.libraries import ATTEMPT_S
+from benchmark.rivals import rows as rivals
+from benchmark.rivals.libraries import SLOTS
 
 Results = Mapping[str, Any]
 
@@ -25,6 +27,12 @@ README_TITLES = {  # by the name of the servers
     "ZooKeeper": "ZooKeeper",
 }
 README_ROWS = (programs.PUT, programs.PUT_BY_TASKS, programs.LOCK, programs.CRASH)
+README_BACKLOG = "tasks from a queue (Redis: dramatiq), per second"
+README_QUEUES = {
+    "folder": "MetaStore, folder",
+    "syncing Redis": "dramatiq on Redis",
+    "memory": "MetaStore, three nodes",
+}
 README_TABLE = re.compile(r"(?<=<!-- scripts/bench pages writes this table -->\n\n)(\|.*\n)+")
 
 PAGE = """\
@@ -36,8 +44,8 @@ have 128 bytes unless a row says otherwise. All figures are medians. All systems
 encryption and authentication, except in the column "MetaStore with a secret". That column is what a
 real cluster gets, because nodes on a network need a secret; its programs use a token.
 
-The machine is virtual, and its speed can change by a factor of two within minutes. Compare the
-systems within a row, and not the figures of different rows or sections.
+[The machine](#the-machine) is virtual, and its speed can change by a factor of two within
+minutes. Compare the systems within a row, and not the figures of different rows or sections.
 
 ## What a Python program gets
 
@@ -78,7 +86,7 @@ its worst round beats the best one of the others, and its median leads by more t
   smaller lead is not bold.
 * A silent leader is stopped with SIGSTOP. The default timeout for this is 1 s in MetaStore and in
   etcd, and 10 s in ZooKeeper.
-{calls}{queues}{groups}{crowds}{age}
+{rivals}{calls}{queues}{groups}{crowds}{age}
 ## Failover
 
 {failover_context}
@@ -136,6 +144,31 @@ per second. The systems take turns, and the ratios are medians of the rounds.
 {size}
 
 The process of one gateway has {gateway_mb:.0f} MB.
+
+## The machine
+
+{machines}
+"""
+
+RIVALS = """
+## Task queues
+
+{context}
+Versions: {versions}.
+
+One program sends tasks, and one worker process runs up to {slots} of them at once. The tasks
+are empty unless a row says otherwise, and every system syncs each write.
+
+{table}
+{skipped}
+* Only MetaStore and procrastinate can keep an order per key, and only the three nodes replicate.
+* dramatiq prefetches two tasks for each thread, so a task can wait behind a slow one while another
+  worker is idle. An idle worker polls Redis, as huey's threads poll SQLite.
+* huey removes a task before it runs it, so a crash loses that task.
+* The outbox commits each message in a transaction of its own on Postgres, with SQLAlchemy's ORM.
+  Its worker also runs the relay, and its backlog begins in the table.
+* procrastinate and pgqueuer use Postgres, and run coroutines. pgqueuer has asyncpg and uvloop.
+  dramatiq and huey use threads, and Redis has `appendfsync always`.
 """
 
 CALLS = """
@@ -222,6 +255,8 @@ def write(results: Results, root: Path) -> None:
         programs=_programs(results["programs"]["rows"]),
         versions=", ".join(results["programs"]["versions"]),
         skipped="".join(f"{sentence}\n" for sentence in results["programs"]["skipped"]),
+        rivals=_rivals(results["rivals"]),
+        machines=_machines(results),
         calls=_calls(results["calls"]) if "calls" in results else "",
         queues=_queues(results["queues"]) if "queues" in results else "",
         groups=_groups(results["groups"]) if "groups" in results else "",
@@ -240,7 +275,7 @@ def write(results: Results, root: Path) -> None:
     )
     (root / "docs" / "benchmarks" / "README.md").write_text(page)
     readme = root / "README.md"
-    table = _readme_table(results["programs"]["rows"])
+    table = _readme_table(results["programs"]["rows"], results["rivals"]["rows"][rivals.BACKLOG])
     readme.write_text(README_TABLE.sub(lambda _: table + "\n", readme.read_text()))
 
 
@@ -250,9 +285,19 @@ def number(value: float) -> str:
 
 
 def _context(part: str, measured: Results) -> str:
-    machine = "; ".join(f"{name}: {text}" for name, text in measured["machine"].items())
     options = "".join(f" --{name} {value:.15g}" for name, value in measured["options"].items())
-    return f"`scripts/bench {part}{options} --save`, on {measured['date']}.\n{machine}."
+    return f"`scripts/bench {part}{options} --save`, with MetaStore {measured['version']}."
+
+
+def _machines(results: Results) -> str:
+    """Returns a sentence with what all runs have in common, and a table of the rest."""
+    runs = {part: {"date": one["date"], **one["machine"]} for part, one in results.items()}
+    first, *others = runs.values()
+    shared = [name for name in first if all(run[name] == first[name] for run in others)]
+    varying = [name for name in first if name not in shared]
+    lines = ([f"`{part}`", *(run[name] for name in varying)] for part, run in runs.items())
+    sentence = "; ".join(f"{name}: {first[name]}" for name in shared)
+    return f"All runs had {sentence}.\n\n{_table(varying, lines)}"
 
 
 def _table(titles: Iterable[str], rows: Iterable[Sequence[str]]) -> str:
@@ -311,11 +356,17 @@ def _exceeds(first: Sequence[float], second: Sequence[float], step: float = 0) -
     return leads and min(first) > max(second) + step
 
 
-def _readme_table(rows: Mapping[str, Samples]) -> str:
+def _readme_table(rows: Mapping[str, Samples], backlog: Samples) -> str:
     """Returns a table with one column for each system, whichever library is better."""
     peers = [peer for peer in programs.PEERS if peer.name in rows[programs.PUT]]
     columns = [found for s in README_TITLES if (found := [p for p in peers if p.servers == s])]
     lines = [[name, *_cells(name, rows[name], columns)] for name in README_ROWS]
+    queues = {
+        peer.name: backlog[README_QUEUES[peer.servers]]
+        for peer in peers
+        if README_QUEUES.get(peer.servers) in backlog
+    }
+    lines.insert(-1, [README_BACKLOG, *_cells(README_BACKLOG, queues, columns)])
     lines.append(["replicates", *(column[0].replicates for column in columns)])
     lines.append(["syncs each write", *(column[0].syncs for column in columns)])
     return _table((README_TITLES[column[0].servers] for column in columns), lines)
@@ -350,6 +401,24 @@ def _medians(systems: Mapping[str, Samples], titles: Mapping[str, str]) -> str:
         for row in next(iter(systems.values()))
     )
     return _table([titles[name] for name in systems], lines)
+
+
+def _rivals(measured: Results) -> str:
+    rows = measured["rows"]
+    lines = (
+        [
+            peer,
+            *(number(statistics.median(one[peer])) if peer in one else "" for one in rows.values()),
+        ]
+        for peer in rows[rivals.SEND]
+    )
+    return RIVALS.format(
+        context=_context("rivals", measured),
+        versions=", ".join(measured["versions"]),
+        slots=SLOTS,
+        table=_table(rows, lines),
+        skipped="".join(f"\n{sentence}\n" for sentence in measured["skipped"]),
+    )
 
 
 def _calls(measured: Results) -> str:

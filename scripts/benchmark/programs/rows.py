@@ -262,6 +262,7 @@ def _start(stack: ExitStack) -> tuple[dict[Peer, Programs], list[str]]:
             print(f"note: {skipped[-1]}", flush=True)
             continue
         if not servers.addresses:
+            servers.has_own_sessions = True
             stack.enter_context(servers)
         leader = servers.leader()
         addresses = servers.addresses[leader:] + servers.addresses[:leader]

@@ -1,6 +1,5 @@
 """The servers that only Python programs use. All but one have the defaults of their packages."""
 
-import os
 import shutil
 import signal
 import socket
@@ -11,6 +10,7 @@ from pathlib import Path
 
 from benchmark.servers import LOOPBACK, Member, Servers
 
+from integration.support.databases import POSTGRES, UNPRIVILEGED, prepare_postgres
 from metastore.transport.free_ports import random_ports
 
 ZOOKEEPER_JAR = Path("/usr/share/java/zookeeper.jar")
@@ -85,27 +85,21 @@ class SyncingRedis(Redis):
 class Postgres(Servers):
     def __init__(self) -> None:
         super().__init__("Postgres")
-        self._programs = max(Path("/usr/lib/postgresql").glob("*/bin"), default=Path())
-        if not (self._programs / "initdb").exists():
+        if not (POSTGRES / "initdb").exists():
             self.missing = "apt install postgresql"
-        if os.getuid() == 0:  # Postgres refuses to run as root
-            self._options = {"user": "nobody"}
+        self._options = UNPRIVILEGED
 
     def _prepare(self, folder: Path) -> list[list[str]]:
         (port,) = random_ports(1)
-        self.addresses = [f"host={LOOPBACK} port={port} user=bench dbname=postgres"]
-        if self._options:
-            shutil.chown(folder, **self._options)
-        initdb = [self._programs / "initdb", "--no-sync", "--auth", "trust", "-U", "bench", "data"]
-        subprocess.run(initdb, cwd=folder, stdout=subprocess.DEVNULL, check=True, **self._options)
-        return [[f"{self._programs}/postgres", "-D", "data", "-k", "", "-h", LOOPBACK, f"-p{port}"]]
+        self.addresses = [f"host={LOOPBACK} port={port} user=app dbname=postgres"]
+        return [prepare_postgres(folder, port)]
 
     def _member_or_none(self, place: int) -> Member | None:
-        asked = subprocess.run([self._programs / "pg_isready", "-q", "-d", self.addresses[0]])
+        asked = subprocess.run([POSTGRES / "pg_isready", "-q", "-d", self.addresses[0]])
         return Member(True) if asked.returncode == 0 else None
 
     def version_text(self) -> str:
-        return subprocess.check_output([self._programs / "postgres", "--version"], text=True)
+        return subprocess.check_output([POSTGRES / "postgres", "--version"], text=True)
 
     def kill(self, *places: int) -> None:
         """Ends the server at once. After SIGKILL, its shared memory would stay allocated."""
