@@ -1,5 +1,6 @@
 """Settings for all tests of this repository."""
 
+import gc
 import os
 import signal
 import tempfile
@@ -48,6 +49,15 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         is_outside = item.nodeid.startswith(("integration/", "scripts/"))
         if is_outside and not item.get_closest_marker("smoke"):
             item.add_marker("extended")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _frozen_heap() -> None:
+    """Spares each full garbage collection the objects of thousands of collected tests. The tests of
+    a node's own freezing undo this, and some versions of Python freeze a few objects themselves."""
+    if gc.get_freeze_count() < 10_000:
+        gc.collect()
+        gc.freeze()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

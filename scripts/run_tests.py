@@ -28,12 +28,18 @@ def main() -> int:
         "--extended", action="store_true", help="run only what --all adds to the default tier"
     )
     tier.add_argument(
+        "--newer-python",
+        action="store_true",
+        help="run only what can depend on the version of Python: the tests of the default tier, "
+        "and those of Python's private hooks",
+    )
+    tier.add_argument(
         "--long", action="store_true", help="run all tests, all mutations and 4,500 simulator seeds"
     )
     options, arguments = parser.parse_known_args()
     from support import checks  # after `environment`, which checks the version of Python
 
-    has_tier = options.all or options.extended or options.long
+    has_tier = options.all or options.extended or options.newer_python or options.long
     needs_few_tools = not has_tier and checks.needs_only_test_group(arguments)
     environment.enter(extras=("test" if needs_few_tools else "dev",))
 
@@ -45,6 +51,8 @@ def main() -> int:
     elif options.extended:
         seeds = checks.seeds("11-180", "5-40", "3-40")
         steps = (*seeds, checks.tests("extended and not long", *arguments))
+    elif options.newer_python:
+        steps = (checks.default_tests(*arguments, also="private_hooks"),)
     elif arguments:
         steps = (checks.tests("", *arguments),)
     else:

@@ -166,7 +166,8 @@ def test_three_nodes_start_with_etcd_flags_and_accept_a_fourth_member(etcds: Etc
         wait_ready(notified)
         assert get_json(etcds.clients["a"], "/version")["etcdcluster"].startswith("3.")
     etcds.wait_healthy(*"abc")
-    assert all(READY in etcds.log(name) for name in "abc")
+    # A gateway logs this after it has begun to answer.
+    eventually("all have logged it", lambda: all(READY in etcds.log(name) for name in "abc"))
     for url in etcds.clients.values():  # two of them belong to followers, which apply later
         written = post(url, "/v3/kv/put", {"key": "YQ==", "value": "MQ=="})["header"]["revision"]
         (found,) = post(url, "/v3/kv/range", {"key": "YQ==", "serializable": True})["kvs"]

@@ -138,7 +138,7 @@ def test_the_kustomization_of_the_page_changes_the_image(tmp_path: Path) -> None
     assert done.returncode == 0, done.stderr
     found = {document["kind"]: document for document in yaml.safe_load_all(done.stdout)}
     assert set(found) == {*manifests(), *manifests("backup.yaml")}
-    assert re.findall("image: (.*)", done.stdout) == ["registry.example.com/metastore:0.2.0"] * 2
+    assert re.findall("image: (.*)", done.stdout) == ["registry.example.com/metastore:0.3.0"] * 2
 
 
 def test_the_manifests_agree_with_each_other_and_with_the_image() -> None:
@@ -217,9 +217,13 @@ def check_cluster(containers: Sequence[Container]) -> None:
     assert others[0].run([*program, *put]).returncode != 0
     assert others[1].run(["metastore", "get", "web/greeting"]).stdout == "hello\n"
     wait_ready([first], ["metastore", "status"])
-    for container in others:
+
+    def has_leader(container: Container) -> bool:
         url = f"http://{container.machine.address}:{exposed_ports()[-1]}/metrics"
-        assert "etcd_server_has_leader 1" in first.run(["python", "-c", SCRAPE, url]).stdout
+        return "etcd_server_has_leader 1" in first.run(["python", "-c", SCRAPE, url]).stdout
+
+    for container in others:  # stopping the first of them can cause an election
+        eventually("its metrics show a leader", partial(has_leader, container), START_S_MAX)
         assert container.stop() == 0
         assert "ignoring variables" not in container.log
 

@@ -76,6 +76,6 @@ def test_two_nodes_with_empty_directories_do_not_replace_the_last_node_with_data
             "it says why it waits",
             lambda n=node_id: "waiting to register" in cluster.logs(n, of_this_start=True),
         )
+        eventually("it is reported", lambda n=node_id: "it has no data" in findings_of(cluster, n))
         assert not details(cluster, node_id)["bootstrap"]
-        assert "it has no data" in findings_of(cluster, node_id)
     assert not cluster.has_ended(holder)

@@ -57,8 +57,9 @@ def seeds(
     )
 
 
-def default_tests(*arguments: str) -> Step:
-    """Runs the tests of the default tier; conftest.py defines the tiers.
+def default_tests(*arguments: str, also: str = "smoke") -> Step:
+    """Runs the tests of the default tier, and those with the mark `also`; conftest.py defines the
+    tiers.
 
     Files without such a test are not even collected, because they may import packages that the
     dependency group `test` lacks.
@@ -66,8 +67,9 @@ def default_tests(*arguments: str) -> Step:
     others = (
         path for name in ("integration", "scripts") for path in (ROOT / name).rglob("test_*.py")
     )
-    smoke = [path.relative_to(ROOT) for path in others if "mark.smoke" in path.read_text("utf-8")]
-    return tests("not extended and not long", *PACKAGES, *sorted(map(str, smoke)), *arguments)
+    marked = re.compile(rf"mark\.(smoke|{also})")
+    files = [str(one.relative_to(ROOT)) for one in others if marked.search(one.read_text("utf-8"))]
+    return tests(f"({also} or not extended) and not long", *PACKAGES, *sorted(files), *arguments)
 
 
 def default_tests_like_macos(*arguments: str) -> Step:

@@ -13,7 +13,7 @@ from pathlib import Path, PurePosixPath
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-EXTRAS = ("", "rocksdb", "etcd", "celery", "testing")
+EXTRAS = ("", "rocksdb", "etcd", "celery", "sqlalchemy", "testing")
 # Files that the package reads at run time.
 DATA = (
     "metastore/dashboard/page/index.html",
