@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO, ParamSpec, TypeVar
+from typing import BinaryIO
 
 from metastore.base import system
 from metastore.base.private_files import data_file_mode
@@ -22,11 +22,8 @@ _READ_BYTES = 1 << 20
 # closed sooner than this.
 DESCRIPTOR_WAIT_S = 5.0
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def with_descriptor(opener: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
+def with_descriptor[**P, T](opener: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
     """Calls `opener`, and repeats the call for DESCRIPTOR_WAIT_S while no descriptor is free.
 
     A flood of connections can take the last descriptors before the node closes them again."""

@@ -305,7 +305,7 @@ class Leases:
                 if name[:KEY_OFFSET] != prefix:
                     prefix, keys = name[:KEY_OFFSET], []
                     self._leases[LEASE_ID.unpack_from(name, len(LEASED_ROW))[0]].keys = keys
-            except (KeyError, struct.error, ValueError):
+            except KeyError, struct.error, ValueError:
                 raise StorageDamaged(f"invalid lease row: {name!r}") from None
             keys.append(name[KEY_OFFSET:])
         for lease, keys in attached:

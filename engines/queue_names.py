@@ -75,7 +75,7 @@ class Names:
         yield from windows.save_or_delete()
         return windows.has_due_keys
 
-    def _windows(self) -> "_Windows":
+    def _windows(self) -> _Windows:
         return _Windows(self._keys, self._queue + NAMES, self._keys.revision + 1)
 
 

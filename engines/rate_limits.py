@@ -31,7 +31,7 @@ class Counter(NamedTuple):
     previous: int
     current: int
 
-    def at(self, now_ms: int) -> "Counter | None":
+    def at(self, now_ms: int) -> Counter | None:
         """Returns the counter with the window that contains `now_ms`, or None if it has expired."""
         if now_ms >= self.expires_ms:
             return None

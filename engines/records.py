@@ -33,7 +33,7 @@ LEASE: Final = 5
 NO_END = b"\x00"  # as range_end, this selects all keys from `key` on
 
 
-def at_once(work: Sliced[T]) -> T:
+def at_once[T](work: Sliced[T]) -> T:
     """Carries out all slices and returns the result."""
     try:
         while True:

@@ -191,7 +191,7 @@ class SessionTable:
             for name, value in sorted(replies):
                 session_id, sequence = _REPLY_NAME.unpack(name[len(REPLY_ROW) :])
                 self._put(sessions[session_id], sequence, value)
-        except (KeyError, StructError, ValueError):
+        except KeyError, StructError, ValueError:
             raise StorageDamaged(f"invalid session row: {name!r}") from None
         self._sessions = OrderedDict(sorted(sessions.items(), key=lambda item: item[1].used))
 

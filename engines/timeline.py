@@ -23,7 +23,7 @@ class Timeline(NamedTuple):
     # Otherwise the revision jumps ahead.
     keeps_revision: bool = False
 
-    def begin(self, wall_ms: int, revision: int) -> tuple["Timeline", int]:
+    def begin(self, wall_ms: int, revision: int) -> tuple[Timeline, int]:
         """Returns the timeline that starts at this time, and its first revision."""
         now_us = min(wall_ms * 1000, rules.TIME_US_MAX)
         begun = Timeline(self.lineage, max(now_us, self.began_us + 1))

@@ -2,11 +2,10 @@
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import Final, Generic, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from metastore.engines.records import NO_END
 
-T = TypeVar("T")
 Range: TypeAlias = tuple[bytes, bytes]
 """(key, range_end), as in the operation Range."""
 
@@ -34,7 +33,7 @@ def overlaps(watched: Range, first: bytes, last: bytes) -> bool:
     return first <= watched[0] <= last or is_in_range(first, watched)
 
 
-class WatchedRanges(Generic[T]):
+class WatchedRanges[T]:
     """Stores one value per range, and finds the ranges with a key without checking all of them.
 
     A dict finds single keys. Other ranges are grouped by the common prefix of their two bounds. A

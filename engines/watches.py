@@ -38,7 +38,7 @@ EVENT_BYTES: Final = 8 << 10
 class PendingEvents(NamedTuple):
     """The next pieces of one watch, and its position before the first and after the last piece."""
 
-    watch: "WatchCursor"
+    watch: WatchCursor
     start: Position
     pieces: Sequence[EventPiece]
     end: Position

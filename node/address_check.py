@@ -40,7 +40,7 @@ class AddressCheck:
         self._change = ""
         self._stopping = threading.Event()
 
-    def __enter__(self) -> "AddressCheck":
+    def __enter__(self) -> AddressCheck:
         if self._bound or self._routed_ip:
             threading.Thread(target=self._run, name="addresses", daemon=True).start()
         return self

@@ -130,7 +130,7 @@ class GatewayProcess:
         process = self._process
         return process.pid if process is not None and process.poll() is None else 0
 
-    def __enter__(self) -> "GatewayProcess":
+    def __enter__(self) -> GatewayProcess:
         self._thread.start()
         return self
 
@@ -209,7 +209,7 @@ class GatewayProcess:
                     self._on_ready()
         return True
 
-    def _start(self, writer: int) -> "subprocess.Popen[bytes]":
+    def _start(self, writer: int) -> subprocess.Popen[bytes]:
         """Starts the process. The gateway writes READY to `writer` when it serves."""
         self._process = subprocess.Popen(
             [*self._command, "--ready-fd", str(writer)],
@@ -219,7 +219,7 @@ class GatewayProcess:
         )
         return self._process
 
-    def _end(self, process: "subprocess.Popen[bytes]") -> None:
+    def _end(self, process: subprocess.Popen[bytes]) -> None:
         if process.stdin is not None:
             process.stdin.close()
         try:

@@ -66,7 +66,7 @@ class MemberRecord(Struct, frozen=True, array_like=True):
     def addresses(self) -> tuple[str, str, str, str]:
         return (self.peer, self.client, self.status, self.snapshot)
 
-    def at(self, addresses: Iterable[str]) -> "MemberRecord":
+    def at(self, addresses: Iterable[str]) -> MemberRecord:
         """Returns this member with four other addresses."""
         peer, client, status, snapshot = addresses
         return replace(self, peer=peer, client=client, status=status, snapshot=snapshot)
@@ -166,7 +166,7 @@ class Membership(Struct, frozen=True, array_like=True):
         removed: Iterable[int] = (),
         seal: int = 0,
         index: int,
-    ) -> "Membership":
+    ) -> Membership:
         """Returns the member list after the entry at `index`. `put` contains members to add or
         replace. `removed` contains ids to remove permanently. `seal` is the new seal, or 0.
 
@@ -194,7 +194,7 @@ class Membership(Struct, frozen=True, array_like=True):
         return bytes(msgpack.packb((FORMAT_VERSION, *astuple(self)), default=astuple))
 
     @classmethod
-    def decode(cls, data: bytes) -> "Membership":
+    def decode(cls, data: bytes) -> Membership:
         """Returns the decoded member list. Empty bytes mean an empty list, because a node that has
         not joined yet has no list. Raises RecordDamaged."""
         if not data:

@@ -238,7 +238,7 @@ class StopSignals:
         if self._is_stop_requested:
             request_stop()
 
-    def __enter__(self) -> "StopSignals":
+    def __enter__(self) -> StopSignals:
         for number in (signal.SIGTERM, signal.SIGINT):
             self._previous_handlers[number] = signal.signal(number, self._on_signal)
         return self

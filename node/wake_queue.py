@@ -6,14 +6,11 @@ through such a queue. Therefore, the core needs no lock.
 
 import os
 from collections import deque
-from typing import Generic, TypeVar
 
 from metastore.base.system import WAKE_UP, open_wake_channel
 
-T = TypeVar("T")
 
-
-class WakeQueue(Generic[T]):
+class WakeQueue[T]:
     """A queue with many writers and one reader. `fileno` becomes readable when an item arrives."""
 
     def __init__(self) -> None:
@@ -33,7 +30,7 @@ class WakeQueue(Generic[T]):
         try:
             if writer >= 0:
                 os.write(writer, WAKE_UP)
-        except (BlockingIOError, BrokenPipeError):  # a wake-up is pending, or the queue is closed
+        except BlockingIOError, BrokenPipeError:  # a wake-up is pending, or the queue is closed
             pass
 
     def drain(self) -> list[T]:

@@ -6,7 +6,7 @@
     python3 scripts/launch_local_cluster.py --stop [--data-dir DIR]
     python3 scripts/launch_local_cluster.py --start NODE_ID [--data-dir DIR]
 
-Requires only Python 3.11 with venv. The script creates an environment in .venv, or in build/venv if
+Requires only Python 3.14 with venv. The script creates an environment in .venv, or in build/venv if
 you have your own .venv. It then runs that environment's `metastore local` with the same options.
 Add --help to that command for details.
 """

@@ -7,7 +7,7 @@
     python3 scripts/run_tests.py --long    also the long tests, coverage, mutations and 4,500 seeds
 
 The times are for two CPUs. Any other arguments are passed to pytest; without a tier option, they
-select from all tests, and the other checks are skipped. Requires only Python 3.11 with venv. The
+select from all tests, and the other checks are skipped. Requires only Python 3.14 with venv. The
 exit code is 0 if every step passed.
 """
 

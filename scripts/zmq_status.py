@@ -39,7 +39,7 @@ NO_REPLY = (
 )
 
 
-def request(endpoint: str, method: str = "raft_status", curve: "CurveClient | None" = None) -> Any:
+def request(endpoint: str, method: str = "raft_status", curve: CurveClient | None = None) -> Any:
     """The whole protocol: one msgpack map in each direction. Raises zmq.Again without a reply."""
     import msgpack
     import zmq
@@ -63,7 +63,7 @@ def has_ipv4(endpoint: str) -> bool:
     return False
 
 
-def ask(endpoint: str, method: str, security: "ClientSecurity | None") -> dict[str, Any]:
+def ask(endpoint: str, method: str, security: ClientSecurity | None) -> dict[str, Any]:
     """Returns the node's reply, or an error in the same form as the node's own errors."""
     import zmq
 
@@ -83,7 +83,7 @@ def status_socket(address: str) -> str:
     return address if is_socket else node.status
 
 
-def show(options: argparse.Namespace, security: "ClientSecurity | None") -> bool:
+def show(options: argparse.Namespace, security: ClientSecurity | None) -> bool:
     """Prints the status once. Returns whether every node has reported it."""
     from metastore.cli.local.status import status_table
 

@@ -79,7 +79,7 @@ class Address:
             return self.host == "localhost"
 
     @property
-    def seen_from_here(self) -> "Address":
+    def seen_from_here(self) -> Address:
         """Returns the address at which this machine reaches a socket that listens here."""
         if not self.is_wildcard:
             return self
@@ -101,7 +101,7 @@ class NodeAddress(NamedTuple):
     snapshot: str
 
     @classmethod
-    def at(cls, host: str, ports: Sequence[int]) -> "NodeAddress":
+    def at(cls, host: str, ports: Sequence[int]) -> NodeAddress:
         return cls(*(str(Address(host, port)) for port in ports))
 
     @property
@@ -263,7 +263,7 @@ def _parse_port(text: str, port: str) -> int:
 def _is_ipv6(host: str) -> bool:
     try:
         socket.inet_pton(socket.AF_INET6, host)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True
 

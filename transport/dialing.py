@@ -131,7 +131,7 @@ class Dialing:
     becomes true."""
 
     def __init__(
-        self, socket: "zmq.Socket[bytes]", endpoint: str, curve: CurveClient | None = None
+        self, socket: zmq.Socket[bytes], endpoint: str, curve: CurveClient | None = None
     ) -> None:
         """With `curve`, the connection is encrypted. Raises zmq.ZMQError if the endpoint is
         malformed."""
@@ -213,7 +213,7 @@ def _skip_unreached(endpoint: str, lookup_s: float) -> None:
 
 
 def connect_socket(
-    socket: "zmq.Socket[bytes]",
+    socket: zmq.Socket[bytes],
     endpoint: str,
     curve: CurveClient | None = None,
     *,

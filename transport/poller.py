@@ -102,7 +102,7 @@ class Poller:
         return dict(self._poll.poll(math.ceil(timeout_s * 1000)))
 
     @cached_property
-    def _poll(self) -> "select.poll":
+    def _poll(self) -> select.poll:
         """Created at the first use, because eventlet removes `select.poll` (see sockets.py in
         client/connections)."""
         poll = select.poll()

@@ -76,7 +76,7 @@ class RequestClient:
             socket.close(0)
             raise
 
-    def __enter__(self) -> "RequestClient":
+    def __enter__(self) -> RequestClient:
         return self
 
     def __exit__(self, *_: object) -> None:

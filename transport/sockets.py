@@ -84,7 +84,7 @@ def receive_with_key(socket: Socket) -> tuple[list[bytes], str]:
         parts += socket.recv_multipart(NOBLOCK)
     try:
         return parts, str(first.get("User-Id"))
-    except (zmq.ZMQError, ValueError):
+    except zmq.ZMQError, ValueError:
         return parts, ""
 
 

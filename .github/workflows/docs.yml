@@ -22,7 +22,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: "3.14"
       - run: python3 scripts/docs build
         env:
           PIP_CONSTRAINT: ${{ github.workspace }}/requirements-dev.txt # the versions that the tests use

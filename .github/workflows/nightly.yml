@@ -14,7 +14,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 300
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init # the tests create network namespaces, and mount small disks
     steps:
       - uses: actions/checkout@v5

@@ -356,7 +356,7 @@ class MemoryRecords:
             self._gone.remove_last(FREED_AT_ONCE)
             time.sleep(0)
 
-    def freeze(self, revision: int) -> "FrozenRecords":
+    def freeze(self, revision: int) -> FrozenRecords:
         """Returns a view of the current records that another thread can read. `revision` must be
         the newest revision. Copies only the list of the keys. The view is valid until the next
         compaction."""

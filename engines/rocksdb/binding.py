@@ -153,7 +153,7 @@ class Binding(Protocol):
         hard links."""
         ...
 
-    def open_checkpoint(self, path: Path) -> "Binding":
+    def open_checkpoint(self, path: Path) -> Binding:
         """Opens a checkpoint for reading only. The caller must close the returned binding. Raises
         the same exceptions as `open_database`."""
         ...
@@ -186,7 +186,7 @@ def open_with(
         _check_wals(path)
     try:
         return opener(path, read_only, cache_bytes, write_buffer_bytes)
-    except (StorageDamaged, StorageFailed):
+    except StorageDamaged, StorageFailed:
         raise
     except Exception as error:
         raise translated(f"opening {path}", error) from error
@@ -278,7 +278,7 @@ class FailStop(Binding):
         return translated(f"reading {what} of {self.path}", error)
 
 
-def end_iterators(iterators: Sequence[Generator[Row, None, None]]) -> None:
+def end_iterators(iterators: Sequence[Generator[Row]]) -> None:
     """Closes all iterators before their database is closed. If another thread is inside an
     iterator, waits until that thread has received its next row or an error."""
     for iterator in iterators:

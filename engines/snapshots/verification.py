@@ -7,7 +7,6 @@ loader refuses.
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.files import Files
@@ -20,8 +19,6 @@ from metastore.engines.snapshots.snapshot_format import (
     WritingStopped,
 )
 from metastore.engines.state import load_tables
-
-T = TypeVar("T")
 
 
 def verify(path: Path, files: Files, pause: Callable[[], None] = lambda: None) -> SnapshotHeader:
@@ -58,13 +55,13 @@ def reporting_invalid_content(path: Path) -> Iterator[None]:
     """Converts the errors caused by invalid content with correct checksums to StorageDamaged."""
     try:
         yield
-    except (StorageDamaged, OSError, WritingStopped):
+    except StorageDamaged, OSError, WritingStopped:
         raise
     except Exception as error:
         raise StorageDamaged(f"{path}: {type(error).__name__}: {error}") from error
 
 
-def _with_pauses(items: Iterable[T], pause: Callable[[], None]) -> Iterator[T]:
+def _with_pauses[T](items: Iterable[T], pause: Callable[[], None]) -> Iterator[T]:
     for number, item in enumerate(items, 1):
         yield item
         if number % BLOCK_ITEMS_MAX == 0:

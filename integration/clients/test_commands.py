@@ -21,7 +21,7 @@ def command(cluster: NodeProcesses, *arguments: str) -> list[str]:
 def shell(cluster: NodeProcesses) -> Shell:
     """Runs a command to its end."""
 
-    def run(*arguments: str, stdin: str = "") -> "subprocess.CompletedProcess[str]":
+    def run(*arguments: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             command(cluster, *arguments),
             input=stdin,
@@ -33,7 +33,7 @@ def shell(cluster: NodeProcesses) -> Shell:
     return run
 
 
-def revision_of(done: "subprocess.CompletedProcess[str]") -> int:
+def revision_of(done: subprocess.CompletedProcess[str]) -> int:
     return int(done.stdout.split()[1])
 
 

@@ -72,7 +72,7 @@ def test_another_thread_can_close_an_exit_stack_with_several_blocks(store: Local
 class Wrapper:
     """An application's own context manager around a lock."""
 
-    def __init__(self, lock: "Lock | Wrapper") -> None:
+    def __init__(self, lock: Lock | Wrapper) -> None:
         self._lock = lock
 
     def __enter__(self) -> Acquisition:
@@ -103,7 +103,7 @@ def test_generators_that_share_a_wrapper_end_their_own_blocks_in_any_thread(
 ) -> None:
     wrapper = Wrapper(Wrapper(store.client().semaphore("dependencies", 2)))
 
-    def dependency() -> Generator[Acquisition, None, None]:
+    def dependency() -> Generator[Acquisition]:
         with wrapper as held:
             yield held
 
@@ -162,7 +162,7 @@ def test_the_blocks_of_tasks_end_their_own_acquisitions(store: LocalCluster) -> 
         async with aio.Client(store.endpoints) as client:
             shared = client.semaphore("generators", 2)
 
-            async def dependency() -> AsyncGenerator[aio.Acquisition, None]:
+            async def dependency() -> AsyncGenerator[aio.Acquisition]:
                 async with shared as held:
                     yield held
 

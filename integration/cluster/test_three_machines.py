@@ -53,7 +53,7 @@ for count in itertools.count(1):
 ADMINISTRATOR = block("export METASTORE_").splitlines()[0] + "\n"
 
 
-def try_run(machine: Machine, commands: str) -> "subprocess.CompletedProcess[str]":
+def try_run(machine: Machine, commands: str) -> subprocess.CompletedProcess[str]:
     command = [*machine.command(), "bash", "-ec", STAND_INS + commands]
     return subprocess.run(command, env=ENVIRONMENT, capture_output=True, text=True, timeout=LIMIT_S)
 

@@ -26,8 +26,7 @@ def node(tmp_path: Path, engine: str) -> Iterator[NodeProcesses]:
 
 def extract(archive: Path, target: Path) -> None:
     with tarfile.open(archive) as opened:
-        opened.extraction_filter = getattr(tarfile, "tar_filter", None)  # new in Python 3.11.4
-        opened.extractall(target)
+        opened.extractall(target, filter="tar")
 
 
 def check_node(

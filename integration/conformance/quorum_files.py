@@ -5,7 +5,6 @@ difference is printed below the result, so that the output cannot match the expe
 """
 
 from collections.abc import Mapping, Sequence
-from typing import TypeVar
 
 from integration.conformance.datadriven import Directive
 from metastore.node.raft.configuration import (
@@ -17,7 +16,6 @@ from metastore.node.raft.configuration import (
 )
 from metastore.node.raft.model import NO_LIMIT
 
-_T = TypeVar("_T")
 _VOTES = {"y": True, "n": False}
 _RESULTS = {
     VoteResult.WON: "VoteWon",
@@ -49,7 +47,7 @@ def _outgoing_or_none(directive: Directive) -> tuple[int, ...] | None:
     return None if directive.values_or_none("cfgj") is None else directive.numbers("cfgj")
 
 
-def _known(ids: Sequence[int], values: Sequence[_T | None]) -> dict[int, _T]:
+def _known[T](ids: Sequence[int], values: Sequence[T | None]) -> dict[int, T]:
     pairs = zip(ids, values, strict=True)
     return {node_id: value for node_id, value in pairs if value is not None}
 

@@ -19,7 +19,7 @@ def one_node() -> Iterator[LocalCluster]:
 
 
 @pytest.fixture(scope="module")
-def context() -> Iterator["api.BrowserContext"]:
+def context() -> Iterator[api.BrowserContext]:
     """All pages share it, because a new one is expensive and the page stores nothing."""
     with running_browser() as running:
         shared = running.new_context()
@@ -29,12 +29,12 @@ def context() -> Iterator["api.BrowserContext"]:
 
 
 @pytest.fixture
-def open_page(context: "api.BrowserContext") -> Iterator[Open]:
+def open_page(context: api.BrowserContext) -> Iterator[Open]:
     """Returns a function that opens the dashboard of a server. The test fails if the page throws
     an exception or violates its own security policy."""
     errors: list[str] = []
 
-    def open_(url: str, view: str = "", width: int = 1280, secret: str = "") -> "api.Page":
+    def open_(url: str, view: str = "", width: int = 1280, secret: str = "") -> api.Page:
         page = context.new_page()
         page.set_viewport_size({"width": width, "height": 800})
         page.set_default_timeout(WAIT_MS)

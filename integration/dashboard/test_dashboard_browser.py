@@ -40,7 +40,7 @@ def cluster() -> Iterator[LocalCluster]:
         yield three
 
 
-def headline(page: "api.Page", text: str) -> None:
+def headline(page: api.Page, text: str) -> None:
     """Waits until the headline has this text."""
     api.expect(page.locator("#headline")).to_have_text(re.compile(text))
 
@@ -263,7 +263,7 @@ def test_an_edit_replaces_only_the_value_that_the_user_has_seen(
         assert [item.key for item in client.range("edit/", prefix=True)] == [b"edit/a"]
 
 
-def shows(page: "api.Page", section: str, *cells: str) -> None:
+def shows(page: api.Page, section: str, *cells: str) -> None:
     """Waits until the cells of the first row match these patterns."""
     row = page.locator(f"#list-of-{section} tbody tr").first
     api.expect(row.locator("th, td")).to_have_text([re.compile(cell or ".*") for cell in cells])
@@ -605,7 +605,7 @@ def test_a_hidden_page_sends_no_requests(cluster: LocalCluster, open_page: Open)
         page.evaluate(HIDE, False)
 
 
-def refusal(page: "api.Page", user: str, password: str) -> str:
+def refusal(page: api.Page, user: str, password: str) -> str:
     sign_in(page, user, password)
     api.expect(page.locator("#login-error")).not_to_be_empty()
     return page.locator("#login-error").inner_text()
@@ -672,7 +672,7 @@ def open_as(
 ) -> Iterator[Open]:
     """Returns a function that opens a view with a token, at a gateway or through the command."""
 
-    def open_(token: str, view: str) -> "api.Page":
+    def open_(token: str, view: str) -> api.Page:
         if request.param == "command":
             command = stack.enter_context(running_dashboard(token))
             return open_page(command.url, view, secret=command.secret)

@@ -42,13 +42,13 @@ def token_for(cluster: LocalCluster, user: str) -> str:
     return url
 
 
-def watch(page: "api.Page") -> "api.Page":
+def watch(page: api.Page) -> api.Page:
     api.expect(page.locator("#headline")).to_contain_text("All 3 nodes are up")
     page.evaluate(RECORD_HEADLINES)
     return page
 
 
-def never_denied_the_leader(page: "api.Page") -> bool:
+def never_denied_the_leader(page: api.Page) -> bool:
     return not any("no leader" in text for text in page.evaluate("headlines"))
 
 

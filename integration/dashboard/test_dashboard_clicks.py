@@ -30,18 +30,18 @@ def url(one_node: LocalCluster) -> str:
     return one_node.etcd_endpoints[0]
 
 
-def button(page: "api.Page", row: str, name: str) -> "api.Locator":
+def button(page: api.Page, row: str, name: str) -> api.Locator:
     return page.locator("tbody", has_text=row).get_by_role("button", name=name, exact=True).first
 
 
-def place_of(target: "api.Locator") -> tuple[float, float]:
+def place_of(target: api.Locator) -> tuple[float, float]:
     """Returns the middle of a button, once it accepts clicks."""
     api.expect(target).to_be_enabled()
     box = target.bounding_box()
     return box["x"] + box["width"] / 2, box["y"] + box["height"] / 2
 
 
-def actions_of(page: "api.Page") -> list[str]:
+def actions_of(page: api.Page) -> list[str]:
     """Returns a list that receives each action that the page sends."""
     sent: list[str] = []
     page.on(
@@ -55,7 +55,7 @@ def actions_of(page: "api.Page") -> list[str]:
     return sent
 
 
-def says(page: "api.Page", text: str) -> None:
+def says(page: api.Page, text: str) -> None:
     api.expect(page.locator("#outcome")).to_have_text(text)
 
 
@@ -109,7 +109,7 @@ def test_the_row_under_the_pointer_stays_when_another_appears_above_it(
 def test_a_double_click_is_one_action_however_fast_the_page_is(
     client: Client, url: str, open_page: Open
 ) -> None:
-    def double_click(target: "api.Locator", outcome: str) -> None:
+    def double_click(target: api.Locator, outcome: str) -> None:
         page.mouse.click(*place_of(target))
         says(page, outcome)
         api.expect(page.locator("[aria-disabled]")).to_have_count(0)

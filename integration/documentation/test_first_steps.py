@@ -41,7 +41,7 @@ class Shell:
         return done.stdout
 
     @contextmanager
-    def running(self, *command: str) -> Iterator["subprocess.Popen[str]"]:
+    def running(self, *command: str) -> Iterator[subprocess.Popen[str]]:
         process = subprocess.Popen(
             command, cwd=self.folder, env=self.environment, stderr=subprocess.PIPE, text=True
         )
@@ -73,7 +73,7 @@ def test_a_new_user_sees_a_failover_and_runs_a_program_within_three_minutes(
     assert took_s < LIMIT_S, f"a new user needs {took_s:.0f} s"
 
 
-def watch_a_failover(shell: Shell, address: "re.Match[str] | None") -> None:
+def watch_a_failover(shell: Shell, address: re.Match[str] | None) -> None:
     assert address is not None, "`metastore local` does not print the address of the dashboard"
     with running_browser() as browser:
         page = browser.new_page()

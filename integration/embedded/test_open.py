@@ -7,7 +7,6 @@ import shutil
 import signal
 import socket
 import stat
-import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -538,30 +537,6 @@ def test_a_fork_during_a_restart_of_the_node_does_not_block_the_parent(programs:
     """)
     next_line(program)
     node_of(programs.folder).kill()
-    assert next_line(program) == "1"
-
-
-@pytest.mark.skipif(sys.version_info >= (3, 13), reason="Python itself aborts after such a fork")
-def test_a_child_that_a_server_forks_in_c_during_a_start_can_start_a_node(
-    programs: Programs,
-) -> None:
-    """uWSGI runs none of Python's fork hooks, or with `py-call-osafterfork` only the child's."""
-    program = programs.start("""
-        import ctypes, os, signal, sys, threading, metastore
-        has_pipes = threading.Event()
-        def pause(event, _):
-            if event == "subprocess.Popen" and not has_pipes.is_set():
-                has_pipes.set(), threading.Event().wait()
-        sys.addaudithook(pause)
-        sys.unraisablehook = lambda error: print(error.exc_value)
-        threading.Thread(target=metastore.open, args=("data",), daemon=True).start()
-        has_pipes.wait()
-        if not ctypes.PyDLL(None).fork():
-            ctypes.pythonapi.PyOS_AfterFork_Child()
-            signal.alarm(60)
-            print(metastore.open("data", timeout_s=30).counter("n").add()), os._exit(0)
-        os.wait()
-    """)
     assert next_line(program) == "1"
 
 

@@ -88,7 +88,7 @@ class EtcdLike:
     def sockets(self, name: str) -> NodeAddress:
         return PeerHostPort(LOOPBACK, int(self.peers[name].rpartition(":")[2])).addresses
 
-    def __enter__(self) -> "EtcdLike":
+    def __enter__(self) -> EtcdLike:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -71,7 +71,7 @@ def read_until(connection: socket.socket, wanted: bytes) -> bytes:
             if not piece:
                 break
             data += piece
-    except (TimeoutError, ConnectionError):
+    except TimeoutError, ConnectionError:
         pass
     return data
 

@@ -109,7 +109,7 @@ class Clients:
                     problems.append(f"{name} did not {what} within {STOP_S:.0f} s")
                     continue
                 pipe.recv()
-            except (EOFError, OSError):
+            except EOFError, OSError:
                 problems.append(f"{name} died before it could {what}")
         return problems
 

@@ -356,5 +356,5 @@ class Auditor(threading.Thread):
         while True:
             try:
                 return call()
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 time.sleep(RETRY_S)

@@ -311,7 +311,7 @@ class Project:
     def shell(self, code: str) -> str:
         return self.run("manage.py", "shell", "-v0", "-c", f"from shop.tasks import *; {code}")
 
-    def start(self, arguments: str) -> "subprocess.Popen[bytes]":
+    def start(self, arguments: str) -> subprocess.Popen[bytes]:
         with (self.root / "output").open("a") as output:
             command = [sys.executable, *arguments.split()]
             self.servers.append(subprocess.Popen(command, stdout=output, **self._options))

@@ -1,4 +1,4 @@
-"""Jobs and consumers under Debian's uWSGI, which embeds Python and forks without its hooks."""
+"""Jobs and consumers under uWSGI, which embeds Python and forks without its hooks."""
 
 import shutil
 import signal
@@ -17,8 +17,8 @@ from integration.jobs.job_runs import WAIT_S, job_of
 from integration.support.opened_folders import Programs
 from metastore.testing.waiting import eventually
 
-UWSGI = shutil.which(f"uwsgi_python{sys.version_info.major}{sys.version_info.minor}")
-pytestmark = pytest.mark.skipif(not UWSGI, reason="uWSGI is missing for this version of Python")
+UWSGI = shutil.which("uwsgi", path=Path(sys.executable).parent)
+pytestmark = pytest.mark.skipif(not UWSGI, reason="uWSGI is missing; pip install uwsgi")
 
 APPLICATION = """
 import os
@@ -48,8 +48,8 @@ def start(programs: Programs) -> Iterator[Start]:
     (programs.root / "notes").touch()
     masters: list[psutil.Process] = []
 
-    def start_master(*options: str) -> "subprocess.Popen[str]":
-        # uWSGI has the interpreter of the system, so it needs the packages of this environment.
+    def start_master(*options: str) -> subprocess.Popen[str]:
+        # uWSGI embeds its own interpreter, which must find the packages of this environment.
         paths = [str(Path(metastore.__file__).parents[1]), *site.getsitepackages()]
         command = [str(UWSGI), "--master", "--workers=2", "--module=app", "--need-app"]
         command += ["--http-socket=127.0.0.1:0", "--enable-threads", "--die-on-term", *options]

@@ -55,7 +55,7 @@ class Report(NamedTuple):
 class Shop:
     """An example, and its server."""
 
-    server: "subprocess.Popen[bytes] | None" = None
+    server: subprocess.Popen[bytes] | None = None
 
     def __init__(self, programs: Programs) -> None:
         self._programs = programs

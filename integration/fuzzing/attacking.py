@@ -79,7 +79,7 @@ class Attack:
             os.close(self._descriptor)
             self._descriptor = -1
 
-    def _start(self) -> "subprocess.Popen[bytes]":
+    def _start(self) -> subprocess.Popen[bytes]:
         descriptor = self._descriptor
         command = [*module_command("integration.fuzzing.attacking"), str(descriptor)]
         child = subprocess.Popen(

@@ -110,7 +110,7 @@ def run(
 
 
 def _watch(
-    worker: "subprocess.Popen[bytes]", state: mmap.mmap, reported: Callable[[Counts], None]
+    worker: subprocess.Popen[bytes], state: mmap.mmap, reported: Callable[[Counts], None]
 ) -> tuple[int, int, Counts]:
     """Waits until the worker has exited or hangs. Returns the index of its last target, the number
     of the input, and the counts."""

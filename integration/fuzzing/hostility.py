@@ -114,7 +114,7 @@ class Hostility:
             except zmq.Again:
                 return
 
-    def _dealer(self, name: str) -> "zmq.Socket[bytes]":
+    def _dealer(self, name: str) -> zmq.Socket[bytes]:
         dealer = self._context.socket(zmq.DEALER)
         dealer.linger = 0
         dealer.sndhwm = dealer.rcvhwm = 100
@@ -224,7 +224,7 @@ class Hostility:
         return b"".join(self._mutator.mutate((start + frames,)))
 
 
-def set_curve(dealer: "zmq.Socket[bytes]", curve: CurveClient) -> None:
+def set_curve(dealer: zmq.Socket[bytes], curve: CurveClient) -> None:
     dealer.curve_serverkey = curve.server_key.encode("ascii")
     dealer.curve_publickey = curve.keys.public.encode("ascii")
     dealer.curve_secretkey = curve.keys.secret.encode("ascii")

@@ -59,7 +59,7 @@ def own_nodes() -> Iterator[list[Target]]:
                 child.wait()
 
 
-def _start(home: Path, name: str, access: Access) -> "tuple[processes.LoggedProcess, Target]":
+def _start(home: Path, name: str, access: Access) -> tuple[processes.LoggedProcess, Target]:
     laid = layouts.plan(home, 1, "memory", random_ports(PORTS_PER_NODE))
     place = laid.nodes[0]
     child = processes.start(laid, place, (*NODE_OPTIONS, *access.options))

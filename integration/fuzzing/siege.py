@@ -159,7 +159,7 @@ class _Asking:
         finally:
             request.close(0)
 
-    def _connected(self, kind: int, name: str) -> "zmq.Socket[bytes]":
+    def _connected(self, kind: int, name: str) -> zmq.Socket[bytes]:
         made = self._context.socket(kind)
         made.linger = 0
         if self._target.client is not None:
@@ -171,7 +171,7 @@ class _Asking:
         self._client.send(frame)
         return envelope.decode_node_frame(self._answer(self._client))
 
-    def _answer(self, asked: "zmq.Socket[bytes]") -> bytes:
+    def _answer(self, asked: zmq.Socket[bytes]) -> bytes:
         if not asked.poll(int(ANSWER_S_MAX * 1000)):
             is_there = "lives" if is_alive(self._target.pid) else "is gone"
             raise Finding(f"{self._target.name}: no answer in {ANSWER_S_MAX:.0f} s; it {is_there}")

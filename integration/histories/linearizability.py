@@ -54,7 +54,7 @@ class _Reign:
     def latest_begin(self) -> float:
         return max(task.invoked for task in self.tasks)
 
-    def must_precede(self, other: "_Reign") -> bool:
+    def must_precede(self, other: _Reign) -> bool:
         return self.earliest_end < other.latest_begin
 
 

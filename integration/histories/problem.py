@@ -93,7 +93,7 @@ class Origins:
 
     operations: tuple[Operation, ...]
     writers: Mapping[KeyAndValue, int]
-    proofs: Mapping[int, "Proof"]
+    proofs: Mapping[int, Proof]
 
 
 def origins_of(
@@ -116,7 +116,7 @@ def origins_of(
             return Origins(tuple(known), writers, proofs)
 
 
-def _branch_or_none(operation: Operation, proof: "Proof") -> bool | None:
+def _branch_or_none(operation: Operation, proof: Proof) -> bool | None:
     """Returns the branch of an unanswered transaction, if only this branch writes the values that
     were seen."""
     call = operation.call

@@ -86,7 +86,7 @@ class Application:
                 handle = self._start(call, function)
                 await until(stop_when)
                 assert await self._await(handle.stop)
-        except (AssertionError, TimeoutError):
+        except AssertionError, TimeoutError:
             raise
         except (Exception, asyncio.CancelledError) as error:
             return type(error)

@@ -49,7 +49,7 @@ def start(node: LocalCluster, tmp_path: Path) -> Iterator[Start]:
     """Returns a function that starts HEAD and more code. Kills all its processes after the test."""
     started: list[subprocess.Popen[str]] = []
 
-    def start(code: str, *arguments: str) -> "subprocess.Popen[str]":
+    def start(code: str, *arguments: str) -> subprocess.Popen[str]:
         (tmp_path / "app.py").write_text(HEAD + code)
         process = subprocess.Popen(
             [sys.executable, *(arguments or ["app.py"])],

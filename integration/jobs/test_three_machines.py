@@ -101,7 +101,7 @@ class Deployment:
         self._workers = [self._start(number) for number in range(WORKERS)]
         self._wait_until_whole()
 
-    def _start(self, number: int) -> "subprocess.Popen[bytes]":
+    def _start(self, number: int) -> subprocess.Popen[bytes]:
         variables = {
             "PATH": os.environ["PATH"],
             "METASTORE_MEMBERS": ",".join(HOSTS),
@@ -221,7 +221,7 @@ class Deployment:
         eventually("no process is left", lambda: not _processes_in(self._root))
 
 
-def _input_of(worker: "subprocess.Popen[bytes]") -> IO[bytes]:
+def _input_of(worker: subprocess.Popen[bytes]) -> IO[bytes]:
     assert worker.stdin is not None
     return worker.stdin
 

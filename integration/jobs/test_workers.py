@@ -59,7 +59,7 @@ each_client = pytest.mark.parametrize("client", ENDINGS)
 
 def start_worker(
     programs: Programs, client: str, code: str = "", options: str = ""
-) -> tuple[Client, "subprocess.Popen[str]"]:
+) -> tuple[Client, subprocess.Popen[str]]:
     """Returns when the worker's function has printed its first line."""
     store = programs.open()
     store.queue("q").put("")

@@ -77,7 +77,7 @@ def _own_commands(folder: Path) -> Path:
 
 
 @contextmanager
-def hosts(folder: Path, *names: str) -> Iterator[Sequence["Host"]]:
+def hosts(folder: Path, *names: str) -> Iterator[Sequence[Host]]:
     """Yields machines in one network. Skips the test if they or the programs are not available."""
     if shutil.which("micromamba") is None:
         pytest.skip("micromamba is missing, which installs Kubernetes from conda-forge")

@@ -6,7 +6,6 @@ runs its test there. This module runs nothing.
 
 import ast
 import symtable
-import sys
 import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -39,13 +38,6 @@ class Fault:
     breaks: str  # one sentence, with the paper's section or the scenario's number
     caught_by: str
     hangs: bool = False  # whether the test detects the fault by not finishing
-    harmless_since: str = ""  # the first version of Python on which it breaks nothing
-
-    @property
-    def is_harmless(self) -> bool:
-        if not self.harmless_since:
-            return False
-        return sys.version_info >= tuple(map(int, self.harmless_since.split(".")))
 
     @property
     def module(self) -> str:

@@ -30,10 +30,8 @@ Tried = tuple[Fault, Outcome]
 
 
 def chosen(faults: Sequence[Fault], name: str, file: str) -> Sequence[Fault]:
-    """Returns the faults whose name contains `name` and whose file path contains `file`, except
-    those that are harmless on this version of Python."""
-    matching = (fault for fault in faults if name in fault.name and file in fault.file)
-    return [fault for fault in matching if not fault.is_harmless]
+    """Returns the faults whose name contains `name` and whose file path contains `file`."""
+    return [fault for fault in faults if name in fault.name and file in fault.file]
 
 
 def show_list(faults: Sequence[Fault], root: Path, console: Console) -> int:
@@ -106,7 +104,7 @@ def _trying(fault: Fault, limit_s: float, running: Running) -> Callable[[Copy], 
     return lambda copy: try_fault(copy, fault, limit_s, running)
 
 
-def _in_free_copy(free: "queue.SimpleQueue[Copy]", act: Callable[[Copy], Outcome]) -> Outcome:
+def _in_free_copy(free: queue.SimpleQueue[Copy], act: Callable[[Copy], Outcome]) -> Outcome:
     copy = free.get()
     try:
         return act(copy)

@@ -173,7 +173,7 @@ def test_a_missing_or_skipped_test_and_a_failed_fixture_are_reported_as_errors_o
 
 
 def test_a_case_may_be_skipped_if_another_case_of_its_test_passes() -> None:
-    """The second RocksDB binding, for example, has no wheel after Python 3.11."""
+    """The second RocksDB binding, for example, needs a compiler."""
     cases = [Case("file::test_it[0]", Result.PASSED), Case("file::test_it[1]", Result.SKIPPED)]
     session.check_passed(["file::test_it"], Report(cases, 0.1, ""))
 
@@ -223,12 +223,6 @@ def test_a_fault_replaces_or_deletes_one_line() -> None:
 def test_faults_are_chosen_by_parts_of_their_names_and_files() -> None:
     others = [replace(FAULT, name="other"), replace(FAULT, file="client/doubling.py")]
     assert session.chosen([FAULT, *others], "wrong way", "node/") == [FAULT]
-
-
-def test_a_fault_is_left_out_only_on_versions_of_python_on_which_it_is_harmless() -> None:
-    harmless = replace(FAULT, harmless_since="3.9")
-    harmful = replace(FAULT, harmless_since="3.100")
-    assert session.chosen([harmless, harmful], "", "") == [harmful]
 
 
 def test_the_summary_and_the_exit_code_report_faults_that_were_not_caught(tree: Path) -> None:

@@ -85,7 +85,7 @@ class Outcome:
     explanation: str = ""
 
 
-def try_fault(copy: Copy, fault: Fault, limit_s: float, running: "Running") -> Outcome:
+def try_fault(copy: Copy, fault: Fault, limit_s: float, running: Running) -> Outcome:
     """Runs the named test with the fault in the copy, then removes the fault from the copy."""
     with copy.with_fault(fault):
         report = run_tests(copy, (fault.caught_by,), limit_s, running, stop_at_first=True)
@@ -121,7 +121,7 @@ def run_tests(
     copy: Copy,
     tests: Sequence[str],
     limit_s: float,
-    running: "Running",
+    running: Running,
     *,
     stop_at_first: bool = False,
 ) -> Report:
@@ -204,7 +204,7 @@ class Running:
                 end_group(process.pid)
 
 
-def _wait_for_end(process: "subprocess.Popen[bytes]", seconds: float) -> None:
+def _wait_for_end(process: subprocess.Popen[bytes], seconds: float) -> None:
     """Waits at most `seconds`. If the system allows it, the process keeps its id as a zombie."""
     with suppress(ProcessLookupError, subprocess.TimeoutExpired):
         end = system.watch_process_end(process.pid)

@@ -58,7 +58,7 @@ class Lab(GatewayCluster):
         ports = (self.fronts[node_id, name].port for name in SOCKETS)
         return str(NodeAddress(*(f"tcp://{LOOPBACK}:{port}" for port in ports)))
 
-    def run(self, *arguments: str) -> "subprocess.CompletedProcess[str]":
+    def run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         command = [*METASTORE, "--endpoints", ",".join(self.endpoints), *arguments]
         return subprocess.run(command, capture_output=True, text=True, timeout=60)
 
@@ -208,7 +208,7 @@ def test_every_indicator_agrees_with_a_real_write(
 
     try:
         eventually("all indicators agree", all_agree, NOTICED_S)  # no client writes meanwhile
-    except (AssertionError, TimeoutError):
+    except AssertionError, TimeoutError:
         pytest.fail(f"{wrong[-1]} with the victims {victims}:\n{lab.run('status').stdout}")
     assert lab.can_write() == writes
 
@@ -243,7 +243,7 @@ def test_a_frozen_gateway_is_reported_and_restarted(make_lab: Callable[[int], La
         )
         assert not lab.is_ready(1)
         eventually("it is replaced", lambda: lab.gateway_pid(1) not in (0, frozen), NOTICED_S)
-    except (AssertionError, TimeoutError):
+    except AssertionError, TimeoutError:
         os.kill(frozen, signal.SIGKILL)
         raise
     lab.wait_for_gateways(1)

@@ -31,7 +31,7 @@ class ManagedProcesses(NodeProcesses):
         return {**super().environment(node_id), "NOTIFY_SOCKET": str(self.socket_path)}
 
 
-def ready(cluster: NodeProcesses, node_id: int) -> "subprocess.CompletedProcess[str]":
+def ready(cluster: NodeProcesses, node_id: int) -> subprocess.CompletedProcess[str]:
     options = cluster.command(node_id)[len(cluster.program(node_id)) :]
     command = [sys.executable, "-m", "metastore.cli.main", "--timeout", "2", "ready"]
     return subprocess.run([*command, *options], capture_output=True, text=True)

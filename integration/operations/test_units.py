@@ -26,7 +26,7 @@ needs_systemd = pytest.mark.skipif(
 )
 
 
-def analyze(*arguments: str) -> "subprocess.CompletedProcess[str]":
+def analyze(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(["systemd-analyze", *arguments], capture_output=True, text=True)
 
 

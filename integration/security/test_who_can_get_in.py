@@ -188,7 +188,7 @@ class Site:
         self.ports = parse_node_address(node["address"]).ports
         self.gateway_port = int(node["etcd"].rpartition(":")[2])
 
-    def curl(self, *arguments: str) -> "subprocess.CompletedProcess[str]":
+    def curl(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         return self._call("curl", "--disable", "--silent", "--show-error", "--insecure", *arguments)
 
     def etcdctl(self, url: str, *arguments: str) -> str:
@@ -198,7 +198,7 @@ class Site:
         done = self._call(str(BINARIES / "etcdctl"), *options, *arguments)
         return done.stdout + done.stderr
 
-    def _call(self, *command: str) -> "subprocess.CompletedProcess[str]":
+    def _call(self, *command: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             [*self._on_caller, *command],
             cwd=self._folder,

@@ -102,7 +102,7 @@ class ImpatientFolder(protection.Folder):
 class Process:
     """A process that has opened the folder."""
 
-    def __init__(self, folder: "Folder", number: int) -> None:
+    def __init__(self, folder: Folder, number: int) -> None:
         self._events = Starvable(folder.simulation)
         simulation, cluster = cast(Simulation, self._events), folder.cluster
         environment = ClientEnvironment(simulation, cluster.networks.clients, f"process {number}")
@@ -123,7 +123,7 @@ class Process:
         self._loop = SimulatedLoop(simulation)  # type: ignore[abstract]
         self.tasks: list[asyncio.Task[Any]] = []
 
-    def start(self, coroutine: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
+    def start(self, coroutine: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         self.tasks.append(self._loop.start(coroutine))
         return self.tasks[-1]
 

@@ -79,9 +79,7 @@ class SimulatedPeers:
     If the node at an address is down, frozen or cut off, the transport tries the peer's next
     address, after the same timeouts as peer_connection.py."""
 
-    def __init__(
-        self, ids: tuple[int, int, int, int], address: str, network: "PeerNetwork"
-    ) -> None:
+    def __init__(self, ids: tuple[int, int, int, int], address: str, network: PeerNetwork) -> None:
         self.on_arrival: Callable[[], None] = lambda: None
         self.is_frozen: Callable[[], bool] = lambda: False
         self.address = address
@@ -132,7 +130,7 @@ class SimulatedPeers:
                 self._network.carry(self, receiver, header, payload)
         return True
 
-    def arrive(self, source: "SimulatedPeers", header: bytes, payload: bytes) -> None:
+    def arrive(self, source: SimulatedPeers, header: bytes, payload: bytes) -> None:
         """Stores a message until the next drain()."""
         self._inbox.append((source, header, payload))
         self.on_arrival()
@@ -227,7 +225,7 @@ class SimulatedPeers:
                 position = candidates.index(attempt.address)
                 self._dial(peer, candidates[(position + 1) % len(candidates)])
 
-    def _reached_or_none(self, address: str) -> "SimulatedPeers | None":
+    def _reached_or_none(self, address: str) -> SimulatedPeers | None:
         network = self._network
         if network.is_cut(self.address, address) or network.is_cut(address, self.address):
             return None
@@ -345,7 +343,7 @@ class PeerNetwork:
         if self._listening.get(address) is transport:
             del self._listening[address]
 
-    def receiver_or_none(self, address: str) -> "SimulatedPeers | None":
+    def receiver_or_none(self, address: str) -> SimulatedPeers | None:
         return self._listening.get(address)
 
     def is_cut(self, source: str, target: str) -> bool:
@@ -431,7 +429,7 @@ class ClientChannel:
     """The client's end of a connection. `on_change` is called when messages have arrived or the
     connection has broken."""
 
-    def __init__(self, network: "ClientNetwork", endpoint: str, name: bytes, machine: int) -> None:
+    def __init__(self, network: ClientNetwork, endpoint: str, name: bytes, machine: int) -> None:
         self.endpoint = endpoint
         self.is_broken = False
         self.on_change: Callable[[], None] | None = None
@@ -480,7 +478,7 @@ class ClientChannel:
 class SimulatedClients:
     """The client socket of one node process. Implements environment.Clients."""
 
-    def __init__(self, network: "ClientNetwork", address: str) -> None:
+    def __init__(self, network: ClientNetwork, address: str) -> None:
         self.address = address
         self.on_arrival: Callable[[], None] = lambda: None
         self.channels: dict[bytes, ClientChannel] = {}

@@ -72,7 +72,7 @@ class SimulatedCluster:
     def __repr__(self) -> str:
         return f"<SimulatedCluster nodes={self.node_ids} leader={self.leader()} now={self.now:.3f}>"
 
-    def __enter__(self) -> "SimulatedCluster":
+    def __enter__(self) -> SimulatedCluster:
         return self
 
     def __exit__(

@@ -122,7 +122,7 @@ class Container:
                 stderr=log,
             )
 
-    def run(self, command: Sequence[str]) -> "subprocess.CompletedProcess[str]":
+    def run(self, command: Sequence[str]) -> subprocess.CompletedProcess[str]:
         """Runs a command in the container, as health checks and `exec` do."""
         return subprocess.run(
             self._command(command), capture_output=True, text=True, errors="surrogateescape"

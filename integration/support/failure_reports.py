@@ -24,7 +24,7 @@ SECTIONS_MAX = 30  # some tests start hundreds of processes
 class Child:
     """The destination of one child's stderr."""
 
-    def __init__(self, process: "subprocess.Popen[Any]", stderr: object) -> None:
+    def __init__(self, process: subprocess.Popen[Any], stderr: object) -> None:
         # A strong reference would keep the pipes open after the test has dropped the process.
         self.process = weakref.ref(process)
         self.command = process.args

@@ -27,7 +27,7 @@ def get_json(url: str, path: str, timeout_s: float = 2.0) -> dict[str, Any]:
     try:
         connection.request("GET", path)
         return dict(json.loads(connection.getresponse().read()))
-    except (OSError, ValueError, http.client.HTTPException):
+    except OSError, ValueError, http.client.HTTPException:
         return {}
     finally:
         connection.close()

@@ -42,7 +42,7 @@ def ask_status(
     address: str,
     method: str = "raft_status",
     timeout_ms: int = 500,
-    context: "zmq.Context[zmq.Socket[bytes]] | None" = None,
+    context: zmq.Context[zmq.Socket[bytes]] | None = None,
     keys: ClientSecurity | None = None,
 ) -> dict[str, Any]:
     """Returns a node's reply to a status request, or {} if no reply arrives in time.

@@ -57,7 +57,7 @@ def sees_across_pid_namespaces() -> bool:
 class Container:
     """One running container. `process` has its standard input and output."""
 
-    def __init__(self, process: "subprocess.Popen[str]") -> None:
+    def __init__(self, process: subprocess.Popen[str]) -> None:
         self.process = process
 
     def send(self, *code: str) -> None:
@@ -73,7 +73,7 @@ class Container:
         self.send(*code)
         return self.result()
 
-    def open(self) -> "Container":
+    def open(self) -> Container:
         """Opens the volume as `store`."""
         assert self.run("store = metastore.open(folder, timeout_s=60)", "0") == 0
         return self

@@ -24,7 +24,7 @@ def remove_stale_pid_file(control_directory: Path) -> None:
     pid_file = control_directory / "xprocess.PID"
     try:
         command = psutil.Process(int(pid_file.read_text())).cmdline()
-    except (FileNotFoundError, ValueError, psutil.Error):
+    except FileNotFoundError, ValueError, psutil.Error:
         command = []
     is_launcher = str(LAUNCHER) in command and str(data_directory(control_directory)) in command
     if not is_launcher:

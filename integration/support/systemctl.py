@@ -37,7 +37,7 @@ def installed(command: str) -> str:
     return command.replace("/opt/metastore/bin", str(Path(sys.executable).parent))
 
 
-def spawn(machine: Path, unit: str, **variables: str) -> "subprocess.Popen[bytes]":
+def spawn(machine: Path, unit: str, **variables: str) -> subprocess.Popen[bytes]:
     (command,), (user,), (name,) = (
         values(machine, unit, setting) for setting in ("ExecStart", "User", "StateDirectory")
     )
@@ -80,7 +80,7 @@ def stop(machine: Path, number: int = signal.SIGTERM) -> None:
         pid = int((machine / "pid").read_text())
         (machine / "pid").unlink()
         os.kill(pid, number)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return
     deadline_s = time.monotonic() + STOP_S_MAX
     while time.monotonic() < deadline_s and is_running(pid):

@@ -57,7 +57,7 @@ class RawConnection:
         socket.connect(cluster.address(node_id, "client"))
         self._frames: list[bytes] = []
 
-    def __enter__(self) -> "RawConnection":
+    def __enter__(self) -> RawConnection:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -15,7 +15,7 @@ from integration.support import shared_cluster
 from integration.support.stale_pids import LAUNCHER, data_directory
 
 
-def recorded_process(control_directory: Path, *arguments: Path) -> "subprocess.Popen[bytes]":
+def recorded_process(control_directory: Path, *arguments: Path) -> subprocess.Popen[bytes]:
     """Starts a process that runs until its standard input is closed, and writes its pid file."""
     command = [sys.executable, "-c", "import sys; sys.stdin.read()", *arguments]
     process = subprocess.Popen(command, stdin=subprocess.PIPE)

@@ -124,7 +124,7 @@ class ActivityMonitor:
             is_partial = bool(found.omissions) or reader.is_partial
             self._summary = ActivitySummary(findings=findings, is_partial=is_partial)
             self._gauges = gauges
-        except (StorageDamaged, StorageFailed):
+        except StorageDamaged, StorageFailed:
             raise
         except Exception as error:  # malformed data written by a client must not stop the node
             self._log.warning("cannot read the jobs and queues", error=repr(error))
@@ -202,7 +202,7 @@ class _SlicedReader:
 
 
 @coroutine
-def _next_turn() -> Generator[None, None, None]:
+def _next_turn() -> Generator[None]:
     yield
 
 

@@ -75,7 +75,7 @@ class MetricsServer:
         """The IP address and the port of each URL."""
         return [Address(*listener.getsockname()[:2]) for listener, _ in self._listeners]
 
-    def __enter__(self) -> "MetricsServer":
+    def __enter__(self) -> MetricsServer:
         self._thread.start()
         return self
 
@@ -113,7 +113,7 @@ class MetricsServer:
                 writer.write(self._response(await reader.readuntil(_END)))
                 writer.close()
                 await writer.wait_closed()  # wait until the response has been sent
-        except (TimeoutError, OSError, EOFError, ssl.SSLError, asyncio.LimitOverrunError):
+        except TimeoutError, OSError, EOFError, ssl.SSLError, asyncio.LimitOverrunError:
             pass  # the client is slow, has disconnected, or does not use HTTP
         finally:
             if limit in self._limits:

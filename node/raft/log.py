@@ -87,14 +87,14 @@ class RaftLog:
         """Returns the term at `index`, or 0 if the log does not contain this index."""
         try:
             return self.term(index)
-        except (LogCompacted, LogUnavailable):
+        except LogCompacted, LogUnavailable:
             return 0
 
     def match_term(self, index: int, term: int) -> bool:
         """Returns True if the log contains an entry with this index and term."""
         try:
             return self.term(index) == term
-        except (LogCompacted, LogUnavailable):
+        except LogCompacted, LogUnavailable:
             return False
 
     def is_up_to_date(self, term: int, index: int) -> bool:

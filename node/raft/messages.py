@@ -142,7 +142,7 @@ class StorageAppend(Message, frozen=True, kw_only=True):
     entries: tuple[Entry, ...] = ()
     hard_state: HardState | None = None
     snapshot: Snapshot | None = None
-    responses: tuple["Message", ...] = ()
+    responses: tuple[Message, ...] = ()
 
 
 class StorageAppendReply(Message, frozen=True, kw_only=True):
@@ -157,7 +157,7 @@ class StorageAppendReply(Message, frozen=True, kw_only=True):
 
 class StorageApply(Message, frozen=True, kw_only=True):
     entries: tuple[Entry, ...] = ()
-    responses: tuple["Message", ...] = ()
+    responses: tuple[Message, ...] = ()
 
 
 class StorageApplyReply(Message, frozen=True, kw_only=True):

@@ -63,7 +63,7 @@ class Inflights:
         self._window.clear()
         self._bytes = 0
 
-    def copy(self) -> "Inflights":
+    def copy(self) -> Inflights:
         twin = Inflights(self._count_max, self._bytes_max)
         twin._window = self._window.copy()
         twin._bytes = self._bytes
@@ -185,7 +185,7 @@ class Progress(Struct):
         Entries that are still in flight also count."""
         return commit_index > self.sent_commit and self.sent_commit < self.next_index - 1
 
-    def copy(self) -> "Progress":
+    def copy(self) -> Progress:
         """Returns an independent copy, on which configuration changes can be tried."""
         return replace(self, inflights=self.inflights.copy())
 

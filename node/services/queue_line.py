@@ -7,7 +7,7 @@ woken worker does not claim, and a wait can move to another node at any time.
 """
 
 from itertools import islice
-from typing import Final, Generic, TypeVar
+from typing import Final, TypeVar
 
 from metastore.engines.queues import NO_MESSAGES, Outlook
 from metastore.engines.store import Store
@@ -25,7 +25,7 @@ CLOCK_CHECK_S: Final = 60.0
 Owner = TypeVar("Owner")
 
 
-class Wait(Generic[Owner]):
+class Wait[Owner]:
     """One worker's wait for one or more queues."""
 
     def __init__(self, owner: Owner, revision: int, opened_s: float) -> None:
@@ -42,7 +42,7 @@ class Wait(Generic[Owner]):
         return tuple([at for at, line in enumerate(self.lines) if line.may_have_messages])
 
 
-class Line(Generic[Owner]):
+class Line[Owner]:
     """The workers that wait for one queue with the same concurrency limit."""
 
     def __init__(self, queue: WaitedQueue) -> None:

@@ -7,12 +7,12 @@ time that the line asks for. A look is postponed if the turn's time is used up o
 
 import math
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, Generic
+from typing import Final
 
 from metastore.engines.contract import Event
 from metastore.engines.records import KEY, MOD
 from metastore.engines.store import Store
-from metastore.node.services.queue_line import Line, Owner, Wait
+from metastore.node.services.queue_line import Line, Wait
 from metastore.transport.protocol.envelope import WaitRequest
 from metastore.transport.protocol.queue_keys import affected_queues
 
@@ -26,7 +26,7 @@ REST_S_MAX: Final = 0.2  # a look is also slow if the machine is suspended durin
 PREFIX_BYTES_MAX: Final = 1 << 20
 
 
-class QueueLines(Generic[Owner]):
+class QueueLines[Owner]:
     """The lines of one queue. Its workers usually agree on the limit, so there is only one."""
 
     def __init__(self) -> None:
@@ -39,7 +39,7 @@ class QueueLines(Generic[Owner]):
             self.rests_until_s = ended_s + min(REST_FACTOR * took_s, REST_S_MAX)
 
 
-class QueueWaits(Generic[Owner]):
+class QueueWaits[Owner]:
     """All waits of a node. `wake` must be called in every turn, and at `next_s` of the `clock`."""
 
     def __init__(self, store: Store, clock: Callable[[], float]) -> None:

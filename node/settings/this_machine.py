@@ -32,7 +32,7 @@ def resolve(host: str) -> list[str]:
     """Returns the IP addresses of `host`, or none if the name does not resolve."""
     try:
         results = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []
     return list(dict.fromkeys(str(result[4][0]) for result in results))
 

@@ -35,7 +35,7 @@ def check_database(database: Path, binding_name: str, identity: Identity) -> Non
             check_chains(binding, database)
     except ChainBroken:
         raise  # opening the database for writing would merge the log's files
-    except (StorageDamaged, StorageFailed):
+    except StorageDamaged, StorageFailed:
         return  # these errors are reported later, when the store is opened
     if not has_log:
         raise StorageDamaged(f"{database}: {LOG_IS_GONE}")

@@ -75,8 +75,8 @@ def run(endpoints: Sequence[str], seconds: float) -> float:
 
 
 def _receive(
-    poller: zmq.Poller, by_socket: "dict[zmq.Socket[bytes], Watcher]"
-) -> "set[zmq.Socket[bytes]]":
+    poller: zmq.Poller, by_socket: dict[zmq.Socket[bytes], Watcher]
+) -> set[zmq.Socket[bytes]]:
     ready = {socket for socket, _ in poller.poll(10_000)}
     if not ready:
         raise RuntimeError("neither events nor replies for 10 seconds")

@@ -23,7 +23,7 @@ RANGE = 1_000  # keys of one range
 Context = zmq.Context["zmq.Socket[bytes]"]
 
 
-def connect(context: Context, endpoint: str) -> "zmq.Socket[bytes]":
+def connect(context: Context, endpoint: str) -> zmq.Socket[bytes]:
     socket = context.socket(zmq.DEALER)
     socket.linger = 0
     socket.connect(endpoint)

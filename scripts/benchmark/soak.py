@@ -59,7 +59,7 @@ class Caller:
         self._number = 0
         self.socket: zmq.Socket[bytes] | None = None
 
-    def connect(self, endpoint: str) -> "zmq.Socket[bytes]":
+    def connect(self, endpoint: str) -> zmq.Socket[bytes]:
         """Connects to a leader, also after a change of leader. Repeats all unanswered requests."""
         self.close()
         self.socket = load.connect(self._context, endpoint)
@@ -189,7 +189,7 @@ class Soak:
         for socket in self._callers:
             self._poller.register(socket, zmq.POLLIN)
 
-    def _take_replies(self, socket: "zmq.Socket[bytes]", now: float) -> bool:
+    def _take_replies(self, socket: zmq.Socket[bytes], now: float) -> bool:
         caller, kind = self._callers[socket]
         answered, refused, has_leader_changed = caller.receive()
         for number in refused:
@@ -213,7 +213,7 @@ class Soak:
             else:
                 caller.send()
 
-    def _open_watch(self) -> "zmq.Socket[bytes]":
+    def _open_watch(self) -> zmq.Socket[bytes]:
         socket = self._context.socket(zmq.DEALER)
         socket.linger = 0
         socket.connect(self._endpoints[0])
@@ -221,7 +221,7 @@ class Soak:
         self._poller.register(socket, zmq.POLLIN)
         return socket
 
-    def _take_events(self, socket: "zmq.Socket[bytes]") -> None:
+    def _take_events(self, socket: zmq.Socket[bytes]) -> None:
         for data in socket.recv_multipart():
             frame = envelope.decode_node_frame(data)
             if isinstance(frame, envelope.Events):

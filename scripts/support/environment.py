@@ -4,16 +4,16 @@ The scripts never change an environment that they did not create. They mark thei
 file. It is in .venv, or in build/venv if .venv belongs to the user.
 
 Every script that needs packages of the project calls `enter()` before it imports one of them. This
-module may import only the standard library, and it requires only Python 3.11 with venv. If the
+module may import only the standard library, and it requires only Python 3.14 with venv. If the
 variable METASTORE_PYTHON contains the path of an interpreter, the script runs there, and nothing is
 installed. This interpreter must be able to import the project.
 """
 
 import sys
 
-if sys.version_info < (3, 11):  # noqa: UP036 - before any syntax or module that an older one lacks
+if sys.version_info < (3, 14):  # before any syntax or module that an older one lacks
     raise SystemExit(
-        f"metastore needs Python 3.11 or newer; {sys.executable} is {sys.version.split()[0]}"
+        f"metastore needs Python 3.14 or newer; {sys.executable} is {sys.version.split()[0]}"
     )
 if sys.platform == "win32":
     raise SystemExit(
@@ -183,8 +183,8 @@ def _run(command: Sequence[str], problem: str, advice: str) -> None:
         tail = "\n".join("  " + line for line in output.splitlines()[-_PIP_LINES_SHOWN:])
         if "No matching distribution found for rocksdict" in tail:
             advice = (
-                f"RocksDB needs Python 3.11 to 3.14 with the GIL. If {_chosen_folder()} has "
-                f"another Python, delete that folder and use one of these; otherwise, {advice}"
+                f"RocksDB needs Python 3.14 with the GIL. If {_chosen_folder()} has "
+                f"another Python, delete that folder and use that version; otherwise, {advice}"
             )
         raise PreparationFailed(f"{problem}:\n{tail}\n{advice}")
 

@@ -56,7 +56,7 @@ LOGGING_NAMES = r"(logging|metastore\.client\.log)(\..+)?|.+\.LOG"
 CONNECTIONS_MAY_IMPORT = {"metastore.client.log.DeferredLog", "metastore.client.log.emit"}
 
 SYSTEM_MODULE = "src/metastore/base/system.py"  # the only module for calls that differ
-# Names that Python 3.11 lacks on macOS
+# Names that Python lacks on macOS
 LINUX_NAMES = (
     r"os\.(eventfd\w*|EFD_\w+|pipe2|fdatasync|posix_fa\w+|sched_[gs]et\w+|pidfd_open|memfd_create"
     r"|waitid|splice|copy_file_range|\w+xattr|[gs]etres[ug]id|O_(DIRECT|NOATIME|PATH|TMPFILE))"

@@ -67,7 +67,7 @@ class BootstrapId(NamedTuple):
     origin: Unsigned = 0
     seal: Unsigned = 0
 
-    def fits(self, other: "BootstrapId") -> bool:
+    def fits(self, other: BootstrapId) -> bool:
         """Returns whether two logs can come from the same bootstrap."""
         seals = (self.seal, other.seal)
         return self.origin == other.origin and (self.seal == other.seal or 0 in seals)

@@ -10,7 +10,7 @@ frame with extra fields. A client ignores them, so that a later release can exte
 from collections.abc import Mapping, Sequence
 from enum import IntEnum, IntFlag, StrEnum
 from functools import cache
-from typing import Annotated, Any, ClassVar, NamedTuple, TypeAlias, TypeVar, get_args
+from typing import Annotated, Any, ClassVar, NamedTuple, TypeAlias, get_args
 
 import msgpack
 from msgspec import Meta, Struct, ValidationError, convert, defstruct
@@ -315,7 +315,6 @@ _NODE_FRAMES: Mapping[int, type[NodeFrame]] = {one.kind: one for one in get_args
 _NODE_AND_BACKUP_FRAMES: Mapping[int, type[NodeFrame | NodeBackupFrame]] = {
     one.kind: one for one in get_args(NodeFrame | NodeBackupFrame)
 }
-_Frame = TypeVar("_Frame", bound=Frame)
 
 
 class _Header(Struct, array_like=True):
@@ -360,7 +359,9 @@ def decode_node_or_backup_frame(data: bytes) -> NodeFrame | NodeBackupFrame:
     return _decode(data, _NODE_AND_BACKUP_FRAMES, limits.REPLY_FRAME_BYTES_MAX)
 
 
-def _decode(data: bytes, classes: Mapping[int, type[_Frame]], bytes_max: int) -> _Frame:
+def _decode[Decoded: Frame](
+    data: bytes, classes: Mapping[int, type[Decoded]], bytes_max: int
+) -> Decoded:
     if len(data) > bytes_max:
         raise Malformed(f"frame exceeds {bytes_max} bytes")
     try:

@@ -34,7 +34,7 @@ class Failure(Struct, array_like=True, frozen=True):
     name: str
 
     @property
-    def reason(self) -> "Reason | None":
+    def reason(self) -> Reason | None:
         return Reason.__members__.get(self.name)
 
     @property

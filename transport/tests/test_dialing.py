@@ -98,7 +98,7 @@ def test_the_lookup_of_an_invalid_name_fails() -> None:
 
 
 def test_a_socket_is_connected_when_its_name_has_been_resolved(
-    context: "zmq.Context[Any]", answers: Any
+    context: zmq.Context[Any], answers: Any
 ) -> None:
     router, address = open_router(context, "tcp://127.0.0.1:0", **SIZES)
     answers["slow-host"] = silence = threading.Event()
@@ -118,7 +118,7 @@ def test_a_socket_is_connected_when_its_name_has_been_resolved(
 
 @pytest.mark.linux  # only Linux has the address 127.0.0.2
 def test_a_connection_uses_the_address_of_a_name_at_which_a_process_listens(
-    context: "zmq.Context[Any]", answers: Any
+    context: zmq.Context[Any], answers: Any
 ) -> None:
     router, address = open_router(context, "tcp://127.0.0.1:0", **SIZES)
     answers["two-addresses"] = ["127.0.0.2", "127.0.0.1"]
@@ -132,7 +132,7 @@ def test_a_connection_uses_the_address_of_a_name_at_which_a_process_listens(
 @pytest.mark.extended  # waits for the connect timeout
 @pytest.mark.linux  # like a firewall, Linux drops the packets to a listener with a full backlog
 def test_a_name_with_several_addresses_does_not_wait_long_for_a_silent_one(
-    context: "zmq.Context[Any]", answers: Any
+    context: zmq.Context[Any], answers: Any
 ) -> None:
     answers["firewalled"] = ["127.0.0.1", "127.0.0.2"]
     addresses_of(dialing.names, "firewalled")
@@ -185,7 +185,7 @@ def test_a_peer_is_reached_though_its_name_led_to_another_node_before(
 @needs_ipv6
 @pytest.mark.parametrize("host", ["127.0.0.1", "[::1]", "localhost"])
 def test_a_socket_on_all_interfaces_accepts_ipv4_and_ipv6(
-    context: "zmq.Context[Any]", host: str
+    context: zmq.Context[Any], host: str
 ) -> None:
     router, address = open_router(context, "tcp://*:0", **SIZES)
     port = address.rpartition(":")[2]

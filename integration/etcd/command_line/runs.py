@@ -98,7 +98,7 @@ class Run:
     prefix: str
     endpoints: Sequence[str]
     folder: Path
-    _beside: "list[_Started]" = field(default_factory=list)
+    _beside: list[_Started] = field(default_factory=list)
     _made: dict[str, str] = field(default_factory=dict)
 
     def play(self, steps: Sequence[str]) -> Iterator[Outcome]:
@@ -140,7 +140,7 @@ class Run:
                 outcome = started.ended(self._words)
             yield Outcome(step, outcome.code, "", "") if words["differs"] else outcome
 
-    def _start(self, step: str, words: Mapping[str, str]) -> "_Started":
+    def _start(self, step: str, words: Mapping[str, str]) -> _Started:
         cluster = self._cluster
         at = [one.client for one in cluster.members]
         places = {"all": at, "leader": at[:1], "follower": at[1:2], None: at[:1]}

@@ -67,7 +67,7 @@ def same_status(cluster: GatewayCluster, *node_ids: int) -> int:
     return eventually("etcdctl shows what the nodes say of themselves", agreed)
 
 
-def status(cluster: GatewayCluster, *node_ids: int) -> "subprocess.CompletedProcess[str]":
+def status(cluster: GatewayCluster, *node_ids: int) -> subprocess.CompletedProcess[str]:
     at = ",".join(cluster.urls[node_id] for node_id in node_ids)
     to = ("etcdctl", "--endpoints", at, "--dial-timeout=1s", "--command-timeout=2s")
     return run(*to, "endpoint", "status", "-w", "table")

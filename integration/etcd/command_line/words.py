@@ -138,7 +138,7 @@ class Words:
             text = re.sub(what, reported, text, flags=re.IGNORECASE)
         return text
 
-    def _since(self, found: "re.Match[str]", base: int, name: str) -> str:
+    def _since(self, found: re.Match[str], base: int, name: str) -> str:
         number = int(found[2])
         return f"{found[1]}{name}+{number - base}" if number >= base else found[0]
 

@@ -73,7 +73,7 @@ def test_a_leader_paused_under_load_loses_no_write_and_answers_a_queued_request(
         wait_for_same_hash(cluster, client.put("last", "").revision)
 
 
-def answer_to(socket: "zmq.Socket[bytes]", request_id: int) -> Any:
+def answer_to(socket: zmq.Socket[bytes], request_id: int) -> Any:
     while socket.poll(ANSWER_MS):
         frame = envelope.decode_node_frame(socket.recv())
         if frame.request_id == request_id:

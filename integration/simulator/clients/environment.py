@@ -242,7 +242,7 @@ class ClientEnvironment:
         event while another call waits, because both run in the same thread."""
         return object()
 
-    def make_condition(self, lock: "threading.RLock") -> NoWaiter:
+    def make_condition(self, lock: threading.RLock) -> NoWaiter:
         return NoWaiter()
 
     def make_signal(self) -> SimulatedSignal:

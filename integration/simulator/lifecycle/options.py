@@ -4,12 +4,10 @@ import random
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, TypeVar
+from typing import Any
 
 from integration.simulator.network import NetworkConditions
 from integration.simulator.simulation import Simulation
-
-T = TypeVar("T")
 
 
 class Origin(StrEnum):
@@ -140,7 +138,7 @@ def _draw_network(rng: random.Random) -> NetworkConditions:
     )
 
 
-def _subset(rng: random.Random, items: Iterable[T], share: float) -> tuple[T, ...]:
+def _subset[T](rng: random.Random, items: Iterable[T], share: float) -> tuple[T, ...]:
     """Returns about this share of the items, and at least one. A repeated item is more likely."""
     items = list(items)
     return tuple(item for item in items if rng.random() < share) or (rng.choice(items),)

@@ -76,7 +76,7 @@ class SimulatedDisk:
         self._bindings.append(binding)
         return binding
 
-    def copy(self, rng: random.Random) -> "SimulatedDisk":
+    def copy(self, rng: random.Random) -> SimulatedDisk:
         """Returns a disk with the files that a kill would leave now."""
         copied = deepcopy(self, {id(self._rng): rng})
         copied.kill()

@@ -265,11 +265,11 @@ class NameChange:
 
     def __init__(
         self,
-        node: "Node",
+        node: Node,
         *,
         removed: str | None = None,
         added: str | None = None,
-        other: "tuple[Directory, NameChange] | None" = None,
+        other: tuple[Directory, NameChange] | None = None,
     ) -> None:
         self.node = node
         self.removed = removed
@@ -277,7 +277,7 @@ class NameChange:
         self.other = other
         self.survives = False  # set while the consequences of a loss of power are drawn
 
-    def apply(self, names: "dict[str, Node]") -> None:
+    def apply(self, names: dict[str, Node]) -> None:
         if self.removed is not None and names.get(self.removed) is self.node:
             del names[self.removed]
         if self.added is not None:
@@ -339,7 +339,7 @@ class Directory:
         self.names = dict(self._durable)
 
     @property
-    def children(self) -> "list[Node]":
+    def children(self) -> list[Node]:
         """The files and directories under all names, visible or durable."""
         found = {id(node): node for node in (*self.names.values(), *self._durable.values())}
         return list(found.values())

@@ -52,7 +52,7 @@ class Family:
             return None if value is None else (key, value)
         return None
 
-    def scan(self, start: bytes, end: bytes | None) -> "Scan":
+    def scan(self, start: bytes, end: bytes | None) -> Scan:
         found = Scan(self.select(start, end), self.get)
         if len(self._scans) >= SCANS_MAX:
             self._scans = [scan for scan in self._scans if scan() is not None]
@@ -67,7 +67,7 @@ class Family:
         """Ends all scans without an error, because the database is being closed."""
         self._for_scans(Scan.end)
 
-    def _for_scans(self, act: Callable[["Scan"], None]) -> None:
+    def _for_scans(self, act: Callable[[Scan], None]) -> None:
         for reference in self._scans:
             scan = reference()
             if scan is not None:
@@ -212,7 +212,7 @@ class RocksDatabase:
         family = self.families.pop(name)
         self.size_bytes -= sum(change_bytes((family, *row)) for row in family.data.items())
 
-    def copy(self) -> "RocksDatabase":
+    def copy(self) -> RocksDatabase:
         """Returns a durable copy of all visible data, for a checkpoint."""
         duplicate = RocksDatabase()
         for name, family in self.families.items():

@@ -40,7 +40,7 @@ class SimulatedBackend(Backend):
         self._waiting: dict[asyncio.Event, Predicate] = {}
         turning.on_turn = self._wake
 
-    def _make_backend(self) -> "SimulatedBackend":
+    def _make_backend(self) -> SimulatedBackend:
         return self
 
     async def until(self, is_done: Predicate, deadline: float) -> bool:
@@ -96,7 +96,7 @@ class SimulatedBackend(Backend):
     @asynccontextmanager
     async def watch(
         self, key: bytes, range_end: bytes, start_revision: int
-    ) -> AsyncIterator["SimulatedWatch"]:
+    ) -> AsyncIterator[SimulatedWatch]:
         watch = await self._open(make_watch_state(key, range_end, start_revision=start_revision))
         try:
             yield watch
@@ -110,7 +110,7 @@ class SimulatedBackend(Backend):
     async def open_wait(self, wait: QueueWait) -> Feed:
         return Feed(await self._open(wait))
 
-    async def _open(self, watch_state: WatchState) -> "SimulatedWatch":
+    async def _open(self, watch_state: WatchState) -> SimulatedWatch:
         watch_state.known_revision = self.turning.driver.known_revision
         self.turning.driver.open_watch(watch_state)
         self.turning.watches.add(watch_state)
@@ -170,10 +170,10 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         self._simulation = simulation
         self._error: BaseException | None = None
 
-    def start(self, coroutine: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    def start(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Starts a task, whose exception ends the run."""
 
-        def on_done(task: "asyncio.Task[None]") -> None:
+        def on_done(task: asyncio.Task[None]) -> None:
             if not task.cancelled():
                 task.result()
 
@@ -218,10 +218,10 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         if "handle" in context:  # the other reports depend on the garbage collector
             self._error = context["exception"]
 
-    def create_future(self) -> "asyncio.Future[Any]":
+    def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
-    def create_task(self, coro: Any, **options: Any) -> "asyncio.Task[Any]":
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         return asyncio.Task(coro, loop=self, **options)
 
     def get_debug(self) -> bool:

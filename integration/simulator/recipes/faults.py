@@ -69,16 +69,16 @@ class ProcessFaults:
             delay_s = self._rng.choice((0.0, 0.005, 0.3)) * self._rng.random()
             self._loop.call_later(delay_s, self._harm, task)
 
-    def on_round_in_crowd(self, task: "asyncio.Task[None]") -> None:
+    def on_round_in_crowd(self, task: asyncio.Task[None]) -> None:
         """Cancels some rounds at a random time, because a caller at the gate sends no request."""
         if self._rng.random() < CANCELLED_IN_CROWD_SHARE:
             self._loop.call_later(self._rng.random(), self._cancel_unless_calm, task)
 
-    def _cancel_unless_calm(self, task: "asyncio.Task[None]") -> None:
+    def _cancel_unless_calm(self, task: asyncio.Task[None]) -> None:
         if not self.is_calm:  # a cancellation would free a waiter that is stuck
             task.cancel()
 
-    def _harm(self, task: "asyncio.Task[None]") -> None:
+    def _harm(self, task: asyncio.Task[None]) -> None:
         drawn = self._rng.random()
         if self.is_calm or drawn > 0.3:
             task.cancel()

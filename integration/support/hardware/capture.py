@@ -82,7 +82,7 @@ class Capture:
                 found[port].append(packet)
         return {port: b"".join(parts) for port, parts in found.items()}
 
-    def __enter__(self) -> "Capture":
+    def __enter__(self) -> Capture:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -85,12 +85,12 @@ class Network:
         """Returns the command prefix that runs a command on this host."""
         return ["ip", "netns", "exec", self._names[host]]
 
-    def context(self, host: int) -> "zmq.Context[zmq.Socket[bytes]]":
+    def context(self, host: int) -> zmq.Context[zmq.Socket[bytes]]:
         """Returns a ZeroMQ context whose connections start on this host, in whatever thread it is
         used.
         """
 
-        def make() -> "zmq.Context[zmq.Socket[bytes]]":
+        def make() -> zmq.Context[zmq.Socket[bytes]]:
             context = zmq.Context()
             context.socket(zmq.REQ).close(0)  # the first socket starts the I/O thread
             return context
@@ -204,7 +204,7 @@ class Network:
             _ip("netns", "del", name)
         self._tuns, self._names = {}, {}
 
-    def __enter__(self) -> "Network":
+    def __enter__(self) -> Network:
         return self
 
     def __exit__(self, *_: object) -> None:

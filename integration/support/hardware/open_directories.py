@@ -18,7 +18,7 @@ def copy_open_directory(source: Path, target: Path) -> Path:
         before = sorted(source.rglob("*"))
         try:
             shutil.copytree(source, target)
-        except (shutil.Error, FileNotFoundError):  # a file was deleted between listing and copying
+        except shutil.Error, FileNotFoundError:  # a file was deleted between listing and copying
             if time.monotonic() > deadline:
                 raise
         else:

@@ -113,7 +113,7 @@ class Reader:
         with_previous: bool = False,
         exclude: tuple[str, ...] = (),
         is_slow: bool = False,
-    ) -> "Reader":
+    ) -> Reader:
         watch = client.watch(
             key,
             range_end,
@@ -125,7 +125,7 @@ class Reader:
         return cls(watch, key.encode(), end, start_revision, with_previous, exclude, is_slow)
 
     @classmethod
-    def drawn(cls, client: Client, rng: random.Random, *, is_slow: bool) -> "Reader":
+    def drawn(cls, client: Client, rng: random.Random, *, is_slow: bool) -> Reader:
         first, last = sorted(rng.sample(KEYS, 2))
         key, range_end = rng.choice([(first, ""), (first, last), (KEYS[0], KEYS_END)])
         return cls.open(

@@ -87,7 +87,7 @@ def set_option(self: socket.socket, level: int, name: int, *value: Any) -> None:
     socket.SocketType.setsockopt(self, level, name, *value)
 
 
-def run_program(args: Any, **options: Any) -> "subprocess.CompletedProcess[Any]":
+def run_program(args: Any, **options: Any) -> subprocess.CompletedProcess[Any]:
     if args == ["/usr/sbin/sysctl", "-n", "kern.bootsessionuuid"]:
         args = ["/bin/cat", "/proc/sys/kernel/random/boot_id"]
     return LINUX["run"](args, **options)

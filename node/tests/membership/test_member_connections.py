@@ -25,18 +25,18 @@ class Recorded:
         self.snapshot_directories: Mapping[int, int] = {}
 
     @property
-    def peers(self) -> "Recorded":
+    def peers(self) -> Recorded:
         return self
 
     @property
-    def sender(self) -> "Recorded":
+    def sender(self) -> Recorded:
         return self
 
     def set_bootstrap(self, bootstrap: BootstrapId | None) -> None:
         self.bootstraps.append(bootstrap)
 
     @property
-    def receiver(self) -> "Recorded":
+    def receiver(self) -> Recorded:
         return self
 
     def set_members(self, *reported: Any) -> None:

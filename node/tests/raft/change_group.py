@@ -31,17 +31,17 @@ class Group:
     def changer(self) -> Changer:
         return Changer(self.configuration, self.progress, self.last_index, 256)
 
-    def take(self, outcome: tuple[Configuration, dict[int, Progress]]) -> "Group":
+    def take(self, outcome: tuple[Configuration, dict[int, Progress]]) -> Group:
         self.configuration, self.progress = outcome
         return self
 
-    def simple(self, text: str) -> "Group":
+    def simple(self, text: str) -> Group:
         return self.take(self.changer.simple(changes(text)))
 
-    def enter(self, text: str, auto_leave: bool = False) -> "Group":
+    def enter(self, text: str, auto_leave: bool = False) -> Group:
         return self.take(self.changer.enter_joint(auto_leave, changes(text)))
 
-    def leave(self) -> "Group":
+    def leave(self) -> Group:
         return self.take(self.changer.leave_joint())
 
     @property

@@ -63,7 +63,7 @@ class Network:
         self.heal()
 
     @classmethod
-    def of(cls, count: int, *, holes: Sequence[int] = (), **settings: Any) -> "Network":
+    def of(cls, count: int, *, holes: Sequence[int] = (), **settings: Any) -> Network:
         """Returns a network of the voters 1 to `count`, with empty logs."""
         voters = range(1, count + 1)
         return cls(
@@ -71,7 +71,7 @@ class Network:
         )
 
     @classmethod
-    def with_logs(cls, *logs: Sequence[int] | None, **settings: Any) -> "Network":
+    def with_logs(cls, *logs: Sequence[int] | None, **settings: Any) -> Network:
         """Returns a network with one voter per log, from id 1 on. None is a hole."""
         voters = range(1, len(logs) + 1)
         return cls(
@@ -83,7 +83,7 @@ class Network:
         )
 
     @classmethod
-    def as_nodes(cls, count: int, seed: int = 0, **settings: Any) -> "Network":
+    def as_nodes(cls, count: int, seed: int = 0, **settings: Any) -> Network:
         """Like `of`, but with the settings of a real node, and election timeouts from a seed."""
         ids, settings = range(1, count + 1), AS_A_NODE | settings
         return cls(
@@ -99,7 +99,7 @@ class Network:
         learners: Sequence[int] = (),
         server: Callable[..., Server] = Server,
         **settings: Any,
-    ) -> "Network":
+    ) -> Network:
         """Returns a cluster whose members start from a common snapshot, as real nodes do.
 
         A message takes at least one tick, the sender of a snapshot learns whether it arrived, and

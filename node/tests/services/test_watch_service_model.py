@@ -70,7 +70,7 @@ class Model:
         for found in sorted(it for it in self.live if is_in_range(it, (key, range_end))):
             events.append(((found, b"", 0, revision, 0, 0), self.live.pop(found)))
 
-    def seen(self, revision: int, viewer: "Viewer") -> list[WatchEvent]:
+    def seen(self, revision: int, viewer: Viewer) -> list[WatchEvent]:
         seen: list[WatchEvent] = []
         for record, old in self.revisions.get(revision, ()):
             filtered = WatchFlag.NO_PUT if record[4] else WatchFlag.NO_DELETE

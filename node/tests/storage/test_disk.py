@@ -46,7 +46,7 @@ def entry(index: int, hard_state: HardState | None = None) -> Append:
     return Append(StorageAppend(entries=(Entry(1, index),), hard_state=hard_state))
 
 
-def started(log: RecordingLog, **options: Any) -> tuple[DiskThread, "Queue[Durable | DiskFailed]"]:
+def started(log: RecordingLog, **options: Any) -> tuple[DiskThread, Queue[Durable | DiskFailed]]:
     reports: Queue[Durable | DiskFailed] = Queue()
     disk = DiskThread(log, reports.put, **options)
     disk.start()

@@ -198,7 +198,7 @@ class Etcd3(Library):
 
     async def open(self, addresses: Sequence[str]) -> None:
         # Its generated code is from 2018. The old protobuf that accepts this code without the
-        # setting has no compiled version for Python 3.11, so every user gets this implementation.
+        # setting has no compiled version for our Python, so every user gets this implementation.
         os.environ["PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION"] = "python"
         import etcd3
 

@@ -65,7 +65,7 @@ class Queue:
         self._peer, self._addresses, self._name = peer, addresses, f"q{uuid.uuid4().hex}"
 
     @contextmanager
-    def running(self, *arguments: object) -> Iterator["subprocess.Popen[str]"]:
+    def running(self, *arguments: object) -> Iterator[subprocess.Popen[str]]:
         given = (self._peer.library.__name__, self._addresses, self._name, *arguments)
         # procrastinate warns about an application in the main module.
         command = [self._peer.python, "-c", f"from {libraries.__name__} import main; main{given}"]
@@ -75,7 +75,7 @@ class Queue:
             finally:
                 program.kill()
 
-    def result(self, program: "subprocess.Popen[str]") -> Any:
+    def result(self, program: subprocess.Popen[str]) -> Any:
         output, _ = program.communicate(timeout=WAIT_S)
         if program.returncode:
             raise RuntimeError(f"a program with {self._peer.name} has failed")

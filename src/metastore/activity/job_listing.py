@@ -205,7 +205,7 @@ def _info_or_none(
     name = item.key.removeprefix(namespace + FOLDER_OF[kind])
     try:
         return _info(namespace, name, kind, Record.decode(item.value), participants)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 

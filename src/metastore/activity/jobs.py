@@ -66,7 +66,7 @@ class Run(Stored, frozen=True, kw_only=True):
     error: str = ""  # why the run failed or was interrupted
     traceback: str = ""
 
-    def is_same(self, other: "Run | None") -> bool:
+    def is_same(self, other: Run | None) -> bool:
         """The numbers alone begin again if somebody deletes the record."""
         own = (self.number, self.pid, self.started_ms)
         return other is not None and own == (other.number, other.pid, other.started_ms)
@@ -108,7 +108,7 @@ class Record(Stored, frozen=True, kw_only=True):
         is_open = last and last.outcome == INTERRUPTED and last.tick_ms != self.settled_tick_ms
         return last if is_open and self.current is None else None
 
-    def with_result(self, run: Run) -> "Record":
+    def with_result(self, run: Run) -> Record:
         """Returns the record after this run has ended. If another process has taken the job over
         meanwhile, the result ends the attempts at its tick, but replaces no newer result."""
         current, last = self.current, self.last

@@ -127,7 +127,7 @@ class AttemptRecord(Stored, frozen=True, kw_only=True):
         count, reason = self.postponements + 1, reason[:REASON_CHARACTERS_MAX]
         return replace(self, postponements=count, postponed_reason=reason, no_result=False)
 
-    def shortened(self) -> "AttemptRecord":
+    def shortened(self) -> AttemptRecord:
         """Returns the attempt record for a full store, with one failure and short reasons."""
         last = tuple(
             FailedAttempt(attempt=one.attempt, reason=_short(one.reason), at_ms=one.at_ms)

@@ -1,14 +1,12 @@
 """The interface for reading the store, implemented by the client, the dashboard and the node."""
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import Range, prefix_end
 
 PAGE_KEYS = 200
-
-_Name = TypeVar("_Name")
 
 
 class Item(NamedTuple):
@@ -51,14 +49,14 @@ def first_with_prefix(prefix: bytes, limit: int, *, keys_only: bool = False) -> 
     return first_keys(prefix, prefix_end(prefix), limit, keys_only=keys_only)
 
 
-async def read_named(reader: Reader, ranges: Mapping[_Name, Range]) -> dict[_Name, Page]:
+async def read_named[Name](reader: Reader, ranges: Mapping[Name, Range]) -> dict[Name, Page]:
     """Reads the ranges in one call, in order, and returns each page under the name of its range."""
     return dict(zip(ranges, await reader.read(list(ranges.values())), strict=True))
 
 
-async def read_groups(
-    reader: Reader, groups: Mapping[_Name, Sequence[Range]]
-) -> dict[_Name, list[Page]]:
+async def read_groups[Name](
+    reader: Reader, groups: Mapping[Name, Sequence[Range]]
+) -> dict[Name, list[Page]]:
     """Does the same as `read_named`, with several ranges for each name."""
     pages = iter(await reader.read([keys for group in groups.values() for keys in group]))
     return {name: [next(pages) for _ in group] for name, group in groups.items()}

@@ -48,7 +48,7 @@ class _File:
                 os.close(self.descriptor)
 
 
-_FILES: "WeakValueDictionary[tuple[int, int], _File]" = WeakValueDictionary()
+_FILES: WeakValueDictionary[tuple[int, int], _File] = WeakValueDictionary()
 
 
 def _identity(status: os.stat_result) -> tuple[int, int]:

@@ -127,10 +127,8 @@ class _DroppingOutput(io.RawIOBase):
             with suppress(OSError):
                 os.write(self._descriptor, data)
 
-        if sys.is_finalizing():
-            return  # the thread would never start, and Python 3.11 waits for that
         self._last_try = threading.Thread(target=write, name="metastore-output", daemon=True)
-        with suppress(RuntimeError):  # no thread can start
+        with suppress(RuntimeError):  # no thread can start, for example during finalization
             self._last_try.start()
             self._last_try.join(LAST_TRY_S)
 

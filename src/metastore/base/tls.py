@@ -175,7 +175,7 @@ def _load_authorities(context: ssl.SSLContext, path: Path) -> None:
     try:
         with descriptor_path(path) as file:
             context.load_verify_locations(file)
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         raise TlsFilesInvalid(f"{path}: is not a PEM certificate") from None
     except OSError as error:
         raise TlsFilesInvalid(f"{path}: {error.strerror}") from None

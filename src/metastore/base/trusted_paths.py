@@ -132,7 +132,7 @@ def check(path: FilePath) -> None:
             os.close(open_path(path, system.SEARCH_DIRECTORY))
     except ForeignLink:
         raise
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass
 
 
@@ -159,7 +159,7 @@ class _Walk:
         self._path = os.fspath(path)
         self._links_count = 0
 
-    def __enter__(self) -> "_Walk":
+    def __enter__(self) -> _Walk:
         start = "/" if os.path.isabs(self._path) else "."
         self.directory = os.open(start, system.SEARCH_DIRECTORY)
         return self

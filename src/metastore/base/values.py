@@ -111,7 +111,7 @@ def _adapter_or_none(key: _Kind) -> Any:
 
     try:
         return TypeAdapter(key.kind)
-    except PydanticUserError as error:  # such as for a `typing.TypedDict` on Python 3.11
+    except PydanticUserError as error:
         problem = "mixes pydantic's types with a class that pydantic cannot build"
         raise TypeError(f"{_name_of(key.kind)} {problem}; {_ADVICE}") from error
 
@@ -136,7 +136,7 @@ def _convert_with_msgspec(kind: Any, plain: object) -> object:
 def _is_supported(kind: Any) -> bool:
     try:
         msgspec.json.Decoder(kind)
-    except (TypeError, RecursionError):  # msgspec expands a recursive alias without end
+    except TypeError, RecursionError:  # msgspec expands a recursive alias without end
         return False
     return True
 

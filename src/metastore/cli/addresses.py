@@ -10,7 +10,6 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TypeVar
 
 import click
 from click.core import ParameterSource
@@ -33,8 +32,6 @@ from metastore.transport.encryption.tokens import Token, format_url, is_url
 from metastore.transport.errors import SecretFileInvalid
 
 CLUSTER_FILE = "cluster.json"
-
-Kind = TypeVar("Kind", bound=CoreClient)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +88,7 @@ def _resolve(ctx: click.Context) -> _Sources:
     return with_variables
 
 
-def open_client(
+def open_client[Kind: CoreClient](
     ctx: click.Context, kind: type[Kind], *, is_pinned: bool = False, endpoint: str | None = None
 ) -> Kind:
     """Returns a client with the global options. Raises click.UsageError for invalid addresses or
@@ -189,7 +186,7 @@ def read_cluster_or_none(ctx: click.Context) -> ClusterFile | None:
         )
     except OSError as error:
         raise click.UsageError(f"cannot read {path}: {error.strerror}", ctx) from None
-    except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
+    except ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError:
         raise click.UsageError(f"{path} is not a cluster file; use --endpoints", ctx) from None
     if not found.addresses:
         raise click.UsageError(f"{path} lists no nodes; use --endpoints", ctx)

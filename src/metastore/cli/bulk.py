@@ -150,7 +150,7 @@ class Loader:
                 self._keys_under_way |= keys
             while self._under_way:
                 self._settle_first()
-        except (MetastoreError, OSError):
+        except MetastoreError, OSError:
             while self._under_way:
                 with suppress(MetastoreError, OSError):  # the first error is reported
                     self._settle_first()

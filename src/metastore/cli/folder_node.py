@@ -98,7 +98,7 @@ def _process_hint(folder: Path) -> str:
 
     try:
         process_id = int(files.read_end(folder / files.DATA / LOCK_FILE))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
     with suppress(psutil.Error, OSError, ValueError, OverflowError):
         process = psutil.Process(process_id)

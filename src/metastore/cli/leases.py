@@ -4,7 +4,6 @@ Lease ids are hexadecimal numbers.
 """
 
 import time
-from typing import TypeVar
 
 import click
 
@@ -30,8 +29,6 @@ from metastore.client.results import KeepAlive, RevisionResult, decode_only
 from metastore.transport.protocol.operations import Operation
 
 RETRY_S = 0.5  # delay before retrying a lease renewal while the cluster is unavailable
-
-Result = TypeVar("Result")
 
 
 @click.group()
@@ -159,5 +156,5 @@ def list_(ctx: click.Context, output: str) -> None:
     write_result(output, lease_ids, map(str.encode, lease_ids))
 
 
-def _perform(client: Client, operation: Operation, expected: type[Result]) -> Result:
+def _perform[Result](client: Client, operation: Operation, expected: type[Result]) -> Result:
     return decode_only(client.batch([operation], return_errors=True), expected)

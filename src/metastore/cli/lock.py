@@ -216,14 +216,14 @@ class _Relay:
             self.signalled_tree = tree_of(self._process.pid) or self.signalled_tree
             self._process.send_signal(number)
 
-    def begin(self, process: "subprocess.Popen[bytes]") -> None:
+    def begin(self, process: subprocess.Popen[bytes]) -> None:
         self._process = process
         for number in self._early_signals:
             self.take(number, None)
 
 
 @contextmanager
-def _passing_on_signals() -> "Iterator[_Relay]":
+def _passing_on_signals() -> Iterator[_Relay]:
     """Forwards signals instead of ending this process, so that the command decides when to end."""
     relay = _Relay()
     numbers = stop_signals()
@@ -235,7 +235,7 @@ def _passing_on_signals() -> "Iterator[_Relay]":
             signal.signal(number, handler)
 
 
-def _stop(process: "subprocess.Popen[bytes]", orphans: Orphans, remaining_s: float) -> None:
+def _stop(process: subprocess.Popen[bytes], orphans: Orphans, remaining_s: float) -> None:
     """Stops the command. `remaining_s` is the time in seconds until another client may get the
     lock. If it is 0.0, another client may already have the lock."""
     stop_tree(tree_of(process.pid), remaining_s or STOP_S_MAX, orphans.workers)

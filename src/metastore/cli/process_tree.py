@@ -56,7 +56,7 @@ class Orphans:
     """Adopts the command's descendants whose parent ends, if the system allows it. Enter this
     before the command starts."""
 
-    def __enter__(self) -> "Orphans":
+    def __enter__(self) -> Orphans:
         self._foreign = set(tree_of(os.getpid()))  # as after `helper & exec metastore lock ...`
         self._old_handler = signal.getsignal(signal.SIGCHLD)
         self._adopts = set_child_subreaper(True)

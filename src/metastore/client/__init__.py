@@ -28,7 +28,6 @@
     json_values         encodes the argument `json=`
     model_aliases       chooses the names under which the fields of a pydantic model are stored
     coroutine_runner    lets the threaded client run the coroutines that both clients share
-    timeouts            `asyncio.timeout` without the fault that it has in Python 3.11.2
     callbacks           `noop`, the default for optional callbacks
     process_bound       objects that belong to one process, and what a fork does to them
 

@@ -37,14 +37,14 @@ TIMEOUT_S = 5.0
 OPERATIONS_MAX = rules.OPERATIONS_MAX - 1
 REQUEST_BYTES_MAX = schema.REQUEST_BYTES_MAX - HEADER_BYTES_MAX
 # For the test kit; without namespaces. Unlike a WeakSet, it can be copied while threads add to it.
-CLIENTS: "WeakValueDictionary[int, BaseClient]" = WeakValueDictionary()
+CLIENTS: WeakValueDictionary[int, BaseClient] = WeakValueDictionary()
 
 
 @dataclass(frozen=True, slots=True)
 class Scope:
     """Passed instead of endpoints to create a client that shares another client's connections."""
 
-    origin: "BaseClient"
+    origin: BaseClient
     namespace: Namespace
 
 
@@ -67,7 +67,7 @@ class BaseClient(ProcessBound):
         is_pinned: bool = False,
         use_sessions: bool = True,
         secret_file: str | os.PathLike[str] | None = None,
-        context: "zmq.Context[zmq.Socket[bytes]] | None" = None,
+        context: zmq.Context[zmq.Socket[bytes]] | None = None,
         environment: BackgroundEnvironment | None = None,
     ) -> None:
         timeout_s = to_default_timeout(timeout_s)

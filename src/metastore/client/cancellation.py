@@ -21,7 +21,7 @@ from metastore.client.connections.driver import Driver, Predicate
 from metastore.client.leases.lease_state import LeasedKey
 
 # The runs that the current thread or task is inside, the innermost last.
-CALLING: ContextVar[tuple["Cancellable", ...]] = ContextVar("calling", default=())
+CALLING: ContextVar[tuple[Cancellable, ...]] = ContextVar("calling", default=())
 
 
 class RunState(IntEnum):
@@ -198,7 +198,7 @@ def _cancel_unless_it_can_finish(run: Cancellable) -> None:
         raise run.cancellation()
 
 
-def _is_current(task: "asyncio.Task[Any] | None") -> bool:
+def _is_current(task: asyncio.Task[Any] | None) -> bool:
     return task is not None and task is asyncio.current_task(task.get_loop())
 
 

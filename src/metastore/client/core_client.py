@@ -636,7 +636,7 @@ class BlockingBackend(Backend):
     def callback(self, function: Callable[[], object]) -> Callable[[], None]:
         return partial(_call_in_thread, function, self.renewer.environment.has_threads)
 
-    def watch(self, key: bytes, range_end: bytes, start_revision: int) -> "BlockingWatch":
+    def watch(self, key: bytes, range_end: bytes, start_revision: int) -> BlockingWatch:
         return BlockingWatch(self._client.watch(key, range_end, start_revision=start_revision))
 
 
@@ -647,7 +647,7 @@ class BlockingWatch:
     async def get(self, timeout_s: float | None = None) -> Event | None:
         return self._watch.get(timeout_s)
 
-    async def __aenter__(self) -> "BlockingWatch":
+    async def __aenter__(self) -> BlockingWatch:
         return self
 
     async def __aexit__(self, *_: object) -> None:

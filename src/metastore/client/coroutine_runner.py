@@ -17,7 +17,7 @@ from metastore.client.process_bound import ForkAware
 T = TypeVar("T")
 
 
-def run(coroutine: Coroutine[Any, Any, T]) -> T:
+def run[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Runs the coroutine. Returns its result or raises its exception. Raises RuntimeError if the
     coroutine tries to suspend."""
     try:
@@ -32,7 +32,7 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
 class SharedIterator(ForkAware, Iterator[T]):
     """A generator that several threads can read. Each item goes to only one of them."""
 
-    def __init__(self, generator: Generator[T, None, None]) -> None:
+    def __init__(self, generator: Generator[T]) -> None:
         super().__init__()
         self._generator = generator
         self._lock = threading.RLock()
@@ -50,7 +50,7 @@ class SharedIterator(ForkAware, Iterator[T]):
             return next(self._generator)
 
 
-def run_each(generator: AsyncGenerator[T, None]) -> Iterator[T]:
+def run_each[T](generator: AsyncGenerator[T]) -> Iterator[T]:
     """Yields the items of the generator, and closes the generator at the end of the iteration.
 
     The generator must not yield from within an `async for` over another generator, because an event
@@ -59,7 +59,7 @@ def run_each(generator: AsyncGenerator[T, None]) -> Iterator[T]:
     return SharedIterator(_each(generator))
 
 
-def _each(generator: AsyncGenerator[T, None]) -> Generator[T, None, None]:
+def _each[T](generator: AsyncGenerator[T]) -> Generator[T]:
     # At the first `anext`, a running event loop would adopt the generator and later close it.
     hooks = sys.get_asyncgen_hooks()
     try:

@@ -141,7 +141,7 @@ class BatchError(ExceptionGroup[MetastoreError], MetastoreError):
 
     failures: tuple[FailedItem, ...]
 
-    def __new__(cls, summary: str, failures: Sequence[FailedItem]) -> "BatchError":
+    def __new__(cls, summary: str, failures: Sequence[FailedItem]) -> BatchError:
         """Adds the first failure to the text of `summary`."""
         text = f"{summary}; the first is {failures[0]}; `failures` lists all of them"
         group = super().__new__(cls, text, [failure.error for failure in failures])
@@ -150,7 +150,7 @@ class BatchError(ExceptionGroup[MetastoreError], MetastoreError):
 
     def derive(  # type: ignore[override]
         self, errors: Sequence[MetastoreError]
-    ) -> "BatchError":
+    ) -> BatchError:
         """Returns a group with only these errors and their failures, for `except*`."""
         # The error of a failed batch is a group, of which `errors` may contain only a part.
         parts = {id(leaf): error for error in errors for leaf in leaves_of(error)}

@@ -28,7 +28,7 @@ async def scan_pages(
     level: Level = "linearizable",
     key_after: Callable[[bytes], bytes] = lambda last: last + b"\0",
     survives_compaction: bool = False,
-) -> AsyncGenerator[RangeResult, None]:
+) -> AsyncGenerator[RangeResult]:
     """Yields all keys of [key, range_end) in order, page by page.
 
     revision: the revision to read. 0 means the revision of the first page.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from metastore.client import ops
 from metastore.client.arguments import NOT_GIVEN, Level, to_level, to_operations, to_timeout
@@ -50,7 +50,7 @@ Decoder = Callable[[list[BatchResult]], Value]
 MakeRequest = Callable[[Sequence[ops.Operation], ReadLevel], PendingRequest]
 
 
-class Future(ProcessBound, Generic[Value]):
+class Future[Value](ProcessBound):
     """The pending result of a pipelined request.
 
     A future is thread-safe. In a forked process, it raises ClientMisused unless it had completed
@@ -63,7 +63,7 @@ class Future(ProcessBound, Generic[Value]):
         self,
         driver: Driver,
         request: PendingRequest,
-        decode: "Decoder[Value]",
+        decode: Decoder[Value],
         origin: tuple[int, Sequence[ops.Operation]],
     ) -> None:
         # Its position in the pipeline, and the operations of the application.
@@ -179,7 +179,7 @@ class Pipeline(ProcessBound):
         prev_kv: bool = False,
         ignore_value: bool = False,
         ignore_lease: bool = False,
-    ) -> "Future[PutResult]":
+    ) -> Future[PutResult]:
         """Adds a request that stores a value. See Client.put."""
         operation = ops.put(
             key,
@@ -194,11 +194,11 @@ class Pipeline(ProcessBound):
         )
         return self._add([operation], partial(decode_only, expected=PutResult))
 
-    def get(self, key: str | bytes, *, level: Level = "linearizable") -> "Future[KeyValue | None]":
+    def get(self, key: str | bytes, *, level: Level = "linearizable") -> Future[KeyValue | None]:
         """Adds a request that reads a key. See Client.get."""
         return self._add([ops.get(key)], decode_get, to_level(level))
 
-    def delete(self, key: str | bytes) -> "Future[DeleteResult]":
+    def delete(self, key: str | bytes) -> Future[DeleteResult]:
         """Adds a request that deletes a key. See Client.delete."""
         return self._add([ops.delete(key)], partial(decode_only, expected=DeleteResult))
 
@@ -207,7 +207,7 @@ class Pipeline(ProcessBound):
         compares: Comparison | Sequence[Comparison],
         success: Sequence[ops.Operation] = (),
         failure: Sequence[ops.Operation] = (),
-    ) -> "Future[TxnResult]":
+    ) -> Future[TxnResult]:
         """Adds a transaction. See Client.txn."""
         return self._add(
             [ops.txn(compares, success, failure)], partial(decode_only, expected=TxnResult)
@@ -219,7 +219,7 @@ class Pipeline(ProcessBound):
         *,
         return_errors: bool = False,
         level: Level = "linearizable",
-    ) -> "Future[list[BatchResult]]":
+    ) -> Future[list[BatchResult]]:
         """Adds a batch of operations in one request. See Client.batch."""
         operations = to_operations("operations", operations)
 
@@ -256,7 +256,7 @@ class Pipeline(ProcessBound):
         self._held_count = 0
         self._driver.push()
 
-    def __enter__(self) -> "Pipeline":
+    def __enter__(self) -> Pipeline:
         return self
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
@@ -275,9 +275,9 @@ class Pipeline(ProcessBound):
     def _add(
         self,
         operations: Sequence[ops.Operation],
-        decode: "Decoder[Value]",
+        decode: Decoder[Value],
         level: ReadLevel = ReadLevel.LINEARIZABLE,
-    ) -> "Future[Value]":
+    ) -> Future[Value]:
         check_process(self._process_id)
         sent = operations
         if self._namespace is not WHOLE_STORE:
@@ -289,7 +289,7 @@ class Pipeline(ProcessBound):
             future = Future(self._driver, request, decode, (self._added_count, operations))
             return self._add_future(future)
 
-    def _add_future(self, future: "Future[Value]") -> "Future[Value]":
+    def _add_future(self, future: Future[Value]) -> Future[Value]:
         request = future._request
         if self._has_block_ended:
             raise ClientMisused("this pipeline's `with` block has exited; create a new pipeline")
@@ -364,7 +364,7 @@ class Pipeline(ProcessBound):
                 self._driver.wait_for_end(last)
         return has_waited
 
-    def _note_end(self, future: "Future[Any]") -> None:
+    def _note_end(self, future: Future[Any]) -> None:
         request = future._request
         self._size_bytes -= len(request.plain_encoded)
         if request.has_failure:
@@ -374,7 +374,7 @@ class Pipeline(ProcessBound):
             self._progress_at = now
 
 
-def _decode_short(
+def _decode_short[Value](
     namespace: Namespace, decode: Decoder[Value], results: list[BatchResult]
 ) -> Value:
     return decode(namespace.relative_results(results))

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NoReturn, SupportsIndex
 from metastore.client.errors import ClientMisused
 
 # By process ID, because a thread of the parent may have held its lock during the fork.
-_restart_locks: dict[int, "threading.RLock"] = {}
+_restart_locks: dict[int, threading.RLock] = {}
 _inherited: list[object] = []
 
 
@@ -29,7 +29,7 @@ def leak(*objects: object) -> None:
     _inherited.extend(objects)
 
 
-def is_owned(lock: "threading.RLock") -> bool:
+def is_owned(lock: threading.RLock) -> bool:
     """Returns whether the current thread holds this lock."""
     # threading.Condition relies on this method, too, so gevent and eventlet also have it.
     return bool(lock._is_owned())  # type: ignore[attr-defined]

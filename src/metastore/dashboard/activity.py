@@ -123,7 +123,7 @@ async def read_jobs(
     }
 
 
-def _page_of(rows: Sequence[Row], page: int, opened: bytes) -> list[Row]:
+def _page_of[Row: (JobInfo, QueueInfo)](rows: Sequence[Row], page: int, opened: bytes) -> list[Row]:
     return [row for at, row in enumerate(rows) if at // ROWS_MAX == page or _key_of(row) == opened]
 
 

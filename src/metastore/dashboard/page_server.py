@@ -11,7 +11,7 @@ import re
 from base64 import b64decode
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from importlib.resources import files
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from aiohttp import web
 
@@ -85,7 +85,6 @@ _JOB_ACTIONS = {
 _QUEUE_ACTIONS = ("pause", "resume", "retry_now", "cancel", "requeue", "discard")
 
 Reply = Callable[[Caller, Any], Awaitable[dict[str, Any]]]
-Choice = TypeVar("Choice", bound=str)
 
 
 class _File(NamedTuple):
@@ -338,7 +337,7 @@ class PageServer:
 def _bytes_in(body: Any, name: str) -> bytes:
     try:
         return b64decode(body.get(name, ""), validate=True)
-    except (AttributeError, TypeError, ValueError):
+    except AttributeError, TypeError, ValueError:
         raise ApiError(
             Status.INVALID_ARGUMENT, f"metastore: {name} must be base64-encoded"
         ) from None
@@ -358,7 +357,7 @@ def _number_in(body: Any, name: str, default: str = "") -> int:
     return int(text)
 
 
-def _choice_in(body: dict[str, Any], name: str, choices: Collection[Choice]) -> Choice:
+def _choice_in[Choice: str](body: dict[str, Any], name: str, choices: Collection[Choice]) -> Choice:
     for choice in choices:
         if body.get(name) == choice:
             return choice
@@ -372,6 +371,6 @@ async def _read_json(request: web.BaseRequest, bytes_max: int) -> Any:
             return json.loads(await request.clone(client_max_size=bytes_max).read() or b"{}")
     except web.HTTPRequestEntityTooLarge:
         text = f"metastore: the body exceeds {bytes_max} bytes"
-    except (ValueError, RecursionError, TimeoutError, web.RequestPayloadError):
+    except ValueError, RecursionError, TimeoutError, web.RequestPayloadError:
         text = "metastore: the body is not valid JSON"
     raise ApiError(Status.INVALID_ARGUMENT, text)

@@ -75,7 +75,7 @@ def _is_dating_error(period: Period) -> bool:
     return is_whole and period.begin_age_s - period.end_age_s < SILENCE_S_MIN
 
 
-def _was_refuted(condition: Condition, moments: Sequence["_Moment"], at: int) -> bool:
+def _was_refuted(condition: Condition, moments: Sequence[_Moment], at: int) -> bool:
     """Returns whether the records show that the condition did not hold just before a moment."""
     for earlier in map(moments.__getitem__, reversed(range(at))):
         if earlier.end_age_s - moments[at].begin_age_s > NOTICE_S:
@@ -85,7 +85,7 @@ def _was_refuted(condition: Condition, moments: Sequence["_Moment"], at: int) ->
     return False
 
 
-def _moments(records: Mapping[int, Sequence[tuple[float, ClusterState]]]) -> Iterator["_Moment"]:
+def _moments(records: Mapping[int, Sequence[tuple[float, ClusterState]]]) -> Iterator[_Moment]:
     changes: dict[float, dict[int, ClusterState]] = {}
     for node_id, aged_states in records.items():
         for age_s, state in aged_states:
@@ -107,7 +107,7 @@ class _Moment:
         states: Mapping[int, ClusterState],
         begin_age_s: float,
         end_age_s: float,
-        previous: "_Moment | None",
+        previous: _Moment | None,
     ) -> None:
         self.begin_age_s, self.end_age_s = begin_age_s, end_age_s
         self._states = states = _with_working_leaders(states)

@@ -7,7 +7,7 @@ accurate.
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict
-from typing import Any, TypeVar
+from typing import Any
 
 from metastore.dashboard.periods import Period, periods_of
 from metastore.metrics.time_series import SPAN_S, STEP_S, ClusterState, Sample
@@ -24,7 +24,6 @@ _JOINS: dict[str, Callable[[list[float]], float]] = {
 }
 
 Reply = Mapping[str, Any]
-_Record = TypeVar("_Record", Sample, ClusterState)
 
 
 def join(replies: Mapping[int, Reply], now_s: float) -> dict[str, Any]:
@@ -49,7 +48,7 @@ def join(replies: Mapping[int, Reply], now_s: float) -> dict[str, Any]:
     }
 
 
-def _decode(kind: type[_Record], fields: Sequence[Any]) -> _Record:
+def _decode[Record: (Sample, ClusterState)](kind: type[Record], fields: Sequence[Any]) -> Record:
     """Returns the record without any fields that a later release has appended."""
     return kind(*fields[: len(kind._fields)])
 

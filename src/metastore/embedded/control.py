@@ -316,7 +316,7 @@ class Control:
                 return True
         except messages.LaterRelease as error:
             control_socket.send(process.connection, messages.Failed(str(error)))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             pass
         if process.leases and process.exit_fd is not None:
             self._closed[process] = None

@@ -9,7 +9,7 @@ import json
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -37,8 +37,6 @@ LOADING = "loading"  # the file through which a starting node reports progress; 
 # The folder's persistent files and directories, except for the secret file.
 STORED = (DATA, LAST_START, LOG, OLD_LOG, IGNORE, ALIVE)
 READ_BYTES_MAX = 1 << 20
-
-T = TypeVar("T")
 
 
 class LastStart(msgspec.Struct, frozen=True):
@@ -89,7 +87,7 @@ def read_end(path: Path) -> bytes:
         os.close(descriptor)
 
 
-def read_json(path: Path, kind: type[T]) -> T:
+def read_json[T](path: Path, kind: type[T]) -> T:
     """Reads a file from `write_json`. Raises OSError, LaterRelease, or another ValueError if the
     file is corrupt."""
     match json_or_none(read_end(path)):

@@ -139,5 +139,5 @@ def decode_or_none(line: bytes) -> Message | None:
 def json_or_none(data: bytes) -> object:
     try:
         return json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None

@@ -136,7 +136,7 @@ class Access(NamedTuple):
     group: int
 
     @classmethod
-    def of(cls, folder: Path) -> "Access":
+    def of(cls, folder: Path) -> Access:
         """Returns the permissions for the contents of a folder. Raises OSError."""
         status, bits = folder.stat(), system.effective_mode(folder)
         is_root = _is_root(status)
@@ -154,7 +154,7 @@ class Access(NamedTuple):
         return self.mode != DIRECTORY_MODE
 
     @classmethod
-    def of_secret(cls, folder: Path) -> "Access":
+    def of_secret(cls, folder: Path) -> Access:
         """Returns the permissions for the secret. A node refuses a secret that users can read but
         not replace, as in a folder with the sticky bit. Raises OSError."""
         access = cls.of(folder)

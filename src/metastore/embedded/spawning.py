@@ -132,7 +132,7 @@ class Launcher:
             raise NodeStopped(f"the node for {self.folder} cannot start: {reason}")
         return None
 
-    def _wait_for_exit(self, process: "subprocess.Popen[bytes]") -> bytes:
+    def _wait_for_exit(self, process: subprocess.Popen[bytes]) -> bytes:
         """Returns the launcher's stderr. Raises TimeoutError."""
         observer = Observer(self.folder, self.wait_s + LAUNCHER_GRACE_S)
         stderr = cast(IO[bytes], process.stderr)
@@ -170,7 +170,7 @@ class Launcher:
         return variables
 
 
-def _reap(process: "subprocess.Popen[bytes]") -> None:
+def _reap(process: subprocess.Popen[bytes]) -> None:
     with process:
         process.wait()
 

@@ -94,7 +94,7 @@ class Batcher:
                 self._requests.add(task)
                 task.add_done_callback(self._on_done)
 
-    def _on_done(self, task: "asyncio.Task[None]") -> None:
+    def _on_done(self, task: asyncio.Task[None]) -> None:
         self._requests.discard(task)
         self._send()
 

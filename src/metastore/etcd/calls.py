@@ -75,7 +75,7 @@ class Caller:
     # Whether the client presented a verified certificate, with or without a common name.
     has_certificate: bool = False
 
-    def with_metadata(self, token: str, requires_leader: bool) -> "Caller":
+    def with_metadata(self, token: str, requires_leader: bool) -> Caller:
         """Returns the caller of one call on the connection that this caller describes."""
         # A bare "Bearer " is kept as an invalid token, because an empty token means anonymous.
         token = token.removeprefix("Bearer ") or token

@@ -60,7 +60,7 @@ class AcceptedConnection(asyncio.Protocol):
     """An accepted connection, which buffers data until the protocol is known. It counts toward the
     listener's limit until it closes."""
 
-    def __init__(self, listener: "Listener", tls: Tls | None) -> None:
+    def __init__(self, listener: Listener, tls: Tls | None) -> None:
         self._listener = listener
         self._tls = tls
         self._data: bytes | None = b""  # the bytes received so far; None after protocol detection

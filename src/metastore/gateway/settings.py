@@ -102,7 +102,7 @@ class GatewaySettings(EtcdSettings):
             )
 
 
-def _option(field: "Field[Any]") -> click.Option:
+def _option(field: Field[Any]) -> click.Option:
     flag, parse, item = gateway_flag(field.name), field.metadata["parse"], field.metadata["item"]
     variable = "METASTORE_GATEWAY_" + flag[2:].upper().replace("-", "_")
     text = re.sub(r"`(etcd_\w+)`", lambda name: gateway_flag(name[1]), field.metadata["help"])

@@ -29,7 +29,7 @@ class Verdict(NamedTuple):
     summary: str  # one line, such as "needs attention: ..."
 
     @classmethod
-    def of(cls, findings: Iterable[Finding], healthy_summary: str = "") -> "Verdict":
+    def of(cls, findings: Iterable[Finding], healthy_summary: str = "") -> Verdict:
         """Returns the verdict for these findings. `healthy_summary` is the summary if there are
         only notes."""
         found = tuple(sorted(findings, key=lambda one: list(Severity).index(one.severity)))

@@ -52,7 +52,7 @@ class LastRuns:
                     self.times = times
                     return
                 leased.lose()
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 self.lost.wait(RETRY_S)
 
     def check_clock(self, known: Collection[str]) -> None:

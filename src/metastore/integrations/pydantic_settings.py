@@ -6,7 +6,7 @@ from contextlib import suppress
 from datetime import timedelta
 from inspect import getattr_static
 from json import JSONDecodeError
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from metastore.base.user_text import escaping_logger
 from metastore.client.client import Client
@@ -24,8 +24,6 @@ except ModuleNotFoundError as error:
     ) from error
 
 LOG = escaping_logger("metastore.settings")
-
-Settings = TypeVar("Settings", bound=BaseSettings)
 
 
 class _KeySource(EnvSettingsSource):
@@ -80,7 +78,7 @@ class StoreSource(_KeySource):
             super().__init__(settings_cls, mirror.values(), prefix)
 
 
-class LiveSettings(ProcessBound, ForkAware, Generic[Settings]):
+class LiveSettings[Settings: BaseSettings](ProcessBound, ForkAware):
     """Settings that are kept up to date with the keys under `prefix`.
 
     The keys take precedence over the class's own sources. This object is thread-safe, and also
@@ -166,7 +164,7 @@ def _text_of(item: KeyValue) -> Any:
     return item.value
 
 
-def _with_arguments_first(settings_cls: type[Settings]) -> type[Settings]:
+def _with_arguments_first[Settings: BaseSettings](settings_cls: type[Settings]) -> type[Settings]:
     """Returns a class whose arguments override all sources. A class that chooses its own sources
     can rank its arguments lower, or ignore them, so it needs a subclass."""
     hook = "settings_customise_sources"

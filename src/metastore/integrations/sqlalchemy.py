@@ -80,7 +80,8 @@ class Outbox:
 
     def put(
         self,
-        session: "orm.Session | orm.scoped_session[Any] | AsyncSession | sa.Connection",
+        # In quotes, so that `inspect.signature` works without AsyncSession.
+        session: "orm.Session | orm.scoped_session[Any] | AsyncSession | sa.Connection",  # noqa: UP037
         queue: str,
         value: str | bytes | None = None,
         *,
@@ -127,7 +128,7 @@ class Outbox:
     def relay(self, store: Client, engine: sa.Engine) -> Leader: ...
 
     @overload
-    def relay(self, store: aio.Client, engine: "AsyncEngine") -> aio.Leader: ...
+    def relay(self, store: aio.Client, engine: AsyncEngine) -> aio.Leader: ...
 
     def relay(self, store: Any, engine: Any) -> Any:
         """Sends committed messages in the background, until the client is closed.
@@ -169,7 +170,7 @@ class Outbox:
 
     @overload
     def flush(
-        self, store: aio.Client, engine: "AsyncEngine | AsyncConnection"
+        self, store: aio.Client, engine: AsyncEngine | AsyncConnection
     ) -> Coroutine[object, None, None]: ...
 
     def flush(self, store: Any, engine: Any) -> Any:

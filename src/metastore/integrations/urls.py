@@ -30,7 +30,7 @@ class SharedStore(NamedTuple):
     client: Client  # already scoped to the namespace
     leases: SharedLeases
 
-    def with_timeout(self, timeout_s: float) -> "SharedStore":
+    def with_timeout(self, timeout_s: float) -> SharedStore:
         """Returns a view whose client has another default time limit, on the same connections."""
         scope = Scope(self.client._origin or self.client, self.client._namespace)
         return SharedStore(Client(scope, timeout_s=timeout_s), self.leases)

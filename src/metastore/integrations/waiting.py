@@ -3,7 +3,6 @@
 import logging
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from metastore.client.errors import OutcomeUnknown, RequestRefused, Unavailable
 from metastore.transport.protocol.results import Code
@@ -11,12 +10,11 @@ from metastore.transport.protocol.results import Code
 RETRY_S = 1.0
 WARNING_INTERVAL_S = 30.0  # rate limit for warnings, because a store can stay full for hours
 
-T = TypeVar("T")
 
 _next_warnings: dict[str, float] = {}
 
 
-def retry_until_available(
+def retry_until_available[T](
     what: str,
     call: Callable[[], T],
     log: logging.Logger,

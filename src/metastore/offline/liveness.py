@@ -74,7 +74,7 @@ def ask(members: Sequence[MemberRecord], cluster_id: int, timeout_s: float) -> l
 
 
 def _greet(
-    context: "zmq.Context[Socket]", address: str, cluster_id: int, deadline: float
+    context: zmq.Context[Socket], address: str, cluster_id: int, deadline: float
 ) -> Liveness | None:
     """Returns None if no reply arrived, or none that can be decoded."""
     if not address:

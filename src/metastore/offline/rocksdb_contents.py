@@ -116,7 +116,7 @@ class ReadOnlyBinding(Binding):
 
 
 @contextmanager
-def open_rocksdb(path: Path, progress: Progress) -> Iterator["RocksContents"]:
+def open_rocksdb(path: Path, progress: Progress) -> Iterator[RocksContents]:
     with _open_copy(path / "database") as binding:
         yield RocksContents(path, binding, progress)
 

@@ -268,7 +268,7 @@ class LocalCluster(Nodes):
         try:
             connection.request("GET", "/health")
             return connection.getresponse().status == http.HTTPStatus.OK
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
         finally:
             connection.close()

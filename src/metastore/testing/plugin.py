@@ -177,7 +177,7 @@ def _number(text: Any) -> int:
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     """Adds the last log lines of every node to the report of a failed test. This is an old-style
     hook wrapper, so that the plugin also works with old versions of pytest."""
     outcome = yield

@@ -103,13 +103,13 @@ class Reaper:
         _write(self._process, [f"+{item}" for item in sorted(self._registered)])
 
 
-def _pipe_to(process: "subprocess.Popen[bytes]") -> IO[bytes]:
+def _pipe_to(process: subprocess.Popen[bytes]) -> IO[bytes]:
     if process.stdin is None:
         raise BrokenPipeError("it has no standard input")
     return process.stdin
 
 
-def _write(process: "subprocess.Popen[bytes]", lines: Iterable[str]) -> None:
+def _write(process: subprocess.Popen[bytes], lines: Iterable[str]) -> None:
     text = "".join(f"{line}\n" for line in lines)
     pipe = _pipe_to(process)
     pipe.write(text.encode("utf-8", "surrogateescape"))
@@ -123,7 +123,7 @@ def end_group(group: int) -> None:
     """Sends SIGKILL to all remaining processes of a group. Does nothing if the group is empty."""
     try:
         os.killpg(group, signal.SIGKILL)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return  # the group has exited, or another user's processes have reused its ID
 
 

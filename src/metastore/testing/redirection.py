@@ -77,7 +77,7 @@ class Redirection:
                 self._application.end_test()
 
     @contextmanager
-    def cluster(self, options: Mapping[str, Any], *, is_own: bool) -> Iterator["LocalCluster"]:
+    def cluster(self, options: Mapping[str, Any], *, is_own: bool) -> Iterator[LocalCluster]:
         """Gives the current test control of a cluster, and redirects the process to it."""
         from metastore.testing.local import LocalCluster
 
@@ -109,7 +109,7 @@ class Redirection:
             self.url()
 
     @property
-    def application(self) -> "Application":
+    def application(self) -> Application:
         """The clients and jobs of the application under test."""
         from metastore.testing.application import Application
 
@@ -158,19 +158,19 @@ class Redirection:
             if earlier is self and self._main is not None:
                 self.url()
 
-    def _has_keys(self, cluster: "LocalCluster") -> bool:
+    def _has_keys(self, cluster: LocalCluster) -> bool:
         """Most tests of a project do not use the store, and should not pay for a reset."""
         from metastore import ALL_KEYS
 
         self._probe = self._probe or cluster.client(timeout_s=60)
         return bool(self._probe.range(*ALL_KEYS, limit=1, keys_only=True).items)
 
-    def _main_cluster(self) -> "LocalCluster":
+    def _main_cluster(self) -> LocalCluster:
         with self._lock:
             self._main = self._main or self._take(self._options)
             return self._main
 
-    def _take(self, options: Mapping[str, Any]) -> "LocalCluster":
+    def _take(self, options: Mapping[str, Any]) -> LocalCluster:
         from metastore.testing.sharing import Shape, SharedClusters
 
         self._clusters = self._clusters or SharedClusters(Shape(self._options))

@@ -79,6 +79,6 @@ class SharedClusters:
             return False
         try:
             cluster.reset()
-        except (MetastoreError, NodeFailed, RuntimeError, TimeoutError):
+        except MetastoreError, NodeFailed, RuntimeError, TimeoutError:
             return False  # the previous test has damaged the cluster beyond repair
         return True

@@ -2,7 +2,6 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from metastore.base import clock
 
@@ -10,10 +9,8 @@ WAIT_S = 30.0
 # The pauses grow with the wait, because a condition takes processor time from the nodes.
 _BACKOFF_S_MIN, _BACKOFF_S_MAX = 0.02, 0.1
 
-T = TypeVar("T")
 
-
-def eventually(what: str, condition: Callable[[], T | None], timeout_s: float = WAIT_S) -> T:
+def eventually[T](what: str, condition: Callable[[], T | None], timeout_s: float = WAIT_S) -> T:
     """Waits until the condition returns a true value, and returns that value.
 
     Exceptions from the condition propagate. Raises TimeoutError after `timeout_s` seconds, with

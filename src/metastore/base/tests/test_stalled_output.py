@@ -82,15 +82,6 @@ def test_no_write_competes_with_a_blocked_one(monkeypatch: pytest.MonkeyPatch) -
         sys.stderr.write("two\n")
 
 
-def test_no_thread_starts_during_finalization(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Python 3.11 would wait for that thread forever."""
-    monkeypatch.setattr(sys, "is_finalizing", lambda: True)
-    monkeypatch.setattr(stalled_output, "threading", None)
-    with full_pipe() as pipe:
-        use_as_stderr(pipe, 0, monkeypatch)
-        sys.stderr.write("one\n")
-
-
 def test_a_terminal_with_space_for_part_of_the_text_does_not_block(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

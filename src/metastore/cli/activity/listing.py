@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -26,7 +26,6 @@ from metastore.client.errors import PermissionDenied
 
 REASON_CHARACTERS_SHOWN = 120
 _UNITS = ((86400, "d"), (3600, "h"), (60, "min"))
-T = TypeVar("T")
 
 
 def list_all(requests: Requests, namespace: str, subject: Subject) -> Activity:
@@ -42,7 +41,7 @@ def list_all(requests: Requests, namespace: str, subject: Subject) -> Activity:
     return activity
 
 
-def find_all(namespace: str, name: str, read: Callable[[bytes, bytes], T | None]) -> Iterator[T]:
+def find_all[T](namespace: str, name: str, read: Callable[[bytes, bytes], T | None]) -> Iterator[T]:
     """Yields each result of `read(namespace, name)`, beginning with the shortest namespace.
 
     Listings concatenate the two, so the namespace can end at any position in `name`. Raises

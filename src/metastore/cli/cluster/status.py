@@ -281,7 +281,7 @@ def _document(view: ClusterView) -> dict[str, Any]:
     }
 
 
-def _table(view: ClusterView) -> "Table":
+def _table(view: ClusterView) -> Table:
     rows = []
     statuses = view.statuses()
     running = without_errors(statuses)

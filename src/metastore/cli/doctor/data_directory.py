@@ -64,7 +64,7 @@ def check_directory(path: Path, settings: Settings | None = None) -> Iterator[Fi
 def _check_owner(path: Path, settings: Settings) -> Iterator[Finding]:
     try:
         identity = identity_of(path)
-    except (DataDirectoryForeign, FromLaterRelease, OSError):
+    except DataDirectoryForeign, FromLaterRelease, OSError:
         return  # verify_directory reports these errors
     for name, expected in (
         ("cluster_id", settings.cluster_id),

@@ -41,7 +41,7 @@ def _gateway_is_ready(
     without_proxy = build_opener(ProxyHandler({}))  # urllib uses http_proxy even for loopback
     try:
         without_proxy.open(f"{node.etcd}/version", timeout=_REPLY_SECONDS).close()
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return False
     (reply,) = status.ask_all([node.status], "status", _REPLY_SECONDS, security)
     members = newest_members([parse_status(reply)])

@@ -145,7 +145,7 @@ def _decode_lease(fields: dict[str, Any]) -> int:
     lease = fields.get("lease") or 0
     try:
         return lease if isinstance(lease, int) else int(lease, 16)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise BadLine('lease is not a hexadecimal string, such as "5f3a"') from None
 
 

@@ -219,7 +219,7 @@ def event_fields(event: Event) -> dict[str, Any]:
 class ProgressBar:
     """Shows the progress of a command. Without a terminal, `progress` is None."""
 
-    def __init__(self, progress: "Progress | None") -> None:
+    def __init__(self, progress: Progress | None) -> None:
         self._progress = progress
 
     def __call__(self, description: str, done: int, total: int) -> None:
@@ -261,7 +261,7 @@ def make_table(
     *,
     numbers: Sequence[str] = (),
     wraps: bool = False,
-) -> "Table":
+) -> Table:
     """Returns a table of plain text. The columns in `numbers` are aligned to the right."""
     from rich.table import Table
     from rich.text import Text
@@ -279,7 +279,7 @@ def make_table(
     return table
 
 
-def table_text(table: "Table", width: int | None = None) -> str:
+def table_text(table: Table, width: int | None = None) -> str:
     """Returns the lines of a table. Without `width`, it is as wide as the terminal. If the output
     is not a terminal, it is wide enough for complete addresses."""
     from rich.console import Console

@@ -275,7 +275,7 @@ def test_dump_of_one_node_reads_only_from_that_node(make_cluster: Any, run: Run)
     assert "the leader is node 1" in refused.stderr
 
 
-def run_python(*arguments: str, **options: Any) -> "subprocess.CompletedProcess[bytes]":
+def run_python(*arguments: str, **options: Any) -> subprocess.CompletedProcess[bytes]:
     return subprocess.run([sys.executable, *arguments], capture_output=True, timeout=60, **options)
 
 

@@ -34,7 +34,7 @@ Run = Callable[..., Result]
 
 
 @contextmanager
-def running(cluster: Any, *arguments: str, **options: Any) -> Iterator["subprocess.Popen[bytes]"]:
+def running(cluster: Any, *arguments: str, **options: Any) -> Iterator[subprocess.Popen[bytes]]:
     """Runs the command in a new process. Kills the process if the block fails or takes too long."""
     command = [sys.executable, "-m", "metastore.cli.main"]
     command += ["--endpoints", cluster.leader.address, *arguments]
@@ -52,12 +52,12 @@ def running(cluster: Any, *arguments: str, **options: Any) -> Iterator["subproce
             watchdog.cancel()
 
 
-def line_of(process: "subprocess.Popen[bytes]") -> bytes:
+def line_of(process: subprocess.Popen[bytes]) -> bytes:
     assert process.stdout is not None
     return process.stdout.readline().rstrip(b"\n")
 
 
-def errors_of(process: "subprocess.Popen[bytes]") -> bytes:
+def errors_of(process: subprocess.Popen[bytes]) -> bytes:
     assert process.stderr is not None
     return process.stderr.read()
 

@@ -13,7 +13,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, TypeAlias, TypeVar
+from typing import NamedTuple, TypeAlias
 
 from metastore.base import clock
 from metastore.client.aio.driver_thread import Callback, Drained, DriverThread, Wait
@@ -23,13 +23,11 @@ from metastore.client.connections.sessions import UNANSWERED_MAX
 from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError, Unavailable
 from metastore.client.process_bound import ForkAware, leak
-from metastore.client.timeouts import Timeout
 
 TICK_S = 0.1  # how often the writes that wait for a slot are checked for a timeout
 BLOCKED_S = 0.1  # a timer that is this late means that the application blocked the event loop
 STATUS_REQUESTS_MAX = 8  # maximum number of concurrent status requests to one node
 
-Value = TypeVar("Value")
 Waiting: TypeAlias = "asyncio.Future[None]"
 Subscriber: TypeAlias = Callable[[Sequence[EventBatch], MetastoreError | None], None]
 
@@ -214,7 +212,7 @@ class Bridge(ForkAware):
         wait = Wait(is_done, partial(_complete, waiting), probe_nodes=probe_nodes)
         thread.begin_wait(wait)
         try:
-            async with Timeout(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 await waiting
         except TimeoutError:
             # If the application has blocked the loop, the condition may have been true for a long
@@ -417,7 +415,7 @@ class Bridge(ForkAware):
         return Unavailable(text)
 
 
-def _weak(method: Callable[[Value], None]) -> Callable[[Value], None]:
+def _weak[Value](method: Callable[[Value], None]) -> Callable[[Value], None]:
     """Returns a function that calls the method, but does not keep its object in memory."""
     reference = weakref.WeakMethod(method)
 

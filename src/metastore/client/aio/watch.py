@@ -18,7 +18,6 @@ from metastore.client.connections.watch_state import CREDIT_FRAMES, EventBatch, 
 from metastore.client.errors import ClientMisused, MetastoreError, Unavailable
 from metastore.client.namespace import Namespace
 from metastore.client.process_bound import AsyncOnly, leak
-from metastore.client.timeouts import Timeout
 from metastore.client.watch import BaseWatch, Event, Revision
 
 
@@ -91,7 +90,7 @@ class Watch(BaseWatch, AsyncOnly):
         await self._open()
         return await self._next_event_or_none(timeout_s)
 
-    async def revisions(self) -> AsyncGenerator[Revision, None]:
+    async def revisions(self) -> AsyncGenerator[Revision]:
         """Yields the changes grouped by revision, so that a transaction is seen as a whole.
 
         See `metastore.Watch.revisions` for details.
@@ -113,7 +112,7 @@ class Watch(BaseWatch, AsyncOnly):
         """Closes the watch and discards unread events. Closing it again has no effect."""
         self._close()
 
-    def __aiter__(self) -> "Watch":
+    def __aiter__(self) -> Watch:
         return self
 
     async def __anext__(self) -> Event:
@@ -122,7 +121,7 @@ class Watch(BaseWatch, AsyncOnly):
             raise StopAsyncIteration
         return event
 
-    async def __aenter__(self) -> "Watch":
+    async def __aenter__(self) -> Watch:
         try:
             await self._open()
         except asyncio.CancelledError:
@@ -240,7 +239,7 @@ class Watch(BaseWatch, AsyncOnly):
         while not is_done():
             inbox.changed.clear()
             with suppress(TimeoutError):
-                async with Timeout(min(deadline - clock.now(), FOREVER_S)):
+                async with asyncio.timeout(min(deadline - clock.now(), FOREVER_S)):
                     await inbox.changed.wait()
             if clock.now() >= deadline:
                 return

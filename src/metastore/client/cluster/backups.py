@@ -72,7 +72,7 @@ class _RetryLater(Exception):
 
 
 def fetch_backup(
-    context: "zmq.Context[Any]",
+    context: zmq.Context[Any],
     endpoint: str,
     target: Target,
     *,
@@ -127,7 +127,7 @@ def fetch_backup(
 
 
 def _wait_until_current(
-    connection: "_BackupRequests", deadline: float, on_wait: Callable[[], None]
+    connection: _BackupRequests, deadline: float, on_wait: Callable[[], None]
 ) -> int:
     """Returns an index up to which the log has all writes that were acknowledged so far."""
     # A backup contains everything that its node had applied at the time of the request. A node that
@@ -143,7 +143,7 @@ def _wait_until_current(
 
 
 def _fetch(
-    connection: "_BackupRequests",
+    connection: _BackupRequests,
     ready: BackupReady,
     write: Callable[[bytes], object],
     progress: Callable[[int, int], None],
@@ -173,12 +173,12 @@ def _fetch(
 
 
 def _connect(
-    context: "zmq.Context[Any]",
+    context: zmq.Context[Any],
     endpoint: str,
     security: ClientSecurity | None,
     timeout_s: float,
     private_id: bytes,
-) -> "RequestClient | _FolderRequests":
+) -> RequestClient | _FolderRequests:
     """Connects to the endpoint, with the first server key that it accepts. Raises Unavailable if
     there is none."""
     if (folder := folder_or_none(endpoint)) is not None:
@@ -201,7 +201,7 @@ def _connect(
 
 
 def _open(
-    context: "zmq.Context[Any]",
+    context: zmq.Context[Any],
     endpoint: str,
     curve: CurveClient | None,
     lookup_s: float,

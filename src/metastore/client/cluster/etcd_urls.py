@@ -108,7 +108,7 @@ def _named_by_gateway(timeout_s: float, url: HttpUrl) -> str:
         with closing(connection):
             connection.request("GET", "/version")
             named = parse_connect_address(connection.getresponse().getheader(STATUS_HEADER, ""))
-    except (OSError, http.client.HTTPException, BadAddress):
+    except OSError, http.client.HTTPException, BadAddress:
         return ""
     # A gateway reaches its node at the loopback if the node listens on all interfaces.
     return str(Address(url.host, named.port) if named.is_loopback else named)

@@ -55,7 +55,7 @@ POLL_S_MIN, POLL_S_MAX = 0.001, 0.02  # bounds of the polling interval for a `ra
 
 
 def ask_statuses(
-    context: "zmq.Context[zmq.Socket[bytes]]",
+    context: zmq.Context[zmq.Socket[bytes]],
     addresses: Iterable[str],
     timeout_s: float,
     security: ClientSecurity | None = None,
@@ -124,7 +124,7 @@ def may_have_stale_members(replies: Mapping[int, Mapping[str, Any]]) -> bool:
 
 
 async def ask_raft_status(
-    context: "zmq.Context[zmq.Socket[bytes]]",
+    context: zmq.Context[zmq.Socket[bytes]],
     address: str,
     timeout_s: float,
     security: ClientSecurity | None,
@@ -154,7 +154,7 @@ class _StatusRequest:
 
     def __init__(
         self,
-        context: "zmq.Context[Any]",
+        context: zmq.Context[Any],
         address: str,
         security: ClientSecurity | None,
         method: str,

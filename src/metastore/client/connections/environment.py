@@ -131,7 +131,7 @@ class ClientEnvironment(Protocol):
 
     def make_poll(self) -> Poll: ...
 
-    def make_condition(self, lock: "threading.RLock") -> Condition:
+    def make_condition(self, lock: threading.RLock) -> Condition:
         """Returns a condition for a thread that waits while another thread drives."""
         ...
 

@@ -84,7 +84,7 @@ class SocketChannel:
 
     def __init__(
         self,
-        context: "zmq.Context[zmq.Socket[bytes]]",
+        context: zmq.Context[zmq.Socket[bytes]],
         endpoint: str,
         curve: CurveClient | None,
         private_id: bytes = b"",

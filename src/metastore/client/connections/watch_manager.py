@@ -58,7 +58,7 @@ class WatchManager:
         if watch.number:
             self._beginning[watch] = None
 
-    def inherit(self, parent: "WatchManager") -> None:
+    def inherit(self, parent: WatchManager) -> None:
         """Takes over the watches of the parent process after a fork. No node serves them until
         `reopen`, because the child may never read them."""
         self.watches = dict(parent.watches)

@@ -98,7 +98,7 @@ class WatchState:
     def is_catching_up(self) -> bool:
         return self.next_revision <= self._missed_revision
 
-    def anew(self) -> "WatchState":
+    def anew(self) -> WatchState:
         """Returns a watch with the same start that has not been opened yet."""
         return WatchState(self.key, self.range_end, self.first_revision, self._flags)
 

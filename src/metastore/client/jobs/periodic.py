@@ -57,7 +57,7 @@ class Scheduler(Dispatcher):
 
     kind = "job"
     _election: Election | None = None
-    same_name: "_JobsOfName"  # keeps this job's entry in _JOBS alive
+    same_name: _JobsOfName  # keeps this job's entry in _JOBS alive
     due_ms: float = math.inf  # when the next run is due; updated only while this process leads
 
     def __init__(

@@ -153,7 +153,7 @@ def _to_zone(timezone: str | tzinfo) -> tzinfo:
         return UTC
     try:
         return ZoneInfo(timezone)
-    except (KeyError, OSError, TypeError, ValueError):
+    except KeyError, OSError, TypeError, ValueError:
         raise InvalidRequest(
             f'timezone must be a name such as "Europe/Berlin", not {timezone!r:.60}; if this '
             "machine has no time zone database, run pip install tzdata"

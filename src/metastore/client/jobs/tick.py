@@ -2,16 +2,15 @@
 
 from collections.abc import Awaitable, Callable, Iterator
 from datetime import datetime
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from metastore.client.leases.background import Signal
 from metastore.client.runs.calls import AwaitableSignal, Call
 
-Stop = TypeVar("Stop")
 Times: TypeAlias = Callable[[], Iterator[datetime]]
 
 
-class BaseTick(Generic[Stop]):
+class BaseTick[Stop]:
     """The common base of the arguments for regular and coroutine functions."""
 
     def __init__(

@@ -161,7 +161,7 @@ class LeaseTask:
                 lease.lose(ENDED)
             elif (listed := await list_keys(lease, perform, deadline)) is not None:
                 lease.end_doubt(sent_at, listed.revision, listed.keys)
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             await pause(lease.now() + RETRY_S)
 
     async def _renew_and_sweep(self) -> float:
@@ -184,7 +184,7 @@ class LeaseTask:
                     lease.lose(ENDED)
             if lease.is_granted and not lease.lost_reason:
                 await self._sweep(min(due_at, lease.ends_at))
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             return lease.now() + RETRY_S
         return due_at
 
@@ -216,7 +216,7 @@ class LeaseTask:
             return
         try:
             listed = await list_keys(lease, self._renewer.perform, deadline)
-        except (Unavailable, OutcomeUnknown, ClientClosed):
+        except Unavailable, OutcomeUnknown, ClientClosed:
             raise
         except MetastoreError as error:
             LOG.warning("cannot list the keys of a lease: lease=%x error=%s", lease.id, error)

@@ -14,7 +14,7 @@ from abc import abstractmethod
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, Generic, Literal, TypeVar, get_args
+from typing import Any, Literal, TypeVar, get_args
 
 from metastore.client.arguments import check_number, to_seconds
 from metastore.client.coroutine_runner import run
@@ -37,7 +37,6 @@ Level = Literal["linearizable", "local"]
 Command = TypeVar("Command")
 Result = TypeVar("Result")
 Value = TypeVar("Value")
-Machine = TypeVar("Machine", bound=SomeMachine, covariant=True)
 GivenMachine = TypeVar("GivenMachine", bound=SomeMachine)
 
 
@@ -46,7 +45,7 @@ class _Use:
     """The record of an object that the application has given to `state_machine`."""
 
     first_state: bytes
-    user: "weakref.ref[BaseReplicatedMachine]"
+    user: weakref.ref[BaseReplicatedMachine]
     # Keeps an object alive if it does not support weak references, so its id() is not reused.
     kept: object = None
 
@@ -213,7 +212,7 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
             raise ClientMisused("this state machine is closed; create a new one")
 
 
-class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
+class ReplicatedMachine[Machine: SomeMachine](BaseReplicatedMachine):
     """This process's copy of a replicated state machine.
 
     It is thread-safe, and also works after a fork:
@@ -238,7 +237,7 @@ class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
         self._lock = threading.Lock()
         self._user = 0  # the ID of the thread that holds the lock, or 0 if the lock is free
 
-    def apply(self: "ReplicatedMachine[Applying[Command, Result]]", command: Command) -> Result:
+    def apply(self: ReplicatedMachine[Applying[Command, Result]], command: Command) -> Result:
         """Applies the command in all processes, and returns the result of `machine.apply`.
 
         This can also raise the other errors of `Client.put`, in which case the command was not
@@ -296,7 +295,7 @@ class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
         """Stops following commands. The stored state is not affected."""
         run(self._close())
 
-    def __enter__(self) -> "ReplicatedMachine[Machine]":
+    def __enter__(self) -> ReplicatedMachine[Machine]:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -324,7 +323,7 @@ class ReplicatedMachine(BaseReplicatedMachine, Generic[Machine]):
                 self._user = 0
 
 
-class AsyncReplicatedMachine(BaseReplicatedMachine, AsyncOnly, Generic[Machine]):
+class AsyncReplicatedMachine[Machine: SomeMachine](BaseReplicatedMachine, AsyncOnly):
     """The asyncio version of ReplicatedMachine, whose methods are coroutines."""
 
     def __init__(self, client: HasBackend, name: str | bytes, machine: Machine) -> None:
@@ -332,7 +331,7 @@ class AsyncReplicatedMachine(BaseReplicatedMachine, AsyncOnly, Generic[Machine])
         self._loop: asyncio.AbstractEventLoop | None = None
 
     async def apply(
-        self: "AsyncReplicatedMachine[Applying[Command, Result]]", command: Command
+        self: AsyncReplicatedMachine[Applying[Command, Result]], command: Command
     ) -> Result:
         """Applies the command in all processes, and returns the result of `machine.apply`.
 
@@ -366,7 +365,7 @@ class AsyncReplicatedMachine(BaseReplicatedMachine, AsyncOnly, Generic[Machine])
         """Stops following commands. The stored state is not affected."""
         await self._close()
 
-    async def __aenter__(self) -> "AsyncReplicatedMachine[Machine]":
+    async def __aenter__(self) -> AsyncReplicatedMachine[Machine]:
         return self
 
     async def __aexit__(self, *_: object) -> None:

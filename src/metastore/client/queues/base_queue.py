@@ -3,7 +3,7 @@
 import os
 from collections.abc import Sequence
 from datetime import timedelta
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from metastore.activity.messages import MessageInfo
 from metastore.client import ops
@@ -40,10 +40,8 @@ from metastore.transport.protocol.group_keys import BLOCKED
 from metastore.transport.protocol.operations import Ending, Operation
 from metastore.transport.protocol.queue_keys import BODIES, INDEX_KINDS, public_id
 
-AnyMessage = TypeVar("AnyMessage", bound=BaseMessage)
 
-
-class BaseQueue(ProcessBound, Generic[AnyMessage]):
+class BaseQueue[AnyMessage: BaseMessage](ProcessBound):
     """The common base of the threaded and asyncio queues."""
 
     _message_class: type[AnyMessage]

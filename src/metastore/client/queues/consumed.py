@@ -1,17 +1,15 @@
 """The argument that a consumer's function receives."""
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from metastore.base.values import HasValue
 from metastore.client.leases.background import Signal
 from metastore.client.queues.message import ClaimedMessage
 from metastore.client.runs.calls import AwaitableSignal, Call
 
-Stop = TypeVar("Stop")
 
-
-class BaseConsumedMessage(HasValue, Generic[Stop]):
+class BaseConsumedMessage[Stop](HasValue):
     """The common base of the arguments for regular and coroutine functions."""
 
     def __init__(self, message: ClaimedMessage, call: Call, stop: Stop) -> None:

@@ -85,7 +85,7 @@ class Failure(NamedTuple):
         return self.is_expected and self.delay_s is not None
 
     @classmethod
-    def of(cls, cause: object) -> "Failure":
+    def of(cls, cause: object) -> Failure:
         """In an exception group, DoNotRetry takes precedence, and then the longest RetryAfter.
         Causes decide nothing, because the application has replaced them with another exception."""
         # Like `raise`, accept the class as well as an instance.

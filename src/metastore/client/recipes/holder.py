@@ -12,7 +12,7 @@ tries to delete the key. If that attempt does not complete, the lease renewer de
 
 import os
 from collections.abc import Awaitable, Callable, Generator
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 from metastore.client import ops
 from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost, Unavailable
@@ -60,7 +60,7 @@ class KeyOwner(ProcessBound):
                 self._leased = leased
             result = await use(leased)
             is_kept = leased.is_held
-        except (ClientClosed, LeaseLost):
+        except ClientClosed, LeaseLost:
             if self._renewer.is_closing:  # the client was closed during this call
                 raise Unavailable("the client was closed") from None
             raise
@@ -188,10 +188,7 @@ class Holder(KeyOwner):
             self._report()
 
 
-Opened = TypeVar("Opened")
-
-
-class Opening(ProcessBound, AsyncOnly, Generic[Opened]):
+class Opening[Opened](ProcessBound, AsyncOnly):
     """An object that the asyncio client will make, for `await` or `async with`."""
 
     def __init__(self, make: Callable[[], Awaitable[Opened]]) -> None:

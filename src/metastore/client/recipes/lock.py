@@ -8,7 +8,7 @@ import sys
 from contextlib import AsyncExitStack, ExitStack
 from datetime import timedelta
 from types import FrameType
-from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar, Unpack
+from typing import TYPE_CHECKING, NamedTuple, TypeVar, Unpack
 
 from metastore.activity.locks import PREFIX_OF_KIND
 from metastore.client.arguments import check_flag, check_number, to_timeout, to_wait_limit
@@ -35,7 +35,7 @@ class _Block(NamedTuple):
         return self.frame.f_locals.get("self")
 
 
-class BaseLock(ProcessBound, Generic[Held]):
+class BaseLock[Held: BaseAcquisition](ProcessBound):
     """The common base of the threaded and asyncio locks."""
 
     _acquisition_type: type[Held]

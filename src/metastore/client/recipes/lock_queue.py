@@ -114,7 +114,7 @@ class LockQueue:
         return key + b"\0" if end == len(key) else prefix_range(key[: end + 1])[1]
 
 
-async def observe(queue: LockQueue, timeout_s: float) -> AsyncGenerator[tuple[int, KeyValue], None]:
+async def observe(queue: LockQueue, timeout_s: float) -> AsyncGenerator[tuple[int, KeyValue]]:
     """Yields (revision, first participant key) now, and whenever the first participant key or its
     value changes. Ends after `timeout_s` seconds without a change."""
     backend = queue.backend

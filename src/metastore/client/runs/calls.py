@@ -114,7 +114,7 @@ class _Stop(threading.Event):
 class AsyncStop(AsyncSignal):
     """The `stop` of a coroutine. Its `wait` also calls `is_set`."""
 
-    def __init__(self, call: "Call") -> None:
+    def __init__(self, call: Call) -> None:
         super().__init__()
         self._show = call.stop.show
 
@@ -135,10 +135,10 @@ class Call(Cancellable):
     # The maximum time that a folder's node protects the lease from expiring during this call.
     time_limit_s = math.inf
     # An idle task in the application's event loop, which is cancelled when that loop ends.
-    sentinel: "asyncio.Task[Any] | None" = None
+    sentinel: asyncio.Task[Any] | None = None
 
     def __init__(
-        self, function: Function, make_argument: Callable[["Call", Any], object], leased: LeasedKey
+        self, function: Function, make_argument: Callable[[Call, Any], object], leased: LeasedKey
     ) -> None:
         super().__init__(leased)
         self.function = function

@@ -48,7 +48,7 @@ TIMED_OUT_MAX = 3
 T = TypeVar("T")
 
 
-def dispatchers() -> list["Dispatcher"]:
+def dispatchers() -> list[Dispatcher]:
     """Returns the periodic jobs and consumers of this process that have not ended."""
     return [one for one in run_owners() if isinstance(one, Dispatcher)]
 
@@ -69,7 +69,7 @@ class Dispatcher(RunOwner):
     kind: str  # the noun used in logs and errors, such as "job"
     backend: RunnerBackend  # set when the dispatcher starts
     timed_out_max = TIMED_OUT_MAX
-    _sentinel: "asyncio.Task[None] | None" = None  # see Call.sentinel
+    _sentinel: asyncio.Task[None] | None = None  # see Call.sentinel
 
     def __init__(
         self,
@@ -123,7 +123,7 @@ class Dispatcher(RunOwner):
         """`function` must not block."""
         self._on_end = function
 
-    def stop_with(self, sentinel: "asyncio.Task[None]") -> None:
+    def stop_with(self, sentinel: asyncio.Task[None]) -> None:
         """Stops when this idle task ends. The calls learn from it that their loop is ending."""
         self._sentinel = sentinel
         sentinel.add_done_callback(lambda _: self.stop())
@@ -157,7 +157,7 @@ class Dispatcher(RunOwner):
         """Whether it has been started in this process, and has not been stopped."""
         return self._runner is not None and not (self.is_stopped or self.has_ended)
 
-    def has_store_of(self, other: "Dispatcher | Backend") -> bool:
+    def has_store_of(self, other: Dispatcher | Backend) -> bool:
         return not {*self.renewer.driver.endpoints}.isdisjoint(other.renewer.driver.endpoints)
 
     async def _run(self) -> None:

@@ -114,7 +114,7 @@ def _invoke(call: Call, stop: object) -> Any:
 
 
 def _start_task(call: Call, part: _AsyncPart, on_end: Callable[[], object]) -> None:
-    def end(task: "asyncio.Task[Any]") -> None:
+    def end(task: asyncio.Task[Any]) -> None:
         is_cancelled = task.cancelled()
         call.end(asyncio.CancelledError() if is_cancelled else task.exception() or task.result())
         on_end()

@@ -4,6 +4,7 @@ import inspect
 import os
 import sys
 import traceback
+from annotationlib import Format
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -12,13 +13,8 @@ from pathlib import PurePath
 from metastore.activity.jobs import is_same_function
 from metastore.client.errors import ClientMisused, InvalidRequest
 
-if sys.version_info >= (3, 14):
-    from annotationlib import Format
-
-    # An annotation can name a type that is imported only under TYPE_CHECKING.
-    _signature = partial(inspect.signature, annotation_format=Format.FORWARDREF)
-else:
-    _signature = inspect.signature
+# An annotation can name a type that is imported only under TYPE_CHECKING.
+_signature = partial(inspect.signature, annotation_format=Format.FORWARDREF)
 
 # The generators that an executor's `map` returns, after it has submitted all work.
 _MAP_RESULTS = ("result_iterator", "_chain_from_iterable_of_lists")
@@ -80,7 +76,7 @@ class Function:
         """Returns whether another process means this function."""
         return is_same_function(self.origin, origin)
 
-    def replaces(self, old: "Function") -> bool:
+    def replaces(self, old: Function) -> bool:
         """Returns whether this is a new definition of `old`, as in a notebook or after a reload.
         Closures, methods and partials are not: they can share their code, but not their data."""
         if self.given is old.given or not all(map(inspect.isfunction, (self.given, old.given))):
@@ -101,7 +97,7 @@ def _is_unstarted_generator(result: object) -> bool:
     if inspect.isgenerator(result):
         is_unstarted = inspect.getgeneratorstate(result) == inspect.GEN_CREATED
         return is_unstarted and result.gi_code.co_name not in _MAP_RESULTS
-    # Python 3.11 tells only whether an asynchronous generator has finished.
+    # An asynchronous generator that has begun, but not finished, has not done its work either.
     return inspect.isasyncgen(result) and result.ag_frame is not None
 
 

@@ -8,7 +8,7 @@ import asyncio
 import math
 from contextlib import suppress
 from datetime import timedelta
-from typing import Generic, Self, TypeVar
+from typing import Self, TypeVar
 
 from metastore.base import clock
 from metastore.client.arguments import to_timeout
@@ -29,7 +29,7 @@ from metastore.client.runs.shutdown import (
 Started = TypeVar("Started", bound=Dispatcher)
 
 
-class BaseHandle(ProcessBound, Generic[Started]):
+class BaseHandle[Started: Dispatcher](ProcessBound):
     """The common base of the threaded and asyncio handles."""
 
     def __init__(self, dispatcher: Started) -> None:

@@ -7,10 +7,10 @@ from abc import ABC, abstractmethod
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.runs.calls import Call
 
-_OWNERS: dict["RunOwner", None] = {}  # of all clients; a dict keeps the order of declaration
+_OWNERS: dict[RunOwner, None] = {}  # of all clients; a dict keeps the order of declaration
 
 
-def run_owners() -> list["RunOwner"]:
+def run_owners() -> list[RunOwner]:
     """Returns the owners of this process that have not ended."""
     return [one for one in list(_OWNERS) if one.process_id == os.getpid()]
 

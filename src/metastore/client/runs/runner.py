@@ -23,7 +23,7 @@ from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.operations import Operation
 
 # (process ID, the client's renewer) -> its runner
-_RUNNERS: dict[tuple[int, LeaseRenewer], "Runner"] = {}
+_RUNNERS: dict[tuple[int, LeaseRenewer], Runner] = {}
 
 
 class Runner:
@@ -36,7 +36,7 @@ class Runner:
         self._count = 0
 
     @classmethod
-    def join(cls, renewer: LeaseRenewer) -> "Runner":
+    def join(cls, renewer: LeaseRenewer) -> Runner:
         """Returns the runner of a client. The caller must start a coroutine, which calls `leave` at
         its end."""
         with renewer.lock:
@@ -65,7 +65,7 @@ class RunnerBackend(Backend):
         self.namespace = namespace
         self._background = runner.background
 
-    def _make_backend(self) -> "RunnerBackend":
+    def _make_backend(self) -> RunnerBackend:
         return self
 
     async def perform(
@@ -84,7 +84,7 @@ class RunnerBackend(Backend):
         while self.now() < deadline:
             await pause(deadline)
 
-    def watch(self, key: bytes, range_end: bytes, start_revision: int) -> "RunnerWatch":
+    def watch(self, key: bytes, range_end: bytes, start_revision: int) -> RunnerWatch:
         watch_state = make_watch_state(key, range_end, start_revision=start_revision)
         return RunnerWatch(self._background, watch_state)
 
@@ -133,7 +133,7 @@ class RunnerWatch:
         self._driver = background.driver
         self._watch_state = watch_state
 
-    async def __aenter__(self) -> "RunnerWatch":
+    async def __aenter__(self) -> RunnerWatch:
         self._reader = _WakingWatch(self._background, self._watch_state)
         return self
 

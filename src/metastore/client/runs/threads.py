@@ -35,7 +35,7 @@ class Threads:
             ).start()
         inbox.put((work, then))
 
-    def _serve(self, inbox: "queue.SimpleQueue[tuple[Callable[[], object], ...]]") -> None:
+    def _serve(self, inbox: queue.SimpleQueue[tuple[Callable[[], object], ...]]) -> None:
         process_id = os.getpid()
         while True:
             try:

@@ -1,12 +1,9 @@
 """Describes where an application's function is running, or where it has failed."""
 
-import gc
-import os
 import sys
 import threading
 import traceback
 from collections.abc import Iterator
-from contextlib import contextmanager
 from types import FrameType, TracebackType
 from typing import Any
 
@@ -14,8 +11,6 @@ REASON_CHARACTERS_MAX = 1000
 TRACEBACK_CHARACTERS_MAX = 4000
 # The modules that call the function. Their frames, and all frames outside them, are left out.
 _CALLERS = ("metastore.client.runs.execution", "metastore.client.runs.function")
-
-_pausing = threading.Lock()  # held while the garbage collector is paused
 
 
 class Location:
@@ -42,9 +37,7 @@ class Location:
     def stack(self) -> TracebackType | None:
         """Returns the function's current stack, as the traceback of an exception."""
         found = None
-        with _without_garbage_collection():
-            frames = self._frames()
-        for frame in frames:
+        for frame in self._frames():
             if _is_caller(frame):
                 break
             found = TracebackType(found, frame, frame.f_lasti, frame.f_lineno or 0)
@@ -57,32 +50,6 @@ class Location:
         innermost = getattr(self._greenlet, "gr_frame", None)
         innermost = innermost or sys._current_frames().get(self._thread_id)
         return [frame for frame, _ in traceback.walk_stack(innermost)] if innermost else []
-
-
-@contextmanager
-def _without_garbage_collection() -> Iterator[None]:
-    """Before Python 3.12, any allocation can run a finalizer, which can release the GIL. Another
-    thread can then end a frame that is being read, which freezes or crashes the process (CPython's
-    issue 106883)."""
-    with _pausing:
-        was_enabled = gc.isenabled()
-        gc.disable()
-        try:
-            yield
-        finally:
-            if was_enabled:
-                gc.enable()
-
-
-def _end_pause_in_child() -> None:
-    """The thread that has paused the garbage collector does not exist in a forked child."""
-    global _pausing
-    if _pausing.locked():
-        _pausing = threading.Lock()
-        gc.enable()
-
-
-os.register_at_fork(after_in_child=_end_pause_in_child)
 
 
 def reason_of(failure: BaseException | None) -> str:

@@ -22,7 +22,7 @@ class BackupNode:
     """A ROUTER socket in a thread. `on_question`, `on_backup` and `on_fetch` return the reply to a
     request, or None for no reply."""
 
-    def __init__(self, context: "zmq.Context[Any]", keys: Keys | None = None) -> None:
+    def __init__(self, context: zmq.Context[Any], keys: Keys | None = None) -> None:
         self.data = DATA
         self.fetches: list[Fetch] = []
         self.questions: list[envelope.Request] = []

@@ -22,7 +22,7 @@ class Renamed(pydantic.BaseModel):
 
 class Tree(pydantic.BaseModel):
     size: pydantic.PositiveInt = 1
-    children: list["Tree"] = []
+    children: list[Tree] = []
 
 
 class Overridden(pydantic.BaseModel):

@@ -23,7 +23,7 @@ from metastore.client.tests.scripted_watches import (
 OVERTAKE_S = 0.1  # for a thread that is wrongly not blocked; a correct one just waits
 
 
-def overtaken(original: Callable[..., Any], overtake: Callable[[], "Future[Any]"]) -> Any:
+def overtaken(original: Callable[..., Any], overtake: Callable[[], Future[Any]]) -> Any:
     """Returns `original`, which lets another thread run at its first call. The future of this
     thread is in the attribute `others`."""
 

@@ -22,14 +22,14 @@ class Wait(NamedTuple):
     until: Callable[[], object] = bool
 
 
-Program = Generator[Wait, None, None]
+Program = Generator[Wait]
 
 
 class Connection:
     """One end of a connection."""
 
-    peer: "Connection"
-    owner: "Process"  # that has connected
+    peer: Connection
+    owner: Process  # that has connected
 
     def __init__(self) -> None:
         self.inbox: deque[bytes] = deque()

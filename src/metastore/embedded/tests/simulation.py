@@ -59,10 +59,10 @@ class Folder(Kernel):
         self.killed_count += isinstance(process, Node) and process.machine.state in loading
         super().end(process, reason)
 
-    def users(self) -> list["User"]:
+    def users(self) -> list[User]:
         return [one for one in self.processes if isinstance(one, User)]
 
-    def nodes(self) -> list["Node"]:
+    def nodes(self) -> list[Node]:
         return [one for one in self.processes if isinstance(one, Node)]
 
     def name(self, kind: str, version: str) -> str:

@@ -88,7 +88,7 @@ class JwtTokens:
             return None
         try:
             claims = jwt.decode(token, self._checking, algorithms=[self._method], options=_CHECKS)
-        except (jwt.PyJWTError, ValueError):
+        except jwt.PyJWTError, ValueError:
             return None
         user: Any = claims.get("username")
         revision: Any = claims.get("revision")
@@ -152,7 +152,7 @@ def _loaded(data: bytes, name: str, family: str) -> Any:
             key = x509.load_pem_x509_certificate(data).public_key()
         else:
             key = serialization.load_pem_public_key(data)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         # This includes keys that are protected by a password, because the gateway cannot ask for
         # the password.
         pass

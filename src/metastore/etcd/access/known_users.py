@@ -120,7 +120,7 @@ class KnownUsers:
         return await asyncio.shield(task)
 
     async def _ask(
-        self, question: _Question, previous: "asyncio.Task[Credentials] | None"
+        self, question: _Question, previous: asyncio.Task[Credentials] | None
     ) -> Credentials:
         name, level = question
         if previous is not None:

@@ -103,7 +103,7 @@ class SimpleTokens:
             return None
         try:
             sealed = base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_")
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             return None
         if (data := _signed_data_or_none(sealed, signing_key)) is None:
             return None

@@ -54,7 +54,7 @@ class HealthService:
             if changed is self._changed:
                 await changed.wait()
 
-    def _status_of(self, service: str) -> "_Response.ServingStatus":
+    def _status_of(self, service: str) -> _Response.ServingStatus:
         if service not in self._services:
             return _Response.SERVICE_UNKNOWN
         return _Response.SERVING if self._is_serving else _Response.NOT_SERVING

@@ -45,7 +45,7 @@ class NodeClientBackend:
         options.pop("level", None)
         return decode_only([await self._execute(ops.range(key, range_end, **options))], RangeResult)
 
-    def watch(self, key: bytes, range_end: bytes, start_revision: int) -> "NodeClientWatch":
+    def watch(self, key: bytes, range_end: bytes, start_revision: int) -> NodeClientWatch:
         return NodeClientWatch(self._node_client, [(key, range_end)], start_revision)
 
     async def _execute(self, operation: Operation) -> BatchResult:
@@ -95,7 +95,7 @@ class NodeClientWatch:
         item = KeyValue(*kv)
         return Event("put" if item.version else "delete", item, None)
 
-    async def __aenter__(self) -> "NodeClientWatch":
+    async def __aenter__(self) -> NodeClientWatch:
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -233,7 +233,7 @@ class Waiters:
             return
 
     async def _leave(
-        self, entering: "asyncio.Future[Entry]", position: QueuePosition, calls: _Calls
+        self, entering: asyncio.Future[Entry], position: QueuePosition, calls: _Calls
     ) -> None:
         """Ends a call that has given up, and deletes its entry unless the client needs it."""
         has_entered = entering.done()

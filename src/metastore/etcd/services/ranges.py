@@ -47,7 +47,7 @@ _UNLIMITED = 1 << 62
 
 async def pages(
     execute: Execute, operation: Range, first_keys: int = PAGE_KEYS_FIRST
-) -> AsyncGenerator[RangeOk, None]:
+) -> AsyncGenerator[RangeOk]:
     """Yields the result of a Range in parts, at least one. Every part has the revision and the
     count of the whole range. `more` is only valid in the last part. Raises ApiError with
     OUT_OF_RANGE if the revision is compacted in the meantime."""

@@ -59,7 +59,7 @@ def origin_of(url: str) -> str:
     try:
         parts = urlsplit(url)
         port = parts.port or _PORTS[parts.scheme]
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         return ""
     host = parts.hostname or ""
     return f"{parts.scheme}://{'localhost' if host in _LOOPBACK else host}:{port}"

@@ -345,7 +345,7 @@ def _bytes(value: Any) -> bytes:
     if isinstance(value, list):  # Go also accepts bytes as a list of numbers
         try:
             return bytes(value)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             pass
     raise _mismatch(value, "[]uint8")
 

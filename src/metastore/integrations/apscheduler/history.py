@@ -147,7 +147,7 @@ class History:
                     f"cannot store {len(times):,} run times: {error}; LeaderJobStore is made for "
                     f"up to {UNKNOWN_MAX:,} jobs, so combine jobs or use a queue"
                 ) from error
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 if time.monotonic() > deadline:
                     raise
                 time.sleep(RETRY_S)

@@ -157,7 +157,7 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
                 while (claimed := self._claim(allowed, now, permit)) is None:
                     allowed = [job for job in allowed if self.lookup_job(job.id)]
                 due = claimed
-        except (LeaseLost, Unavailable, OutcomeUnknown):
+        except LeaseLost, Unavailable, OutcomeUnknown:
             self._assignment.doubt()
         finally:
             self._starting = due

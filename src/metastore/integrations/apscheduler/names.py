@@ -71,7 +71,7 @@ class Fingerprint(NamedTuple):
     digest: str
 
 
-def call_of(job: Job) -> "partial[Any]":
+def call_of(job: Job) -> partial[Any]:
     """Returns the innermost function with all its arguments."""
     call = partial(job.func, *job.args, **job.kwargs)
     while isinstance(inner := call.func, partial):
@@ -103,7 +103,7 @@ def _arguments_of(job: Job) -> tuple[list[str | None], dict[str, str | None]]:
 def _json_or_none(argument: Any) -> str | None:
     try:
         return json.dumps(argument, sort_keys=True, default=_to_text)
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         return None
 
 

@@ -62,7 +62,7 @@ def _check_call(headers: dict[str, Any], body: Sequence[object]) -> None:
     if not headers.get("id"):
         raise ValueError("the task has no id")
     kinds = (list | tuple, dict, dict | None)
-    if len(body) != len(kinds) or not all(map(isinstance, body, kinds)):
+    if len(body) != len(kinds) or not all(map(isinstance, body, kinds, strict=True)):
         raise ValueError(
             "the body must contain the arguments, the keyword arguments and a dict or null"
         )

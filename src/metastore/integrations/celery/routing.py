@@ -75,7 +75,7 @@ def _binding_or_none(item: KeyValue) -> Binding | None:
         binding = msgspec.json.decode(item.value, type=Binding)
         if binding.queue is not None:
             to_queue_prefix(binding.queue)
-    except (msgspec.DecodeError, ValueError, InvalidRequest):
+    except msgspec.DecodeError, ValueError, InvalidRequest:
         _warn_of_binding(item.key[:200])
         return None
     return binding

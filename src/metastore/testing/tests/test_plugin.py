@@ -342,7 +342,7 @@ class Stub:
         self._name = f"cluster of {nodes}"
         self._done = done
 
-    def __enter__(self) -> "Stub":
+    def __enter__(self) -> Stub:
         self._done.append(f"start {self._name}")
         return self
 

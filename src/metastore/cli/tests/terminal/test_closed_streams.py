@@ -12,7 +12,7 @@ import pytest
 pytestmark = pytest.mark.extended  # starts processes
 
 
-def run(cluster: Any, redirection: str, *arguments: str) -> "subprocess.CompletedProcess[str]":
+def run(cluster: Any, redirection: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Runs the command in a shell that closes streams, for example with `>&-`."""
     command = [sys.executable, "-m", "metastore.cli.main"]
     command += ["--endpoints", cluster.leader.address, *arguments]

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -18,8 +18,6 @@ from metastore import ClientMisused, MetastoreError, PutResult, Unavailable
 from metastore.client.connections import driver, sessions
 from metastore.client.tests.scripted_watches import client_of
 from metastore.transport.protocol.operations import LeaseGrant
-
-T = TypeVar("T")
 
 
 @pytest.fixture
@@ -98,7 +96,7 @@ def close_at_line(cluster: Any, number: int) -> bool:
     return bool(was_closed)
 
 
-def at_line(number: int, interrupt: Callable[[], T], work: Callable[[], object]) -> list[T]:
+def at_line[T](number: int, interrupt: Callable[[], T], work: Callable[[], object]) -> list[T]:
     """Runs `work` and calls `interrupt` before the given line of the driver. Returns a list with
     the result of `interrupt`, or an empty list if `work` executes fewer lines.
     """

@@ -39,7 +39,7 @@ def keyed(make_cluster: Callable[..., FakeCluster]) -> FakeCluster:
 
 
 @pytest.fixture
-def context() -> Iterator["zmq.Context[Any]"]:
+def context() -> Iterator[zmq.Context[Any]]:
     with zmq.Context() as made:
         yield made
 

@@ -84,7 +84,7 @@ class Replicas:
         results = schema.decode_results(operations, first)
         assert results == schema.decode_results(operations, second)
         assert not any(store.repeated_changes for store in stores)
-        return list(map(decode_result, operations, results))
+        return list(map(decode_result, operations, results, strict=True))
 
     def restart(self) -> None:
         save(self.stores["memory"])  # without a node, it has no log to replay

@@ -18,7 +18,7 @@ def client(simulated: SimulatedCluster) -> Client:
     return simulated.client()
 
 
-def request(lock: Lock) -> Generator[Acquisition, None, None]:
+def request(lock: Lock) -> Generator[Acquisition]:
     """Holds the lock as a dependency of FastAPI does, for which threads identify nothing."""
     with lock as held:
         yield held

@@ -40,7 +40,7 @@ class Process:
         backend = SimulatedBackend(self.agent.turning, self.agent.renewer, lambda: None)
         self._limit = aio.RateLimit(backend, "api", 1, interval_s)
 
-    def wait(self) -> "asyncio.Task[None]":
+    def wait(self) -> asyncio.Task[None]:
         async def acquire(position: int) -> None:
             async with self._limit:
                 self.permits[position] = self._simulated.now

@@ -1,6 +1,5 @@
 """The name of a job's function, and whether it gets the tick."""
 
-import sys
 from functools import partial, wraps
 from typing import Any
 
@@ -105,8 +104,7 @@ def test_a_function_that_a_job_cannot_call_is_refused(function: Any, words: str)
 
 def test_annotations_are_not_evaluated() -> None:
     names: dict[str, Any] = {}
-    future = "" if sys.version_info >= (3, 14) else "from __future__ import annotations\n"
-    exec(f"{future}def run(tick: Missing | None) -> int.missing: return tick", names)
+    exec("def run(tick: Missing | None) -> int.missing: return tick", names)
     run = names["run"]
     for given in (run, partial(run), wraps(run)(lambda *arguments: run(*arguments))):
         assert Function(given)("tick") == Function(given, takes_message=True)("tick") == "tick"

@@ -1,12 +1,10 @@
 """The traceback that is stored with a failure."""
 
-import gc
-import sys
 from collections.abc import Callable
 
 import pytest
 
-from metastore.client.runs.tracebacks import TRACEBACK_CHARACTERS_MAX, Location, traceback_of
+from metastore.client.runs.tracebacks import TRACEBACK_CHARACTERS_MAX, traceback_of
 
 
 def function_in(module: str, name: str, then: Callable[[], object]) -> Callable[[], object]:
@@ -36,33 +34,3 @@ def test_a_long_traceback_keeps_the_line_of_the_application_and_the_call_that_it
 
 def test_a_short_traceback_keeps_all_frames() -> None:
     assert stored_traceback(depth=3).count("internal_step") == 3
-
-
-@pytest.mark.parametrize("was_enabled", [True, False])
-def test_no_garbage_collection_starts_while_the_frames_of_a_thread_are_read(
-    was_enabled: bool,
-) -> None:
-    location, collected_in = Location(), set()
-    location.enter_thread()
-
-    def record(*_: object) -> None:
-        frame = sys._getframe()
-        while frame := frame.f_back:
-            collected_in.add(frame.f_code.co_name)
-
-    def read_at(depth: int) -> object:
-        return read_at(depth - 1) if depth else location.stack()
-
-    thresholds = gc.get_threshold()
-    gc.callbacks.append(record)
-    gc.set_threshold(1)
-    (gc.enable if was_enabled else gc.disable)()
-    try:
-        assert read_at(100) is not None
-        assert gc.isenabled() == was_enabled
-    finally:
-        gc.enable()
-        gc.set_threshold(*thresholds)
-        gc.callbacks.remove(record)
-    assert bool(collected_in) == was_enabled
-    assert "_frames" not in collected_in

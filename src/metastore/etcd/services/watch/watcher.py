@@ -43,7 +43,7 @@ Piece: TypeAlias = rpc.WatchResponse | AsyncIterator[rpc.WatchResponse]
 class BufferedBytes:
     """Counts the bytes that watchers hold for their reader, in one stream and in `all_streams`."""
 
-    def __init__(self, all_streams: "BufferedBytes | None" = None) -> None:
+    def __init__(self, all_streams: BufferedBytes | None = None) -> None:
         self.bytes = 0
         self._all_streams = all_streams
 
@@ -77,7 +77,7 @@ class WatchSpec:
     asked_revision: int  # the start revision as the client gave it; can be negative
 
     @classmethod
-    def from_request(cls, request: rpc.WatchCreateRequest) -> "WatchSpec":
+    def from_request(cls, request: rpc.WatchCreateRequest) -> WatchSpec:
         """Converts a WatchCreateRequest. As in etcd, an empty key means the smallest key."""
         flags = WatchFlag.PREV_KV if request.prev_kv else 0
         for kind in request.filters:
@@ -123,7 +123,7 @@ class Watcher:
         watch_id: int,
         spec: WatchSpec,
         held: BufferedBytes,
-        on_update: Callable[["Watcher"], None],
+        on_update: Callable[[Watcher], None],
     ) -> None:
         self.watch_id = watch_id
         self.spec = spec

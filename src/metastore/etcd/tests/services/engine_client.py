@@ -147,7 +147,7 @@ def _is_for(watch: FakeWatch, kv: Any) -> bool:
     return is_inside and is_wanted and kv[3] >= watch.start
 
 
-async def cancelled(call: "asyncio.Future[Any]") -> None:
+async def cancelled(call: asyncio.Future[Any]) -> None:
     call.cancel()
     await asyncio.gather(call, return_exceptions=True)
     assert call.cancelled()

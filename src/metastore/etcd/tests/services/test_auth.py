@@ -53,7 +53,7 @@ class Gateway:
         node_client.access = self.access
         self.service = AuthService(node_client, self.access)
 
-    def other(self) -> "Gateway":
+    def other(self) -> Gateway:
         node_client = AuthNodeClient()
         node_client.state = self.node_client.state
         node_client._index = 1_000_000

@@ -20,7 +20,7 @@ def service(node_client: EngineNodeClient) -> ElectionService:
     return ElectionService(node_client, Waiters(node_client))
 
 
-def standing(service: ElectionService, lease: int, value: bytes = b"v") -> "asyncio.Future[Any]":
+def standing(service: ElectionService, lease: int, value: bytes = b"v") -> asyncio.Future[Any]:
     request = election.CampaignRequest(name=b"e", lease=lease, value=value)
     return asyncio.ensure_future(service.campaign(request, CALLER))
 

@@ -22,7 +22,7 @@ def service(node_client: EngineNodeClient) -> LockService:
     return LockService(node_client, Waiters(node_client))
 
 
-def asking(service: LockService, lease: int) -> "asyncio.Future[Any]":
+def asking(service: LockService, lease: int) -> asyncio.Future[Any]:
     request = lock.LockRequest(name=b"n", lease=lease)
     return asyncio.ensure_future(service.lock(request, CALLER))
 

@@ -179,7 +179,7 @@ class Reader(AbstractAsyncContextManager):
         await turns()
         assert not self._next.done(), self._next.result()
 
-    def _ask(self) -> "asyncio.Task[Any]":
+    def _ask(self) -> asyncio.Task[Any]:
         async def ask() -> Any:
             return await anext(self.responses)
 
