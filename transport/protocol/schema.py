@@ -447,7 +447,7 @@ def decode_results(operations: Sequence[Operation], data: bytes) -> list[Result]
         encoded = _split(data)
         if len(encoded) > len(answered):
             raise ValueError(f"{len(encoded)} results for {len(answered)} operations")
-        return list(map(_result_of, answered, encoded, strict=True))
+        return list(map(_result_of, answered, encoded, strict=False))  # or a single Failure
     except DECODE_ERRORS as error:
         raise MalformedResults(str(error)) from None
 

@@ -68,7 +68,10 @@ def _check_numbers(model: Any) -> None:
     if _NAN_OPTION not in model.model_config:
         kind: Any = type(model)
         serializer = _keeping_nan(kind, kind.__pydantic_validator__)
-        kept = serializer.to_python(model, mode="json", by_alias=True, round_trip=True)
+        try:
+            kept = serializer.to_python(model, mode="json", by_alias=True, round_trip=True)
+        except ValueError:  # the first dump has worked, and may have used up an iterator
+            return
         json.dumps(kept, allow_nan=False)
 
 

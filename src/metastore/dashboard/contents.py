@@ -99,7 +99,7 @@ class UserCalls:
             if error.reason is Reason.COMPACTED:
                 raise errors.Compacted(error.message, 0) from None
             raise
-        return list(map(decode_result, operations, results, strict=True))
+        return list(map(decode_result, operations, results, strict=False))
 
     async def range(self, key: bytes, range_end: bytes, **options: Any) -> RangeResult:
         options.pop("level", None)

@@ -3,6 +3,7 @@
 import enum
 import functools
 import math
+from collections.abc import Iterable
 from datetime import UTC, datetime
 from typing import Annotated, Any, Literal
 
@@ -108,6 +109,14 @@ def test_the_search_for_nan_dumps_a_model_with_its_aliases_and_options() -> None
             return {"data": handler(self)["userData"]}
 
     assert encode_json(User(userData=[b"\xff\xfe", None])) == b'{"data": ["__4=", null]}'
+
+
+def test_a_model_that_can_be_dumped_only_once_is_stored() -> None:
+    class Peak(pydantic.BaseModel):
+        numbers: Annotated[Iterable[int], pydantic.PlainSerializer(lambda found: max(found))]
+        note: Any = None
+
+    assert encode_json(Peak(numbers=[1, 2])) == b'{"numbers": 2, "note": null}'
 
 
 def test_a_null_that_the_application_wants_is_stored() -> None:
