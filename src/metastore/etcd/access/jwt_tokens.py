@@ -68,8 +68,11 @@ class JwtTokens:
                 f"--auth-token: sign-method {self._method!r} is not one of {names}"
             )
         self.ttl_s = _to_seconds(options["ttl"]) if "ttl" in options else TOKEN_TTL_S
-        keys = _secret_of(options) if family == _HMAC else _keys_of(options, family)
-        self._signing, self._checking = keys
+        signing, checking = _secret_of(options) if family == _HMAC else _keys_of(options, family)
+        if self._method in _CURVE_BITS and (bits := checking.key_size) != _CURVE_BITS[self._method]:
+            raise TokenSpecInvalid(f"--auth-token: {self._method} cannot use a {bits}-bit curve")
+        self._signing = None if signing is None else self._bound(signing, "priv-key")
+        self._checking = self._bound(checking, "pub-key")
         self._try_out()
 
     def issue(self, subject: TokenSubject, now_s: float) -> str:
@@ -103,11 +106,15 @@ class JwtTokens:
             return None
         return Claims(user, int(revision), False, expires_at)
 
+    def _bound(self, key: Any, name: str) -> jwt.Key:
+        try:
+            return jwt.Key.load(key, self._method)
+        except jwt.PyJWTError as error:
+            text = f"--auth-token: {name} cannot be used with {self._method}: {error}"
+            raise TokenSpecInvalid(text) from None
+
     def _try_out(self) -> None:
         """Raises TokenSpecInvalid if the keys do not fit the method or each other."""
-        if self._method in _CURVE_BITS and self._checking.key_size != _CURVE_BITS[self._method]:
-            bits = self._checking.key_size
-            raise TokenSpecInvalid(f"--auth-token: {self._method} cannot use a {bits}-bit curve")
         if self._signing is None:
             return
         try:

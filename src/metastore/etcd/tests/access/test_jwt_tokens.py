@@ -62,7 +62,7 @@ def test_a_jwt_with_another_signing_method_is_refused(tmp_path: Path) -> None:
     reported = {"username": "ann", "revision": 6, "exp": 9_999_999_999}
     unsigned = jwt.encode(reported, "", algorithm="none")
     assert tokens.read_or_none(unsigned, b"") is None
-    forged = jwt.encode(reported, "not the key, but as long as one.", algorithm="HS256")
+    forged = jwt.encode(reported, jwt.Key.load("not the key, but as long as one.", "HS256"))
     assert tokens.read_or_none(forged, b"") is None
     tokens, right_key = read_spec(keys_of("RS256", tmp_path)), (tmp_path / "key").read_bytes()
     assert [read_back(tokens, right_key, method) for method in ("RS256", "PS256")] == [True, False]
@@ -103,7 +103,7 @@ def hmac_spec(folder: Path) -> str:
 
 
 def signed(**claims: Any) -> str:
-    return jwt.encode(CLAIMS | claims, SECRET, "HS256")
+    return jwt.encode(CLAIMS | claims, jwt.Key.load(SECRET, "HS256"))
 
 
 def written(folder: Path, name: str, key: Any) -> Any:
@@ -183,7 +183,7 @@ async def test_with_auth_disabled_a_jwt_is_accepted_and_an_invalid_token_is_refu
 
 
 def read_back(tokens: Tokens, key: Any, method: str) -> bool:
-    return tokens.read_or_none(jwt.encode(CLAIMS, key, method), b"") is not None
+    return tokens.read_or_none(jwt.encode(CLAIMS, jwt.Key.load(key, method)), b"") is not None
 
 
 def test_a_public_key_may_come_in_a_certificate(tmp_path: Path) -> None:
