@@ -86,7 +86,12 @@ class _Stop(threading.Event):
         self.set()
 
     def is_set(self) -> bool:
-        return self.show(super().is_set())
+        return self.show(self.peek())
+
+    def peek(self) -> bool:
+        """Returns `is_set` for the client itself. gevent can replace `threading.Event` after this
+        class was defined, so only `super` finds its base."""
+        return super().is_set()
 
     def show(self, is_set: bool) -> bool:
         """Returns `is_set`, which the application is about to see."""
@@ -165,7 +170,7 @@ class Call(Cancellable):
     @property
     def is_stopped(self) -> bool:
         """Whether `stop` is set. Unlike `stop.is_set`, this does not count as a look at it."""
-        return threading.Event.is_set(self.stop)
+        return self.stop.peek()
 
     @property
     def is_in_coroutine(self) -> bool:
