@@ -391,6 +391,7 @@ def history(seed: int, tmp_path: Path) -> Iterator[History]:
     replicas.close()
 
 
+@pytest.mark.rocksdb
 @pytest.mark.parametrize(
     "seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 100))]
 )
