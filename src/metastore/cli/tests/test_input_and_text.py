@@ -34,9 +34,10 @@ def huge(tmp_path: Path) -> Path:
 def test_a_huge_input_is_refused_after_reading_its_beginning(
     run: Run, huge: Path, words: tuple[str, ...]
 ) -> None:
-    with huge.open("rb") as file:
-        done = run(*words, input=file)
-        assert file.tell() < 65 << 20
+    # The runner of an older click closes its input.
+    with huge.open("rb", 0) as file, open(file.fileno(), "rb", closefd=False) as given:
+        done = run(*words, input=given)
+        assert 0 < file.tell() < 65 << 20
     assert (done.exit_code > 0, " MiB" in done.stderr, len(done.stderr) < 500) == (True,) * 3
 
 
