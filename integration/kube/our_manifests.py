@@ -41,6 +41,8 @@ def back_up_and_restore(api: Api) -> None:
     page = (ROOT / "docs/operations/containers.md").read_text("utf-8")
     blocks = re.findall("```sh\n(.*?)```", page.partition("### Backups")[2], re.DOTALL)
     script = re.sub(r"^ *kubectl exec .*\n", "", "".join(blocks), flags=re.MULTILINE)
+    # No pod has waited for the claim of the backups, so it can be bound later than the others.
+    eventually("all claims are bound", lambda: all(_volumes(api).values()), WAIT_S)
     before, is_over = _volumes(api), Event()
     with ThreadPoolExecutor(1) as pool:
         kubelet = pool.submit(_report_on_pods, api, is_over)
@@ -51,7 +53,10 @@ def back_up_and_restore(api: Api) -> None:
     restored = kubelet.result()
     _wait_until_placed(api)
     after = _volumes(api)
-    assert [name for name in before if before[name] == after[name]] == ["metastore-backups"]
+    assert [name for name in before if before[name] == after[name]] == ["metastore-backups"], (
+        before,
+        after,
+    )
     assert after["data-metastore-1"] == restored
 
 
