@@ -68,7 +68,7 @@ its worst round beats the best one of the others, and its median leads by more t
   collects these confirmations while the leader reads. ZooKeeper replies from the copy of one
   server, which can be outdated.
 * The tasks share one client. kazoo has no asyncio, so they await its `set_async` and `get_async`.
-  redis-py and psycopg open one connection for each task. Both run without their optional
+  redis-py and psycopg open one connection for each task. Both run with their optional
   extensions in C.
 * The hits of a rate limit use the fixed window of `limits`, with 1,000 visitors in turn.
 * Celery has one prefork worker with two processes and `task_acks_late`, which empties a backlog of
