@@ -45,7 +45,7 @@ _REACTIONS = (LeaseLost, ClientClosed, asyncio.CancelledError, KeyboardInterrupt
 
 
 class Outcome(Enum):
-    """What a call counts as."""
+    """The result of a call, as its job, consumer or task records it."""
 
     NOT_BEGUN = auto()
     SUCCEEDED = auto()
