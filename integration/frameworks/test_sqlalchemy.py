@@ -29,11 +29,10 @@ from metastore.testing.waiting import eventually
 GUIDE = "integrations/sqlalchemy.md"
 outbox = Outbox(metadata := sa.MetaData())
 POINTS = range(12)  # before and after each of the six calls that move one batch
+MARIADB = pytest.param("mariadb", marks=pytest.mark.long)
 
 
-@pytest.fixture(
-    scope="module", params=["sqlite", "postgresql", pytest.param("mariadb", marks=pytest.mark.long)]
-)
+@pytest.fixture(scope="module", params=["sqlite", "postgresql", MARIADB])
 def url(request, tmp_path_factory):
     if request.param == "sqlite":
         yield f"sqlite:///{tmp_path_factory.mktemp('sqlite')}/app.db"
@@ -277,9 +276,32 @@ def test_a_relay_that_is_suspended_after_its_delete_blocks_no_other(metastore_st
             overtaken.append(outbox.flush(metastore_store, impatient))
 
     commit(engine, "a")
-    outbox.flush(metastore_store, engine)
+    outbox.flush(metastore_store, engine.execution_options(isolation_level="REPEATABLE READ"))
     impatient.dispose()
     assert (received(metastore_store), len(overtaken)) == (["a"], 1)
+
+
+@only(MARIADB)
+def test_a_relay_never_reads_uncommitted_rows(metastore_store, engine):
+    dirty = sa.create_engine(engine.url, isolation_level="READ UNCOMMITTED")
+    with engine.connect() as connection:
+        outbox.put(connection, "mails", "rolled back")
+        outbox.flush(metastore_store, dirty)
+        with dirty.connect() as reader:  # the application keeps its level
+            assert reader.execute(outbox.table.select()).all()
+    dirty.dispose()
+    assert received(metastore_store) == []
+
+
+@only("postgresql")
+def test_a_relay_replaces_a_connection_that_has_become_read_only(metastore_store, engine):
+    commit(engine, "a")
+    with engine.begin() as connection:
+        connection.exec_driver_sql("SET default_transaction_read_only = on")
+    with pytest.raises(sa.exc.DBAPIError, match="read-only"):
+        outbox.flush(metastore_store, engine)
+    outbox.flush(metastore_store, engine)
+    assert received(metastore_store) == ["a"]
 
 
 def test_the_backlog_of_one_queue_delays_no_other(metastore_store, engine):

@@ -50,6 +50,7 @@ BATCH_MAX = 64  # a message takes two of a transaction's 128 operations
 BATCH_BYTES_MAX = 1 << 20
 VALUE_BYTES_MAX = 1536 * 1024  # what a node accepts by default
 QUEUE_LENGTH_MAX = 255
+MYSQL = ("mysql", "mariadb")  # the names of its dialects
 
 
 class Outbox:
@@ -63,7 +64,7 @@ class Outbox:
     """
 
     def __init__(self, metadata: sa.MetaData) -> None:
-        binary = sa.LargeBinary().with_variant(mysql.MEDIUMBLOB, "mysql", "mariadb")  # not 64 KiB
+        binary = sa.LargeBinary().with_variant(mysql.MEDIUMBLOB, *MYSQL)  # not 64 KiB
         self.table = sa.Table(
             "metastore_outbox",
             metadata,
@@ -199,9 +200,6 @@ class _Mover:
                 "a second client of that kind"
             )
         self._is_connection = not hasattr(engine, "connect")
-        if not self._is_connection and engine.dialect.name != "sqlite":
-            # A relay that is suspended before its COMMIT would block the others with its locks.
-            engine = engine.execution_options(isolation_level="AUTOCOMMIT")
         self._table, self._store, self._engine = table, store, engine
         self._batch_size = BATCH_MAX
         self.wait_s = WAIT_S_MAX  # how long a relay waits before its next `flush`
@@ -273,10 +271,29 @@ class _Mover:
         if self._is_connection:
             return _rows_of(await _result(self._engine.execute(statement)))
         if isinstance(self._engine, sa.Engine):
-            with self._engine.begin() as connection:
-                return _rows_of(connection.execute(statement))
-        async with self._engine.begin() as connection:
-            return _rows_of(await connection.execute(statement))
+            with self._engine.connect() as connection:
+                return _execute_alone(connection, statement)
+        async with self._engine.connect() as connection:
+            rows: Sequence[Any] = await connection.run_sync(_execute_alone, statement)
+            return rows
+
+
+def _execute_alone(connection: sa.Connection, statement: Any) -> Sequence[Any]:
+    """Commits one statement, whatever state the application's engine gives its connections."""
+    if connection.dialect.name == "sqlite":  # a database in memory would end with its connection
+        with connection.begin():
+            return _rows_of(connection.execute(statement))
+    # A relay that is suspended before its COMMIT would block the others with its locks.
+    connection.execution_options(isolation_level="AUTOCOMMIT")
+    try:
+        with connection.begin():
+            if connection.dialect.name in MYSQL:
+                # AUTOCOMMIT keeps READ UNCOMMITTED, and a binary log can forbid READ COMMITTED.
+                connection.exec_driver_sql("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+            return _rows_of(connection.execute(statement))
+    except sa.exc.DBAPIError:
+        connection.invalidate()  # after a failover, it may lead to a replica
+        raise
 
 
 def _first_batch(heads: Sequence[Any], refused: Container[str]) -> Iterator[Any]:
