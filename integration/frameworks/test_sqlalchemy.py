@@ -304,6 +304,27 @@ def test_a_relay_replaces_a_connection_that_has_become_read_only(metastore_store
     assert received(metastore_store) == ["a"]
 
 
+@only("postgresql", MARIADB)
+def test_an_open_transaction_blocks_no_relay(metastore_store, engine):
+    with engine.connect() as slow:
+        outbox.put(slow, "imports", "open")
+        commit(engine, *"abcde")
+        outbox.flush(metastore_store, engine)
+    assert received(metastore_store) == [*"abcde"]
+
+
+@only("postgresql", MARIADB)
+def test_a_relay_follows_the_schema_translate_map(metastore_store, engine):
+    tenant = engine.execution_options(schema_translate_map={None: "tenant"})
+    with tenant.begin() as connection:
+        connection.execute(sa.schema.CreateSchema("tenant"))
+        metadata.create_all(connection)
+    commit(tenant, "a")
+    for _ in range(2):
+        outbox.flush(metastore_store, tenant)
+    assert received(metastore_store) == ["a"]
+
+
 def test_the_backlog_of_one_queue_delays_no_other(metastore_store, engine):
     commit(engine, *["news"] * 300, queue="bulk")
     commit(engine, "new password")

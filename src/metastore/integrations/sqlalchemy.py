@@ -35,6 +35,7 @@ try:
     import sqlalchemy as sa
     from sqlalchemy import orm
     from sqlalchemy.dialects import mysql
+    from sqlalchemy.ext.compiler import compiles
 except ModuleNotFoundError as error:
     raise ImportError(
         "this module requires SQLAlchemy 2: pip install 'SQLAlchemy[asyncio]'"
@@ -261,7 +262,7 @@ class _Mover:
         done = [token for token in ids if has_won or token not in unsent]
         # Only rows that are known to be sent, so that even a wrong reply in step 2 loses nothing.
         if sent := [row.id for row in rows if row.token in done]:
-            await self._execute(table.delete().where(table.c.id.in_(sent), table.c.token.in_(done)))
+            await self._execute(_Delete(table).where(table.c.id.in_(sent), table.c.token.in_(done)))
         if done and not self._is_connection:  # whose rollback would bring the rows back
             await _result(txn([], [ops.delete(PREFIX + token) for token in done]))
         return has_won
@@ -294,6 +295,21 @@ def _execute_alone(connection: sa.Connection, statement: Any) -> Sequence[Any]:
     except sa.exc.DBAPIError:
         connection.invalidate()  # after a failover, it may lead to a replica
         raise
+
+
+class _Delete(sa.Delete):
+    """Deletes rows by their IDs, and locks no others."""
+
+    inherit_cache = True
+
+
+@compiles(_Delete, *MYSQL)
+def _delete_by_primary_key(statement: Any, compiler: Any, **options: Any) -> str:
+    """MariaDB would scan a small table, and wait for the uncommitted rows of other transactions. It
+    accepts a hint only in this form, which SQLAlchemy cannot express."""
+    name = compiler.preparer.format_table(statement.table)
+    condition = compiler.process(statement.whereclause, **options)
+    return f"DELETE {name} FROM {name} FORCE INDEX (PRIMARY) WHERE {condition}"
 
 
 def _first_batch(heads: Sequence[Any], refused: Container[str]) -> Iterator[Any]:
