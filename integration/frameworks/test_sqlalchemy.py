@@ -325,6 +325,20 @@ def test_a_relay_follows_the_schema_translate_map(metastore_store, engine):
     assert received(metastore_store) == ["a"]
 
 
+@only("sqlite")
+def test_only_a_relay_raises_a_refusal_before_the_end_of_a_backlog(metastore_store, engine):
+    commit(engine, "edited")
+    with engine.begin() as connection:
+        connection.execute(outbox.table.update().values(options=""))
+    commit(engine, *["news"] * 300, queue="news")
+    with pytest.raises(InvalidRequest, match="row 1"):
+        run(_Mover(outbox.table, metastore_store, engine).flush(lambda: False, refusal_s=0))
+    assert 0 < metastore_store.queue("news").count() < 300
+    with pytest.raises(InvalidRequest, match="row 1"):
+        outbox.flush(metastore_store, engine)
+    assert metastore_store.queue("news").count() == 300
+
+
 def test_the_backlog_of_one_queue_delays_no_other(metastore_store, engine):
     commit(engine, *["news"] * 300, queue="bulk")
     commit(engine, "new password")
@@ -345,7 +359,7 @@ def test_a_relay_looks_again_sooner_after_it_has_found_rows(metastore_store, eng
 
 
 @only("sqlite")
-def test_a_queue_that_the_token_may_not_write_holds_back_no_other(engine):
+def test_a_queue_that_the_token_may_not_write_holds_back_no_other(engine, caplog):
     with LocalCluster(1, secret=True) as cluster, cluster.client() as operator:
         prefixes = ["_outbox/", "_elections/outbox/", "_queues/mails/"]
         with client_of(cluster, add_token(operator, "relay", write=prefixes)) as store:
@@ -357,6 +371,7 @@ def test_a_queue_that_the_token_may_not_write_holds_back_no_other(engine):
             with outbox.relay(store, engine):
                 commit(engine, "c")
                 assert eventually("a message", lambda: received(operator)) == ["c"]
+                eventually("a log line", lambda: "outbox relay failed" in caplog.text)
         outbox.flush(operator, engine)
         assert received(operator, "audit") == ["secret"]
 

@@ -18,6 +18,7 @@ The table's columns, and the names in its column `options`, are stored data.
 import functools
 import inspect
 import json as json_module
+import math
 import time
 import uuid
 from collections.abc import Callable, Container, Coroutine, Iterator, Sequence
@@ -47,6 +48,7 @@ if TYPE_CHECKING:  # this import needs greenlet
 PREFIX = "_outbox/"
 # A relay waits for about a tenth of the time since it last sent a message, within these bounds.
 WAIT_S_MIN, WAIT_S_MAX, WAIT_GROWTH = 0.01, 0.2, 1.1
+REFUSAL_S = 2.0  # how long a relay serves other queues before it reports a refusal and tries again
 BATCH_MAX = 64  # a message takes two of a transaction's 128 operations
 BATCH_BYTES_MAX = 1 << 20
 VALUE_BYTES_MAX = 1536 * 1024  # what a node accepts by default
@@ -156,16 +158,18 @@ class Outbox:
 
         def work(leadership: Leadership) -> None:
             while not is_master and not leadership.lost.wait(mover.wait_s):
-                run(mover.flush(leadership.lost.is_set))
+                run(mover.flush(leadership.lost.is_set, REFUSAL_S))
 
         async def work_in_loop(leadership: aio.Leadership) -> None:
             while not await leadership.lost.wait(mover.wait_s):
-                await mover.flush(leadership.lost.is_set)
+                await mover.flush(leadership.lost.is_set, REFUSAL_S)
 
         # Each relay is the only candidate of its election. A shared name would let one database
         # silence another, and a relay that hangs silence all others.
         name = f"outbox/{uuid.uuid4().hex[:12]}"
-        return store.lead_in_background(name, work if isinstance(store, Client) else work_in_loop)
+        function: Any = work if isinstance(store, Client) else work_in_loop
+        function._log_name = "outbox relay"
+        return store.lead_in_background(name, function)
 
     @overload
     def flush(self, store: Client, engine: sa.Engine | sa.Connection) -> None: ...
@@ -205,12 +209,15 @@ class _Mover:
         self._batch_size = BATCH_MAX
         self.wait_s = WAIT_S_MAX  # how long a relay waits before its next `flush`
 
-    async def flush(self, must_stop: Callable[[], bool]) -> None:
-        """Sends the waiting rows, and then raises the first refusal."""
+    async def flush(self, must_stop: Callable[[], bool], refusal_s: float = math.inf) -> None:
+        """Sends the waiting rows, and then raises the first refusal. After `refusal_s`, a refusal
+        no longer waits for the backlog of other queues."""
         self.wait_s = min(self.wait_s * WAIT_GROWTH, WAIT_S_MAX)
         refusals: dict[str, MetastoreError] = {}
+        deadline = time.monotonic() + refusal_s
         while await self._sweep(refusals, must_stop):
-            pass
+            if refusals and time.monotonic() >= deadline:
+                break
         for refusal in refusals.values():
             raise refusal
 
