@@ -339,6 +339,14 @@ def test_only_a_relay_raises_a_refusal_before_the_end_of_a_backlog(metastore_sto
     assert metastore_store.queue("news").count() == 300
 
 
+@only("sqlite")
+def test_put_works_after_the_mappers_were_cleared(metastore_store, engine):
+    sa.inspect(outbox._row_class).registry.dispose()  # as `clear_mappers` does with all registries
+    commit(engine, "a")
+    outbox.flush(metastore_store, engine)
+    assert received(metastore_store) == ["a"]
+
+
 def test_the_backlog_of_one_queue_delays_no_other(metastore_store, engine):
     commit(engine, *["news"] * 300, queue="bulk")
     commit(engine, "new password")

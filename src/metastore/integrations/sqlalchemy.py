@@ -79,8 +79,7 @@ class Outbox:
             sa.Column("options", sa.Text, nullable=False),
             sa.Index("ix_metastore_outbox_queue", "queue", "id"),
         )
-        self._row_class = type("OutboxRow", (), {})
-        orm.registry().map_imperatively(self._row_class, self.table)
+        self._row_class = _map_row_class(self.table)
 
     def put(
         self,
@@ -121,6 +120,8 @@ class Outbox:
         if isinstance(session, sa.Connection):
             session.execute(self.table.insert(), row)
         elif hasattr(session, "add"):  # unlike `execute`, it has no `await` that could be forgotten
+            if sa.inspect(self._row_class, raiseerr=False) is None:  # after `clear_mappers`
+                self._row_class = _map_row_class(self.table)
             session.add(self._row_class(**row))
         else:
             raise InvalidRequest(
@@ -193,6 +194,12 @@ class Outbox:
         """
         flushing = _Mover(self.table, store, engine).flush(lambda: False)
         return run(flushing) if isinstance(store, Client) else flushing
+
+
+def _map_row_class(table: sa.Table) -> type:
+    row_class = type("OutboxRow", (), {})
+    orm.registry().map_imperatively(row_class, table)
+    return row_class
 
 
 class _Mover:
