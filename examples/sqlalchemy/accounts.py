@@ -45,5 +45,4 @@ app = FastAPI(lifespan=lifespan)
 def change_plan(number: int, plan: str):
     with Session(engine) as session, session.begin():
         session.merge(Customer(id=number, plan=plan))
-        session.flush()  # locks the customer's row before the message gets its place
         outbox.put(session, "mails", json=plan, group=str(number))

@@ -347,6 +347,59 @@ def test_put_works_after_the_mappers_were_cleared(metastore_store, engine):
     assert received(metastore_store) == ["a"]
 
 
+class Customer:
+    __module__ = "shop"  # the ORM flushes it after the outbox
+
+
+customers = sa.Table(
+    "customers",
+    metadata,
+    sa.Column("id", sa.Integer, primary_key=True),
+    sa.Column("plan", sa.String(9)),
+)
+sa.orm.registry().map_imperatively(Customer, customers)
+
+
+@only("postgresql", MARIADB)
+@pytest.mark.parametrize("change", ["UPDATE", "DELETE"])
+def test_a_message_gets_its_place_after_the_changes_of_its_flush(metastore_store, engine, change):
+    @sa.event.listens_for(engine, "before_cursor_execute")
+    def overtake(connection, cursor, statement, *_):
+        if statement.startswith(change) and "customers" in statement:
+            commit(engine, "got the lock first")
+
+    with Session(engine) as session, session.begin():
+        session.add(ann := Customer())
+        session.flush()
+        ann.plan = sa.func.lower("GOLD")
+        if change == "DELETE":
+            session.delete(ann)
+        for number in range(100):
+            outbox.put(session, "mails", json=number)
+    outbox.flush(metastore_store, engine)
+    assert received(metastore_store) == ["got the lock first", *map(str, range(100))]
+
+
+@only("postgresql", MARIADB)
+def test_a_message_that_is_inserted_again_ends_with_its_savepoint(metastore_store, engine):
+    with Session(engine) as session:
+        session.add(ann := Customer())
+        session.commit()
+        for plan in ("kept", "undone", "last"):
+            with session.begin_nested() as savepoint:
+                ann.plan = plan
+                outbox.put(session, "mails", plan)
+                session.scalars(sa.select(Customer)).all()  # an autoflush
+                if plan == "undone":
+                    savepoint.rollback()
+        session.commit()
+        ann.plan = "failed"
+        outbox.put(session, "mails", "rolled back")
+        session.flush()
+    outbox.flush(metastore_store, engine)
+    assert received(metastore_store) == ["kept", "last"]
+
+
 def test_the_backlog_of_one_queue_delays_no_other(metastore_store, engine):
     commit(engine, *["news"] * 300, queue="bulk")
     commit(engine, "new password")

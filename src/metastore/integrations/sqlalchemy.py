@@ -17,6 +17,7 @@ The table's columns, and the names in its column `options`, are stored data.
 
 import functools
 import inspect
+import itertools
 import json as json_module
 import math
 import time
@@ -196,10 +197,42 @@ class Outbox:
         return run(flushing) if isinstance(store, Client) else flushing
 
 
+class _Row:
+    """The base of each outbox's mapped class."""
+
+    id: int
+    inserted_by: tuple[sa.Connection, sa.Table] | None = None
+
+
 def _map_row_class(table: sa.Table) -> type:
-    row_class = type("OutboxRow", (), {})
+    def note_insertion(_: object, connection: sa.Connection, row: _Row) -> None:
+        if connection.dialect.name != "sqlite":  # it has only one writer
+            row.inserted_by = connection, table
+
+    row_class = type("OutboxRow", (_Row,), {})
     orm.registry().map_imperatively(row_class, table)
+    sa.event.listen(row_class, "after_insert", note_insertion)
     return row_class
+
+
+@sa.event.listens_for(orm.Session, "after_flush")
+def _move_behind_changes(session: orm.Session, _: object) -> None:
+    """Inserts messages again if their flush has also changed rows, whose locks decide the order of
+    two transactions. The ORM may have inserted the messages before it took these locks.
+
+    Holding the messages back until now would be cheaper, but a flush that ends early would lose
+    them."""
+    inserted: dict[tuple[sa.Connection, sa.Table], list[_Row]] = {}
+    for row in session.new:
+        if isinstance(row, _Row) and row.inserted_by is not None:
+            inserted.setdefault(row.inserted_by, []).append(row)
+    if inserted and (session.dirty or session.deleted):  # `is_modified` misses SQL expressions
+        for (connection, table), rows in inserted.items():
+            names = [column.name for column in table.c if not column.primary_key]
+            for batch in itertools.batched(rows, BATCH_MAX, strict=False):
+                connection.execute(_Delete(table).where(table.c.id.in_(one.id for one in batch)))
+                copies = [{name: getattr(one, name) for name in names} for one in batch]
+                connection.execute(table.insert(), copies)
 
 
 class _Mover:
