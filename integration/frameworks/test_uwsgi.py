@@ -48,10 +48,11 @@ def start(programs: Programs) -> Iterator[Start]:
     (programs.root / "notes").touch()
     masters: list[psutil.Process] = []
 
-    def start_master(*options: str) -> subprocess.Popen[str]:
+    def start_master(*options: str, has_master: bool = True) -> subprocess.Popen[str]:
         # uWSGI embeds its own interpreter, which must find the packages of this environment.
         paths = [str(Path(metastore.__file__).parents[1]), *site.getsitepackages()]
-        command = [str(UWSGI), "--master", "--workers=2", "--module=app", "--need-app"]
+        command = [str(UWSGI), "--workers=2", "--module=app", "--need-app"]
+        command += ["--master"] if has_master else []
         command += ["--http-socket=127.0.0.1:0", "--enable-threads", "--die-on-term", *options]
         master = programs.start_command([*command, *(f"--pythonpath={one}" for one in paths)])
         masters.append(psutil.Process(master.pid))
@@ -108,3 +109,28 @@ def test_an_application_under_uwsgi_starts_the_node_of_its_folder(
     eventually("the job runs", lambda: "tick" in (programs.root / "notes").read_text(), WAIT_S)
     master.terminate()
     assert master.wait(WAIT_S) == 0
+
+
+RELAY = """
+import sqlalchemy as sa
+from metastore.integrations.sqlalchemy import Outbox
+
+outbox, engine = Outbox(metadata := sa.MetaData()), sa.create_engine("sqlite:///app.db")
+sa.event.listen(engine, "connect", lambda _, record: record.info.update(opener=os.getpid()))
+metadata.create_all(engine)
+sa.event.listen(engine, "checkout", lambda _, record, proxy: note(record.info["opener"]))
+outbox.relay(store, engine)
+"""
+
+
+def test_without_a_master_each_worker_has_a_relay_with_its_own_connection(
+    programs: Programs, start: Start
+) -> None:
+    def polls() -> set[tuple[str, ...]]:
+        lines = (programs.root / "notes").read_text().splitlines()
+        return {tuple(line.split()) for line in lines if line[0].isdigit()}
+
+    (programs.root / "app.py").write_text(APPLICATION + RELAY)
+    start(has_master=False)
+    eventually("both workers poll", lambda: len(polls()) >= 2, WAIT_S)
+    assert all(opener == user for opener, user in polls())

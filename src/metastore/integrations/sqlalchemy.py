@@ -31,7 +31,7 @@ from metastore import Client, Leader, Leadership, aio, mod_revision, ops
 from metastore.client.arguments import NOT_GIVEN, to_name, to_value
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest, MetastoreError, RequestRefused
-from metastore.client.runs.frameworks import call_in_workers
+from metastore.client.runs.frameworks import call_in_other_workers, call_in_workers
 
 try:
     import sqlalchemy as sa
@@ -157,6 +157,7 @@ class Outbox:
 
         # Processes that share a pooled connection read each other's replies.
         is_master = call_in_workers(start_in_worker)
+        call_in_other_workers(start_in_worker)
 
         def work(leadership: Leadership) -> None:
             while not is_master and not leadership.lost.wait(mover.wait_s):

@@ -46,6 +46,22 @@ def call_in_workers(start: Hook) -> bool:
     return False
 
 
+def call_in_other_workers(start: Hook) -> None:
+    """Without a master, uWSGI's first process forks the other workers after the import, and then
+    becomes a worker itself. Lets only those others call `start`."""
+    uwsgi, first_id = sys.modules.get("uwsgi"), os.getpid()
+    if uwsgi is not None and uwsgi.masterpid() == uwsgi.worker_id() == 0:
+        earlier = vars(uwsgi).get("post_fork_hook")  # uwsgidecorators needs a master
+
+        def after_fork() -> None:
+            if earlier is not None:
+                earlier()
+            if os.getpid() != first_id:
+                start()
+
+        vars(uwsgi)["post_fork_hook"] = after_fork
+
+
 def _gunicorn_application_or_none() -> object:
     """gunicorn has no call that distinguishes its master. Its application is on the stack of the
     master and of the workers, but only a worker has a Worker with its own process ID there."""
