@@ -162,12 +162,38 @@ def test_a_spawned_server_starts_the_jobs_that_it_imports(run: Run) -> None:
     assert run(guarded, top="def serve(): assert import_shop() == BOTH") == []
 
 
-def test_a_child_starts_the_jobs_of_the_main_module_with_one_warning(run: Run) -> None:
-    guarded = """
-        with get_context("spawn").Pool(1) as pool:
+@pytest.mark.parametrize("method", ["spawn", "forkserver"])
+def test_a_pool_skips_the_jobs_of_the_main_module_until_start_jobs(run: Run, method: str) -> None:
+    guarded = f"""
+        with get_context({method!r}).Pool(1) as pool:
+            assert pool.apply(started) == []
+            pool.apply(metastore.start_jobs)
             assert pool.apply(started) == BOTH
     """
-    assert run(guarded, top="import shop") == [REIMPORTED]
+    assert run(guarded, top="import shop") == []
+
+
+OWN_PROCESS = """
+import shop
+
+class Server(get_context({method!r}).Process):
+    def run(self):
+        assert started() == {started}
+"""
+
+
+@pytest.mark.parametrize(
+    ("method", "started", "warnings"), [("spawn", "BOTH", [REIMPORTED]), ("forkserver", "[]", [])]
+)
+def test_another_child_starts_the_jobs_that_it_has_imported_itself(
+    run: Run, method: str, started: str, warnings: list[str]
+) -> None:
+    guarded = """
+        (server := Server()).start()
+        server.join()
+        assert server.exitcode == 0
+    """
+    assert run(guarded, top=OWN_PROCESS.format(method=method, started=started)) == warnings
 
 
 @pytest.mark.parametrize("imports", ["import shop", ""], ids=["main module", "task"])

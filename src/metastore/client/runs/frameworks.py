@@ -127,8 +127,7 @@ def is_pool_import() -> bool:
     again. A job that such a worker imports may therefore run nowhere else.
     """
     # The stack cannot identify a worker, because a ThreadPool runs the same function.
-    target = _process_attribute("_target")
-    if not str(getattr(target, "__module__", "")).endswith(_POOL_MODULES):
+    if not _module_of(_process_attribute("_target")).endswith(_POOL_MODULES):
         return False
     # A child makes the method that has started it its own default.
     if import_module("multiprocessing").get_start_method(allow_none=True) == "fork":
@@ -140,6 +139,26 @@ def is_pool_import() -> bool:
 def is_child_starting() -> bool:
     """Returns whether a new child of `multiprocessing` is repeating its parent's imports."""
     return bool(_process_attribute("_inheriting"))
+
+
+@functools.cache
+def call_before_own_target(start: Hook) -> None:
+    """Calls `start` once a new child of `multiprocessing` knows its target, unless it works for a
+    pool or a manager. A fork server never gets a target."""
+    process_class = import_module("multiprocessing.process").BaseProcess
+    bootstrap = process_class._bootstrap  # unlike `run`, subclasses do not replace it
+
+    def start_and_bootstrap(process: Any, *arguments: object, **options: object) -> object:
+        module = _module_of(getattr(process, "_target", None))
+        if not module.endswith((*_POOL_MODULES, "multiprocessing.managers")):
+            start()
+        return bootstrap(process, *arguments, **options)
+
+    process_class._bootstrap = start_and_bootstrap
+
+
+def _module_of(function: object) -> str:
+    return str(getattr(function, "__module__", ""))
 
 
 def _process_attribute(name: str) -> object:

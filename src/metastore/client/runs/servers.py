@@ -4,9 +4,10 @@ A server's master process must not run jobs, because it outlives each reload, an
 any locks that a job's threads hold. frameworks.py detects the well-known servers.
 
 A process pool's worker skips the jobs of a module that it imports for a task. Otherwise, a consumer
-that uses a pool would turn each worker into another consumer with another pool. The imports that
-`multiprocessing` repeats while it starts a child only cause a warning, because it is not yet known
-whether the child is a pool's worker or a server's. `defer_jobs` and `start_jobs` override both.
+that uses a pool would turn each worker into another consumer with another pool. While
+`multiprocessing` repeats the parent's imports in a new child, jobs wait until it is known whether
+the child is a pool's worker. Any other child may be a server's worker, so it starts them with a
+warning. `defer_jobs` and `start_jobs` override both rules.
 """
 
 import atexit
@@ -64,9 +65,10 @@ class _Deferred:
 
 
 _deferred: _Deferred | None = None
-_skipped: list[Dispatcher] = []  # the jobs that a pool's worker has imported, but not started
+_skipped: list[Dispatcher] = []  # the jobs that a child process has imported, but not started
 
 # These hold process IDs, because the children of a fork server inherit them.
+_reimported_by: dict[Dispatcher, int] = {}
 _start_jobs_called_by = 0
 _warned_by: dict[str, int] = {}
 
@@ -121,9 +123,18 @@ def start_or_defer(dispatcher: Dispatcher) -> None:
     elif frameworks.is_pool_import():
         _warn_once(SKIPPED_WARNING, dispatcher)
         _skipped.append(dispatcher)
+    elif frameworks.is_child_starting():
+        _skipped.append(dispatcher)
+        _reimported_by[dispatcher] = os.getpid()
+        frameworks.call_before_own_target(_start_reimported)
     else:
-        if frameworks.is_child_starting():
-            _warn_once(REIMPORTED_WARNING, dispatcher)
+        dispatcher.start()
+
+
+def _start_reimported() -> None:
+    for dispatcher in [one for one in _skipped if _reimported_by.get(one) == os.getpid()]:
+        _warn_once(REIMPORTED_WARNING, dispatcher)
+        _skipped.remove(dispatcher)
         dispatcher.start()
 
 
