@@ -204,3 +204,27 @@ def test_defer_jobs_keeps_jobs_out_of_a_pool_without_a_warning(run: Run, imports
             assert pool.submit(import_shop).result() == []
     """
     assert run(guarded, top=f"metastore.defer_jobs()\n{imports}") == []
+
+
+LEASE_IN_CHILD = """
+import atexit
+store = metastore.Client(timeout_s=30)
+
+def register():
+    # The application's hook runs before the client's.
+    atexit.register(lambda: store.put("seen", json=bool(store.get("child"))))
+    store.put("child", "", lease=store.lease(600))
+"""
+
+
+@pytest.mark.parametrize("method", ["spawn", "forkserver", "fork"])
+def test_a_child_releases_only_its_own_leases_when_it_exits(run: Run, method: str) -> None:
+    guarded = f"""
+        if {method!r} == "fork":
+            import warnings; warnings.simplefilter("ignore")  # about the client's thread
+        store.put("parent", "", lease=(lease := store.lease(600)))
+        (child := get_context({method!r}).Process(target=register)).start()
+        child.join()
+        assert store.get_json("seen") and store.get("parent") and not store.get("child")
+    """
+    assert run(guarded, top=LEASE_IN_CHILD) == []

@@ -27,6 +27,8 @@ SIGTERM leads here only through a handler (signals.py); without one, it is a cra
 import atexit
 import functools
 import math
+import os
+import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable, Collection
@@ -279,7 +281,25 @@ def _is_leading(renewer: LeaseRenewer, thread: threading.Thread) -> bool:
     return any(one.caller == thread and one.is_wanted for one in _leaderships(renewer))
 
 
-@atexit.register
+@functools.cache
+def register_exit_hook() -> None:
+    """The clients' modules call this on import, so that the application's hooks, which are newer,
+    run first. A side effect of this module's own import would be skipped by lazy imports."""
+    atexit.register(_shut_down_at_exit)
+    os.register_at_fork(after_in_child=_keep_exit_hook)
+
+
+def _keep_exit_hook() -> None:
+    """A child that `multiprocessing` forks deletes its exit hooks, and then calls these."""
+    if (util := sys.modules.get("multiprocessing.util")) is not None:
+        _register_once(util.register_after_fork)
+
+
+@functools.cache  # a child inherits the registration
+def _register_once(register_after_fork: Callable[..., None]) -> None:
+    register_after_fork(_shut_down_at_exit, atexit.register)
+
+
 def _shut_down_at_exit() -> None:
     """Shuts all clients down together. Their connections end with the process."""
     try:
