@@ -65,7 +65,7 @@ def call_in_other_workers(start: Hook) -> None:
 def _gunicorn_application_or_none() -> object:
     """gunicorn has no call that distinguishes its master. Its application is on the stack of the
     master and of the workers, but only a worker has a Worker with its own process ID there."""
-    if "gunicorn.arbiter" not in sys.modules:
+    if "gunicorn.arbiter" not in sys.modules or is_dirty_worker():
         return None
     worker = import_module("gunicorn.workers.base").Worker
     application = import_module("gunicorn.app.base").BaseApplication
@@ -78,6 +78,15 @@ def _gunicorn_application_or_none() -> object:
             caller = frame.f_locals.get("self")
             found = caller if isinstance(caller, application) else found
     return found
+
+
+def is_dirty_worker() -> bool:
+    """Returns whether a dirty worker of gunicorn is calling. It is no Worker, and never loads the
+    application, so it would never start deferred jobs."""
+    if (module := sys.modules.get("gunicorn.dirty.worker")) is None:
+        return False
+    frames = traceback.walk_stack(sys._getframe())
+    return any(frame.f_globals is vars(module) for frame, _ in frames)
 
 
 def _call_in_gunicorn_workers(application: Any, start: Hook) -> None:

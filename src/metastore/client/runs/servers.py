@@ -116,7 +116,7 @@ def start_or_defer(dispatcher: Dispatcher) -> None:
     if _deferred is None and frameworks.call_in_workers(start_jobs):
         defer_jobs()
 
-    if _deferred is not None:
+    if _deferred is not None and not frameworks.is_dirty_worker():
         _deferred.add(dispatcher)
     elif _start_jobs_called_by == os.getpid():
         dispatcher.start()
