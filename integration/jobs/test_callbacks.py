@@ -344,7 +344,7 @@ def interruption(error: type[BaseException]) -> dict[str, Result]:
     return {
         "every": Result("interrupted"),
         "once": Result("interrupted", raised=error),
-        "consume": Result("interrupted"),
+        "consume": Result("failed", logged=[error]),  # its only attempt may have done the work
         "lead": Result(raised=ClientClosed),
         "lead_in_background": Result(),
     }
@@ -353,8 +353,7 @@ def interruption(error: type[BaseException]) -> dict[str, Result]:
 SUCCESS = dict.fromkeys(JOBS, Result("ok")) | dict.fromkeys(LEADERS, Result())
 FAILURES = {raises: failure(OSError), awaits_a_cancelled_task: failure(asyncio.CancelledError)}
 ENDINGS_DURING_THE_STOP = {
-    # The queue allows one attempt, and the work may be done.
-    returns: interruption(LeaseLost) | {"consume": Result("failed", logged=[LeaseLost])},
+    returns: interruption(LeaseLost),
     # The stop may have caused the error, and a tick that has failed is not retried.
     raises: failure(OSError) | {"every": Result("interrupted", logged=[OSError])},
     checks: interruption(LeaseLost),

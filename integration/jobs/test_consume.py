@@ -584,12 +584,19 @@ def test_a_function_can_set_stop_to_end_its_own_threads(first: Client) -> None:
     eventually("the message is done", lambda: not first.queue("q").count())
 
 
-def test_a_message_with_one_attempt_is_not_repeated_after_an_early_return(
-    first: Client, second: Client
+@pytest.mark.parametrize("checks", [False, True])
+def test_a_message_with_one_attempt_is_not_repeated_after_it_has_given_up(
+    first: Client, second: Client, checks: bool
 ) -> None:
+    def work(message: ConsumedMessage) -> None:
+        begun.append(message)
+        message.stop.wait(WAIT_S)
+        if checks:
+            message.check()
+
     begun: list[object] = []
     fill(first, 1)
-    first.queue("q", max_attempts=1).consume(lambda one: (begun.append(one), one.stop.wait(WAIT_S)))
+    first.queue("q", max_attempts=1).consume(work)
     eventually("it runs", lambda: begun)
     first.close()
     assert second.queue("q").count() == 0
