@@ -37,7 +37,7 @@ class Interrupted:
         if len(self.attempts) == self._count:
             self._monkeypatch.setattr(periodic, "REPEAT_DELAY_S", HOUR_S)
         if len(self.attempts) <= self._count:
-            tick.stop.set()
+            tick.stop.request()  # as the client does
             tick.check()
 
     def wait_for_runs(self, count: int) -> list[str]:

@@ -584,6 +584,26 @@ def test_a_function_can_set_stop_to_end_its_own_threads(first: Client) -> None:
     eventually("the message is done", lambda: not first.queue("q").count())
 
 
+@pytest.mark.parametrize("is_coroutine", [False, True])
+def test_a_check_after_the_functions_own_stop_fails_the_attempt(
+    first: Client, is_coroutine: bool
+) -> None:
+    def work(message: Any) -> None:
+        attempts.append(message.attempts)
+        message.stop.set()
+        message.check()
+
+    async def work_in_loop(message: Any) -> None:
+        work(message)
+
+    attempts: list[int] = []
+    fill(first, 1)
+    queue = first.queue("q", max_attempts=2, retry_delay_s=0)
+    with queue.consume(work_in_loop if is_coroutine else work):
+        eventually("the message is dead", queue.dead_letters)
+    assert attempts == [1, 2]
+
+
 @pytest.mark.parametrize("checks", [False, True])
 def test_a_message_with_one_attempt_is_not_repeated_after_it_has_given_up(
     first: Client, second: Client, checks: bool

@@ -16,6 +16,7 @@ class BaseConsumedMessage[Stop](HasValue):
         self._check, self._outcome = call.check, call.outcome
         # Like `check`, but does not raise just because the consumer is stopping.
         self._verify_claim = call.leased.verify
+        self._interrupt = call.interrupt  # unlike `stop.set`, this costs the message no attempt
         self.id = message.id
         """The message ID, as returned by `put`."""
         self.group = message.group

@@ -121,10 +121,20 @@ class AsyncStop(AsyncSignal):
 
     def __init__(self, call: Call) -> None:
         super().__init__()
-        self._show = call.stop.show
+        self._stop = call.stop
 
     def is_set(self) -> bool:
-        return self._show(super().is_set())
+        return self._stop.show(super().is_set())
+
+    def set(self) -> None:
+        self._stop.set()  # `check` looks there
+        super().set()
+
+    def clear(self) -> None:
+        super().clear()
+        self._stop.clear()
+        if self._stop.is_requested:  # the application can take back only its own stop
+            self._stop.set()
 
 
 class Call(Cancellable):
@@ -201,7 +211,7 @@ class Call(Cancellable):
             return Outcome.NOT_BEGUN
         if failure is None:
             return Outcome.SUCCEEDED
-        must_end = self.is_stopped or self.leased.is_lost
+        must_end = self.stop.is_requested or self.leased.is_lost
         if consists_of(failure, LeaseInDoubt) or _is_caused_by_exit(failure):
             return Outcome.GAVE_UP if must_end else Outcome.DISRUPTED
         if must_end and consists_of(failure, *_REACTIONS):
