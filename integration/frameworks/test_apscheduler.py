@@ -168,7 +168,10 @@ def test_a_pause_keeps_the_time_that_the_application_sets(start: Start, paused: 
     eventually("it has run", lambda: "now" in process.ran)
 
 
-def test_different_one_off_jobs_all_run_and_equal_ones_run_once(start: Start) -> None:
+def test_different_one_off_jobs_all_run_and_equal_ones_run_once(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("metastore.integrations.apscheduler.one_offs.START_S", 600)
     processes, due = [start(), start(), start()], datetime.now(UTC) + timedelta(seconds=0.3)
     for number, process in enumerate(processes):
         for argument in (number, "common", "common"):
@@ -182,6 +185,22 @@ def test_different_one_off_jobs_all_run_and_equal_ones_run_once(start: Start) ->
         process.finish()
     ran = sorted(str(what) for process in processes for what in process.ran)
     assert ran == ["0", "1", "2", *["bare"] * 3, "common", "id", *["late"] * 3]
+
+
+@pytest.mark.parametrize(("start_s", "runs"), [(600, 0), (0, 1)], ids=["at the start", "later"])
+def test_an_id_runs_for_another_time_unless_it_was_added_at_the_start(
+    start: Start, monkeypatch: pytest.MonkeyPatch, start_s: int, runs: int
+) -> None:
+    monkeypatch.setattr("metastore.integrations.apscheduler.one_offs.START_S", start_s)
+    first, second = start(paused=True), start(paused=True)
+    due = datetime.now(UTC) + timedelta(seconds=2)
+    first.add_job(first.note, "date", id="x", run_date=due)
+    second.add_job(second.note, "date", id="x", run_date=due + timedelta(seconds=0.1))
+    for process in (first, second):
+        process.scheduler.resume()
+        eventually("no job is left", lambda process=process: not process.scheduler.get_jobs())
+        process.finish()
+    assert (len(first.ran), len(second.ran)) == (1, runs)
 
 
 def test_one_off_jobs_differ_in_their_module_and_in_what_a_partial_holds(start: Start) -> None:

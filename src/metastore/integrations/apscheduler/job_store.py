@@ -94,6 +94,7 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
 
     def start(self, scheduler: BaseScheduler, alias: str) -> None:
         super().start(scheduler, alias)
+        self._one_offs.note_start()
         self._keys = self._store.namespace(self._name + "/")
         self._is_woken = self._has_warned = False
         self._process = secrets.token_hex(8)

@@ -1,13 +1,16 @@
 """Whether a one-off job repeats one that has run. Equal jobs run once.
 
-Jobs with the same ID are equal if they have the same time, or if one was waiting here while the
-other ran: processes that compute "in a minute" at their start get different times.
+Jobs with the same ID are equal if they have the same time. A job from the start of its scheduler
+also equals one that ran while it was waiting: processes that compute "in a minute" at their start
+get different times. A job that is added later may be the new time for that ID, so it must run.
 
 Jobs without an ID are equal if they have the same fingerprint. It cannot cover the object of a
 method, a closure, or an argument that is not comparable. Between processes, these count as equal,
 because all may have added the same job at their start. Within a process, we can tell them apart.
 """
 
+import math
+import time
 from datetime import UTC, datetime
 
 from apscheduler.job import Job
@@ -24,6 +27,7 @@ from metastore.integrations.apscheduler.names import (
 )
 
 REMEMBERED_MAX = 1000  # how many fingerprints of its own runs a process keeps
+START_S = 10.0  # how long after the scheduler's start a new job counts as part of that start
 
 # The functions that have run under one fingerprint, by their identity. The values keep the
 # identities from being reused.
@@ -36,13 +40,19 @@ class OneOffs:
     def __init__(self) -> None:
         self._planned: dict[str, tuple[datetime, datetime]] = {}  # by ID: for when, and since when
         self._ran: dict[Fingerprint, _Functions] = {}
+        self._start_ends_at = math.inf
+
+    def note_start(self) -> None:
+        self._start_ends_at = time.monotonic() + START_S
 
     def note(self, job: Job) -> None:
         """Notes that a job was added or changed."""
         if not (is_one_off(job) and has_id(job) and job.next_run_time):
             self.forget(job.id)
         elif job.id not in self._planned or self._planned[job.id][0] != job.next_run_time:
-            self._planned[job.id] = job.next_run_time, datetime.now(UTC)
+            is_at_start = time.monotonic() < self._start_ends_at
+            since = datetime.now(UTC) if is_at_start else job.next_run_time
+            self._planned[job.id] = job.next_run_time, since
 
     def forget(self, job_id: str) -> None:
         self._planned.pop(job_id, None)
