@@ -7,13 +7,16 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import make_dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
+from enum import Enum
 from functools import partial, update_wrapper
 from pathlib import Path
 from typing import Any
 from uuid import UUID
 
+import pydantic
 import pytest
 from apscheduler import events
 from apscheduler.schedulers.background import BackgroundScheduler
@@ -399,6 +402,22 @@ def test_jobs_with_different_comparable_arguments_all_run(
         process = start()
         process.add_job(process.note, args=[argument], **trigger)
         eventually("it runs here", lambda process=process: process.ran)
+
+
+def test_only_immutable_objects_are_compared_by_value(start: Start) -> None:
+    process = start(paused=True)
+
+    def is_compared(make: Callable[[str], object]) -> bool:
+        a, again, b = (name_of(process.add_job(print, args=[make(one)], **HOURLY)) for one in "aab")
+        assert a == again
+        return a != b
+
+    assert is_compared(Path)
+    assert is_compared(Enum("Region", "a b").__getitem__)
+    for frozen in (True, False):
+        model = pydantic.create_model("Order", __config__={"frozen": frozen}, user=str)
+        assert is_compared(lambda text, model=model: model(user=text)) == frozen
+        assert is_compared(make_dataclass("Reminder", ["user"], frozen=frozen)) == frozen
 
 
 def test_a_name_covers_the_comparable_arguments_with_which_the_job_was_added(start: Start) -> None:

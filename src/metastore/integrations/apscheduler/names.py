@@ -1,13 +1,16 @@
 """How processes recognize each other's jobs. The results are stored, so they must not change."""
 
 import base64
+import dataclasses
 import hashlib
 import json
 import re
 import weakref
-from datetime import date
+from datetime import date, time, timedelta
 from decimal import Decimal
+from enum import Enum
 from functools import lru_cache, partial
+from pathlib import PurePath
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -80,11 +83,11 @@ def call_of(job: Job) -> partial[Any]:
 
 
 def fingerprint_of(job: Job) -> Fingerprint:
-    time = job.next_run_time.timestamp()
+    at = job.next_run_time.timestamp()
     if has_id(job):
-        return Fingerprint("", _hashed(json.dumps([job.id, time])))
+        return Fingerprint("", _hashed(json.dumps([job.id, at])))
     call = call_of(job)
-    parts = [job.name, get_callable_name(call.func), time, *_arguments_of(job)]
+    parts = [job.name, get_callable_name(call.func), at, *_arguments_of(job)]
     return Fingerprint(origin_of(call.func), _hashed(json.dumps(parts, sort_keys=True)))
 
 
@@ -102,12 +105,22 @@ def _arguments_of(job: Job) -> tuple[list[str | None], dict[str, str | None]]:
 
 def _json_or_none(argument: Any) -> str | None:
     try:
-        return json.dumps(argument, sort_keys=True, default=_to_text)
+        return json.dumps(argument, sort_keys=True, default=_to_plain)
     except TypeError, ValueError, RecursionError:
         return None
 
 
-def _to_text(value: object) -> str:
-    if not isinstance(value, UUID | date | Decimal):
-        raise TypeError("the value is not comparable")
-    return str(value)
+def _to_plain(value: Any) -> object:
+    """Converts immutable values. A mutable object is often the state or the settings of its own
+    process, and comparing it would run a common job in each process."""
+    kind: Any = type(value)
+    if isinstance(value, UUID | date | time | timedelta | Decimal | PurePath):
+        return str(value)
+    if isinstance(value, Enum):
+        return [kind.__name__, value.name or value.value]  # a flag can lack a name
+    if getattr(getattr(kind, "__dataclass_params__", None), "frozen", False):
+        names = [one.name for one in dataclasses.fields(kind)]
+        return [kind.__name__, {name: getattr(value, name, None) for name in names}]
+    if hasattr(kind, "__pydantic_fields__") and getattr(kind, "model_config", {}).get("frozen"):
+        return [kind.__name__, dict(value), value.__pydantic_private__]
+    raise TypeError("the value is not comparable")
