@@ -2,8 +2,10 @@
 
 import json
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import lru_cache
-from typing import Any, TypeVar, get_args, get_origin, get_type_hints, overload
+from importlib.util import find_spec
+from typing import Any, Never, TypeVar, get_args, get_origin, get_type_hints, overload
 
 import msgspec
 
@@ -11,6 +13,8 @@ Value = TypeVar("Value")
 
 _JSON_TYPES = (dict, list, str, int, float, bool, type(None))
 _ADVICE = "use a pydantic model instead"
+# How the types of pydantic's errors begin if a number, a length or a pattern is out of bounds.
+_CONSTRAINTS = ("greater_than", "less_than", "multiple_of", "too_", "string_too_", "string_pattern")
 
 
 class HasValue:
@@ -81,10 +85,14 @@ def _convert(kind: Any, plain: object, stored: bytes) -> object:
     # Bypass msgspec, so that pydantic's ValidationError reaches the caller.
     if hasattr(kind, "model_validate"):
         return _validate(kind, plain, encode)
-    if (adapter := _adapter_or_none(_Kind(kind))) is not None:
+    adapter, only_checks = _adapter_of(_Kind(kind))
+    if adapter is not None and not only_checks:
         # msgspec would skip pydantic's constraints.
         return _in_either_mode(adapter.validate_python, adapter.validate_json, plain, encode)
-    return _convert_with_msgspec(kind, plain)
+    converted = _convert_with_msgspec(kind, plain)
+    if adapter is not None:
+        _check_constraints(adapter, stored)
+    return converted
 
 
 class _Kind:
@@ -103,17 +111,50 @@ class _Kind:
 
 
 @lru_cache(maxsize=256)  # building an adapter takes longer than a request
-def _adapter_or_none(key: _Kind) -> Any:
-    """Returns pydantic's TypeAdapter, unless the type contains nothing of pydantic."""
-    if not any(map(_needs_pydantic, key.classes)):
-        return None
+def _adapter_of(key: _Kind) -> tuple[Any, bool]:
+    """Returns pydantic's TypeAdapter or None, and whether it only checks what msgspec has built."""
+    if any(map(_needs_pydantic, key.classes)):
+        return _make_adapter(key.kind), False
+    hints = [key.kind]
+    with suppress(NameError, TypeError):  # msgspec reports the fields that it needs
+        hints += [hint for _, hint in _fields_in(key.kind, set(), include_extras=True)]
+    parts = [part for hint in hints for part in _classes_in(hint)]
+    if any(map(_has_extra_items, parts)):
+        if find_spec("pydantic") is None:
+            raise TypeError(f"{_name_of(key.kind)} has extra_items; install pydantic to read it")
+        return _make_adapter(key.kind), False
+    if any(type(one).__module__ in ("annotated_types", "pydantic.fields") for one in parts):
+        with suppress(ImportError, TypeError):  # only msgspec can read a Struct
+            return _make_adapter(key.kind), True
+    return None, False
+
+
+def _make_adapter(kind: Any) -> Any:
     from pydantic import PydanticUserError, TypeAdapter
 
     try:
-        return TypeAdapter(key.kind)
+        return TypeAdapter(kind)
     except PydanticUserError as error:
         problem = "mixes pydantic's types with a class that pydantic cannot build"
-        raise TypeError(f"{_name_of(key.kind)} {problem}; {_ADVICE}") from error
+        raise TypeError(f"{_name_of(kind)} {problem}; {_ADVICE}") from error
+
+
+def _has_extra_items(cls: object) -> bool:
+    """Returns whether a TypedDict declares other keys (PEP 728), which msgspec would drop."""
+    extra = getattr(cls, "__extra_items__", Never)
+    return extra is not Never and not repr(extra).endswith("NoExtraItems")
+
+
+def _check_constraints(adapter: Any, stored: bytes) -> None:
+    """Raises ValueError for a constraint that msgspec ignores, such as `PositiveInt`. Other errors
+    do not count, because pydantic reads a dataclass differently from how it was stored."""
+    from pydantic import ValidationError
+
+    try:
+        adapter.validate_json(stored)
+    except ValidationError as error:
+        if any(one["type"].startswith(_CONSTRAINTS) for one in error.errors()):
+            raise
 
 
 def _convert_with_msgspec(kind: Any, plain: object) -> object:
@@ -141,13 +182,15 @@ def _is_supported(kind: Any) -> bool:
     return True
 
 
-def _fields_in(kind: object, seen: set[type]) -> Iterator[tuple[str, object]]:
+def _fields_in(
+    kind: object, seen: set[type], *, include_extras: bool = False
+) -> Iterator[tuple[str, object]]:
     """Yields the name and the type of each field within `kind`, the innermost first."""
     for cls in _classes_in(kind):
         if isinstance(cls, type) and cls not in seen and not _needs_pydantic(cls):
             seen.add(cls)
-            for name, hint in get_type_hints(cls).items():
-                yield from _fields_in(hint, seen)
+            for name, hint in get_type_hints(cls, include_extras=include_extras).items():
+                yield from _fields_in(hint, seen, include_extras=include_extras)
                 yield f"{cls.__name__}.{name}", hint
 
 

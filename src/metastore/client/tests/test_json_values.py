@@ -1,5 +1,6 @@
 """A list of pydantic models is stored exactly like its items, although one call dumps it."""
 
+import dataclasses
 import enum
 import functools
 import math
@@ -7,8 +8,10 @@ from collections.abc import Iterable
 from datetime import UTC, datetime
 from typing import Annotated, Any, Literal
 
+import msgspec
 import pydantic
 import pytest
+import typing_extensions
 
 from metastore import KeyValue
 from metastore.client.json_values import _is_simple_model, encode_json
@@ -167,3 +170,37 @@ def test_a_list_uses_a_model_dump_that_was_patched(monkeypatch: pytest.MonkeyPat
     encode_json([Tree()])
     monkeypatch.setattr(pydantic.BaseModel, "model_dump", lambda *_, **__: "own")
     assert encode_json([Tree()]) == b'["own"]'
+
+
+def read(text: bytes, kind: object) -> Any:
+    return KeyValue(b"", text, 0, 0, 0, 0).json(kind)
+
+
+@pytest.mark.parametrize("size", [pydantic.PositiveInt, Annotated[int, pydantic.Field(gt=0)]])
+def test_a_constraint_is_checked_outside_of_a_model(size: Any) -> None:
+    for kind in (dict[str, size], dataclasses.make_dataclass("Limits", [("size", size)])):
+        assert read(b'{"size": 1}', kind)
+        with pytest.raises(ValueError, match="greater than 0"):
+            read(b'{"size": -1}', kind)
+
+
+def test_a_dataclass_with_a_constraint_is_read_as_it_was_stored() -> None:
+    @dataclasses.dataclass
+    class User:
+        user_id: Annotated[int, pydantic.Field(gt=0, alias="userId")]
+        visits: int = dataclasses.field(init=False, default=0)
+
+    (user := User(1)).visits = 5
+    assert read(encode_json(user), User) == user
+
+
+def test_a_struct_with_a_constraint_of_pydantic_can_still_be_read() -> None:
+    kind = msgspec.defstruct("Limits", [("size", pydantic.PositiveInt)])
+    assert read(b'{"size": 1}', kind) == kind(1)
+
+
+def test_a_typeddict_keeps_the_extra_items_that_it_declares() -> None:
+    class Limits(typing_extensions.TypedDict, extra_items=int):
+        default: int
+
+    assert read(b'[{"default": 1, "acme": 2}]', list[Limits]) == [{"default": 1, "acme": 2}]
