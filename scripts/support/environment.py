@@ -1,7 +1,8 @@
 """Creates or updates the virtual environment of the scripts, and runs the script there.
 
 The scripts never change an environment that they did not create. They mark theirs with a stamp
-file. It is in .venv, or in build/venv if .venv belongs to the user.
+file. It is in .venv, or in build/venv if .venv belongs to the user. A new environment gets the
+Python of .python-version if that is on PATH, and otherwise the one that runs the script.
 
 Every script that needs packages of the project calls `enter()` before it imports one of them. This
 module may import only the standard library, and it requires only Python 3.14 with venv. If the
@@ -134,7 +135,8 @@ def _update(folder: Path, extras: Sequence[str]) -> None:
 def _create(folder: Path) -> None:
     """Creates an environment without packages. The stamp is the first file and is never deleted, so
     that the next run recognizes the folder after an interruption."""
-    python = os.path.realpath(sys.executable)  # sys.executable can be a link inside the folder
+    # Either path can be a link inside the folder.
+    python = os.path.realpath(_preferred_python_or_none() or sys.executable)
     folder.mkdir(exist_ok=True)
     (folder / STAMP).touch()
     _write_stamp(folder, {})
@@ -148,6 +150,20 @@ def _create(folder: Path) -> None:
         "the virtual environment could not be made",
         "Python needs its venv module (on Debian and Ubuntu: apt install python3-venv)",
     )
+
+
+def _preferred_python_or_none() -> str | None:
+    """Returns the Python of .python-version, for which all packages exist, if PATH has a working
+    one. A shim of pyenv can be inactive, and Debian's Python can lack ensurepip."""
+    try:
+        name = "python" + (ROOT / ".python-version").read_text().strip()
+        if name == "python{}.{}".format(*sys.version_info):
+            return None
+        command = [name, "-I", "-c", "import ensurepip, sys, venv; print(sys.executable)"]
+        done = subprocess.run(command, capture_output=True, text=True, cwd=ROOT, check=True)
+    except (OSError, subprocess.CalledProcessError):
+        return None
+    return done.stdout.strip()
 
 
 def _install(folder: Path, extras: Sequence[str]) -> None:
@@ -183,8 +199,8 @@ def _run(command: Sequence[str], problem: str, advice: str) -> None:
         tail = "\n".join("  " + line for line in output.splitlines()[-_PIP_LINES_SHOWN:])
         if "No matching distribution found for rocksdict" in tail:
             advice = (
-                f"RocksDB needs Python 3.14 with the GIL. If {_chosen_folder()} has "
-                f"another Python, delete that folder and use that version; otherwise, {advice}"
+                f"RocksDB needs Python 3.14 with the GIL. If {_chosen_folder()} has another "
+                f"Python, delete that folder and put python3.14 on PATH; otherwise, {advice}"
             )
         raise PreparationFailed(f"{problem}:\n{tail}\n{advice}")
 

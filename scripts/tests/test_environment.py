@@ -111,6 +111,22 @@ def test_another_python_does_not_rebuild_the_environment(monkeypatch: pytest.Mon
     assert package.exists()
 
 
+@pytest.mark.parametrize("program", ["echo {other}", "exit 127", None])
+def test_a_new_environment_gets_the_preferred_python_if_it_works(
+    root: Path, monkeypatch: pytest.MonkeyPatch, program: str | None
+) -> None:
+    (root / ".python-version").write_text("3.99\n")
+    other = root.resolve() / "other"
+    if program is not None:
+        (root / "python3.99").write_text("#!/bin/sh\n" + program.format(other=f"'{other}'"))
+        (root / "python3.99").chmod(0o755)
+    monkeypatch.setenv("PATH", str(root))
+    monkeypatch.setattr(environment, "_run", run := Mock())
+    environment._create(root / ".venv")
+    expected = other if program == "echo {other}" else Path(sys.executable).resolve()
+    assert run.call_args.args[0][0] == str(expected)
+
+
 def test_changed_dependencies_are_installed_without_a_rebuild(root: Path, pip: Mock) -> None:
     package = add_package(prepare([]))
     (root / environment.LOCK).write_text("click==9")
