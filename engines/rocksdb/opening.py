@@ -13,6 +13,8 @@ from metastore.engines.rocksdb.binding import (
     open_with,
 )
 
+INSTALL_HINT = "pip install metastore-raft[rocksdb], with Python 3.14"  # no later wheels exist
+
 
 def open_database(
     path: Path,
@@ -37,7 +39,7 @@ def _installed_binding() -> str:
     for name in BINDINGS:
         if find_spec(name) is not None:
             return name
-    raise EngineMissing("no RocksDB binding is installed: pip install metastore-raft[rocksdb]")
+    raise EngineMissing(f"no RocksDB binding is installed: {INSTALL_HINT}")
 
 
 def _opener(name: str) -> Opener:
@@ -53,5 +55,5 @@ def _opener(name: str) -> Opener:
 
             return RocksdbModuleBinding
     except ImportError as error:
-        raise EngineMissing(f"{error}: pip install metastore-raft[rocksdb]") from error
+        raise EngineMissing(f"{error}: {INSTALL_HINT}") from error
     raise EngineMissing(f"unknown RocksDB binding {name}; choose from {', '.join(BINDINGS)}")
