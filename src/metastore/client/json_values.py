@@ -2,6 +2,7 @@
 
 import json
 import math
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import EnumType
@@ -19,13 +20,17 @@ _BINARY = (bytes, bytearray, memoryview)
 _SCALARS = (str, int, float, bool, NoneType, date, datetime, time, timedelta, Decimal, UUID)
 _CONTAINERS = (list, tuple, set, frozenset, dict, Union, UnionType)
 _NAN_OPTION = "ser_json_inf_nan"
-_DUMP_OPTIONS = ("ser_json_", "polymorphic_serialization", "json_encoders")  # of a model's config
+# Prefixes in a model's config. pydantic takes the first ones only from the outermost type.
+_CALL_OPTIONS = ("ser_json_", "polymorphic_serialization")
+_DUMP_OPTIONS = (*_CALL_OPTIONS, "json_encoders")
+_OPTIONS = {"mode": "json", "by_alias": True, "round_trip": True}
 
 
-def encode_json(value: object) -> bytes:
+def encode_json(value: Any) -> bytes:
     """Raises TypeError, ValueError or RuntimeError if the value could not be read back."""
-    if (adapter := _list_adapter_or_none(value)) is not None:
-        text = _dumps(adapter.dump_python(value, mode="json", by_alias=True, round_trip=True))
+    kind = type(value[0]) if type(value) is list and value else None
+    if _is_simple_model(kind) and all(type(item) is kind for item in value):
+        text = _dumps(_dump(value))
         if _MASKED not in text:  # an assignment can put a secret into a field of any type
             return text.encode()
     return _dumps(value).encode()
@@ -51,45 +56,31 @@ def _convert_other(value: object) -> object:
         return value.isoformat().replace("+00:00", "Z")
     if (dump := getattr(value, "model_dump", None)) is None:
         raise TypeError(f"the type {type(value).__name__} is not supported")
-    plain = dump(mode="json", by_alias=True, round_trip=True)
+    is_simple, is_usual = _is_simple_model(type(value)), _has_usual_dump(type(value))
+    plain = _dump([value])[0] if is_usual and not is_simple else dump(**_OPTIONS)
     text = repr(plain)
     if _MASKED in text and f"('{_MASKED}')" in repr(dump()).replace("(b'", "('"):
         raise TypeError("pydantic would store a secret as asterisks; add a field_serializer for it")
-    if _is_simple_model(type(value)):
+    if is_simple:
         return plain
-    if "None" in text and _has_usual_dump(type(value)):
-        _check_numbers(value)
+    if not is_usual and "None" in text and _passes_nan_on(value):
+        _dumps(_dump([value]))  # raises, unless a serializer or the config asks for null
     return with_readable_names(value, plain)
 
 
-def _check_numbers(model: Any) -> None:
-    """Raises ValueError for a NaN that pydantic turns into None without having been asked to. It
-    does so wherever no type says `float`."""
-    if _NAN_OPTION not in model.model_config:
-        kind: Any = type(model)
-        serializer = _keeping_nan(kind, kind.__pydantic_validator__)
-        try:
-            kept = serializer.to_python(model, mode="json", by_alias=True, round_trip=True)
-        except ValueError:  # the first dump has worked, and may have used up an iterator
-            return
-        json.dumps(kept, allow_nan=False)
+def _passes_nan_on(model: Any) -> bool:
+    """Returns whether a replaced `model_dump`, such as SQLModel's, leaves a NaN to pydantic."""
+    found: list[str] = []
+    with suppress(TypeError, ValueError):  # only the JSON mode has to work
+        text = json.dumps(model.model_dump(), skipkeys=True, default=lambda _: None)
+        json.loads(text, parse_constant=found.append)
+    return bool(found) and hasattr(model, "__pydantic_validator__")
 
 
-@lru_cache(maxsize=256)
-def _keeping_nan(model: Any, _validator: object) -> Any:
-    from pydantic_core import SchemaSerializer
-
-    given = model.model_config.items()
-    config: Any = {name: one for name, one in given if name.startswith(_DUMP_OPTIONS)}
-    return SchemaSerializer(model.__pydantic_core_schema__, config | {_NAN_OPTION: "constants"})
-
-
-def _list_adapter_or_none(value: Any) -> Any:
-    """Returns the adapter that dumps a list of simple models, all of one class, in one call."""
-    model: Any = type(value[0]) if type(value) is list and value else None
-    if _is_simple_model(model) and all(type(item) is model for item in value):
-        return _list_adapter(model, model.__pydantic_validator__)
-    return None
+def _dump(models: list[Any]) -> Any:
+    """Dumps models of one class. Unlike `model_dump`, it keeps a NaN where no type says `float`."""
+    kind: Any = type(models[0])
+    return _list_adapter(kind, kind.__pydantic_validator__).dump_python(models, **_OPTIONS)
 
 
 # In the keys of both caches, the validator stands for the schema, which `model_rebuild` replaces.
@@ -97,7 +88,9 @@ def _list_adapter_or_none(value: Any) -> Any:
 def _list_adapter(model: Any, _validator: object) -> Any:
     from pydantic import TypeAdapter
 
-    return TypeAdapter(list[model])
+    given = model.model_config.items()
+    config: Any = {name: one for name, one in given if name.startswith(_CALL_OPTIONS)}
+    return TypeAdapter(list[model], config={_NAN_OPTION: "constants"} | config)
 
 
 def _has_usual_dump(model: Any) -> bool:

@@ -35,6 +35,13 @@ class Overridden(pydantic.BaseModel):
         return "own"
 
 
+class Delegating(pydantic.BaseModel):
+    field: Any
+
+    def model_dump(self, **options: Any) -> Any:
+        return super().model_dump(**options)
+
+
 def model_with(kind: Any, value: object, **config: Any) -> Any:
     return pydantic.create_model("Item", __config__=config, field=(kind, ...))(field=value)
 
@@ -93,6 +100,7 @@ def test_a_list_of_models_refuses_a_number_that_is_not_json(number: float) -> No
         model_with(Any, model_with(float, math.nan)),
         model_with(type(inner := model_with(Any, math.nan)), inner),
         model_with(Limit, Limit.NONE),
+        Delegating(field=[math.nan]),
         model_with(Annotated[str, pydantic.PlainSerializer(lambda text: [float(text)])], "nan"),
         type(model_with(int, 1, extra="allow"))(field=1, other=math.nan),
     ],
@@ -101,6 +109,20 @@ def test_a_number_that_pydantic_would_turn_into_null_is_refused(model: Any) -> N
     for value in (model, [model], {"a": model}):
         with pytest.raises(ValueError, match="not JSON compliant"):
             encode_json(value)
+
+
+def test_a_nan_in_an_iterable_or_in_embedded_json_does_not_become_null() -> None:
+    with pytest.raises(ValueError, match="not JSON compliant"):
+        encode_json(model_with(Iterable[Any], [math.nan]))
+    assert encode_json(model_with(pydantic.Json[Any], "[NaN]")) == b'{"field": "[NaN]"}'
+
+
+def test_a_replaced_model_dump_can_turn_nan_into_null() -> None:
+    class Cleaning(Delegating):
+        def model_dump(self, **_: Any) -> Any:
+            return {"field": None, "unit": "nan"}
+
+    assert encode_json(Cleaning(field=math.nan)) == b'{"field": null, "unit": "nan"}'
 
 
 def test_the_search_for_nan_dumps_a_model_with_its_aliases_and_options() -> None:
