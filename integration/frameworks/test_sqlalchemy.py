@@ -10,6 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from unittest import mock
 
 import pytest
 import sqlalchemy as sa
@@ -22,7 +23,7 @@ from integration.documentation.test_guides import blocks
 from integration.support import databases
 from integration.support.tenants import add_token, client_of
 from metastore import Client, InvalidRequest, OutcomeUnknown, PermissionDenied, aio
-from metastore.integrations.sqlalchemy import WAIT_S_MAX, WAIT_S_MIN, Outbox, _Mover, run
+from metastore.integrations.sqlalchemy import FOREIGN_S, WAIT_S_MAX, WAIT_S_MIN, Outbox, _Mover, run
 from metastore.testing import Clock, LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -398,6 +399,61 @@ def test_a_message_that_is_inserted_again_ends_with_its_savepoint(metastore_stor
         session.flush()
     outbox.flush(metastore_store, engine)
     assert received(metastore_store) == ["kept", "last"]
+
+
+@pytest.fixture
+def shop(metastore_store, engine):
+    """The relay of a namespace, which marks the messages of `engine`, but sends none."""
+    store = metastore_store.namespace("shop/")
+    with mock.patch.object(_Mover, "flush", mock.AsyncMock()), outbox.relay(store, engine) as relay:
+        eventually("the relay has its mark", lambda: outbox._relays[relay].mark)
+        commit(engine, "by a session")
+        with engine.begin() as connection:
+            outbox.put(connection, "mails", "by a connection")
+    return store
+
+
+def test_a_relay_sends_what_an_earlier_one_of_its_process_has_left(metastore_store, engine, shop):
+    with outbox.relay(metastore_store, engine):
+        eventually("both arrive", lambda: metastore_store.queue("mails").count() == 2)
+
+
+def test_a_relay_leaves_the_messages_of_another_namespace(metastore_store, engine, shop, caplog):
+    commit(engine, "unmarked", queue="news")  # the shop's relay has ended
+    with Outbox(sa.MetaData()).relay(metastore_store, engine):
+        eventually("a message", lambda: received(metastore_store, "news"))
+    assert "has found messages for another store" in caplog.text
+    with Outbox(sa.MetaData()).relay(shop, engine):
+        eventually("both arrive", lambda: shop.queue("mails").count() == 2)
+    assert received(metastore_store) == []
+
+
+def test_a_new_store_gets_the_old_messages_first(metastore_store, engine, shop, caplog):
+    with Outbox(sa.MetaData()).relay(metastore_store, engine):
+        commit(engine, "new")
+        with engine.begin() as connection:
+            connection.execute(outbox.table.update().values(created_s=time.time() - FOREIGN_S))
+        eventually("all arrive", lambda: metastore_store.queue("mails").count() == 3)
+    assert received(metastore_store) == ["by a session", "by a connection", "new"]
+    assert "takes over messages for another store" in caplog.text
+
+
+@only("sqlite")
+def test_a_relay_marks_only_the_messages_of_its_engine(metastore_store, engine):
+    other = sa.create_engine(engine.url)
+    with outbox.relay(metastore_store, engine) as relay, other.connect() as connection:
+        eventually("the relay has its mark", lambda: outbox._relays[relay].mark)
+        assert outbox._marked("0" * 32, connection) == "0" * 32
+    other.dispose()
+
+
+def test_two_outboxes_can_share_a_database(metastore_store, engine):
+    blog = Outbox(sa.MetaData(), name="blog_outbox")
+    blog.table.create(engine)
+    commit(engine, "a")
+    blog.flush(metastore_store, engine)
+    blog.table.drop(engine)
+    assert received(metastore_store) == []
 
 
 def test_the_backlog_of_one_queue_delays_no_other(metastore_store, engine):

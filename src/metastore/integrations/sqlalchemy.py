@@ -12,7 +12,10 @@ late for step 3 fails its comparison. So relays need no lock, and a database nee
 have aliases, and a copy would inherit a stored ID. The price is that a crash within step 4 leaves
 keys behind, because no relay can tell them from those of rows in another database.
 
-The table's columns, and the names in its column `options`, are stored data.
+`put` knows no store. But if its engine has a relay in this process, the token begins with the mark
+of that relay's store and namespace, so that another application's relay can leave the row alone.
+
+The table's columns, the marks, and the names in the column `options` are stored data.
 """
 
 import functools
@@ -23,6 +26,7 @@ import math
 import time
 import uuid
 from collections.abc import Callable, Container, Coroutine, Iterator, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from enum import Enum
 from typing import TYPE_CHECKING, Any, overload
@@ -31,6 +35,8 @@ from metastore import Client, Leader, Leadership, aio, mod_revision, ops
 from metastore.client.arguments import NOT_GIVEN, to_name, to_value
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest, MetastoreError, RequestRefused
+from metastore.client.log import LOG
+from metastore.client.recipes.leader import LEADERS
 from metastore.client.runs.frameworks import call_in_other_workers, call_in_workers
 
 try:
@@ -47,6 +53,8 @@ if TYPE_CHECKING:  # this import needs greenlet
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
 
 PREFIX = "_outbox/"
+MARK_KEY, MARK_LENGTH = PREFIX + "#mark", 8  # a mark begins with "m", which is no hex digit
+FOREIGN_S = 60.0  # how long a relay leaves a row to another store, which may have been replaced
 # A relay waits for about a tenth of the time since it last sent a message, within these bounds.
 WAIT_S_MIN, WAIT_S_MAX, WAIT_GROWTH = 0.01, 0.2, 1.1
 REFUSAL_S = 2.0  # how long a relay serves other queues before it reports a refusal and tries again
@@ -61,16 +69,18 @@ class Outbox:
     """A table of messages that wait for their transaction to commit.
 
     Args:
-        metadata: The MetaData of your tables. It gets the table `metastore_outbox`.
+        metadata: The MetaData of your tables. It gets the outbox's table.
+        name: The name of that table. Applications that share a database need different ones,
+            unless they use the same store and namespace.
 
     Attributes:
         table: That table. Its column `created_s` is the Unix time of the `put`.
     """
 
-    def __init__(self, metadata: sa.MetaData) -> None:
+    def __init__(self, metadata: sa.MetaData, *, name: str = "metastore_outbox") -> None:
         binary = sa.LargeBinary().with_variant(mysql.MEDIUMBLOB, *MYSQL)  # not 64 KiB
         self.table = sa.Table(
-            "metastore_outbox",
+            name,
             metadata,
             sa.Column("id", sa.BigInteger().with_variant(sa.Integer, "sqlite"), primary_key=True),
             sa.Column("token", sa.String(32), nullable=False),  # IDs repeat, for example in SQLite
@@ -78,9 +88,11 @@ class Outbox:
             sa.Column("queue", sa.String(QUEUE_LENGTH_MAX), nullable=False),
             sa.Column("value", binary, nullable=False),
             sa.Column("options", sa.Text, nullable=False),
-            sa.Index("ix_metastore_outbox_queue", "queue", "id"),
+            sa.Index(f"ix_{name}_queue", "queue", "id"),
         )
-        self._row_class = _map_row_class(self.table)
+        self._relays: dict[object, _Mover] = {}  # by leader; replaced, because threads read it
+        self._marks: set[str] = set()  # of all its relays so far, because each test has a new store
+        self._row_class = _map_row_class(self.table, self._marked)
 
     def put(
         self,
@@ -116,19 +128,25 @@ class Outbox:
         if len(body) > VALUE_BYTES_MAX:
             raise InvalidRequest(f"a message can have {VALUE_BYTES_MAX} bytes, not {len(body)}")
         options = json_module.dumps({k: v for k, v in given.items() if v}, default=_to_plain)
-        row = {"token": uuid.uuid4().hex, "created_s": time.time(), "queue": queue}
+        row: dict[str, Any] = {"token": uuid.uuid4().hex, "created_s": time.time(), "queue": queue}
         row |= {"value": body, "options": options}
         if isinstance(session, sa.Connection):
+            row["token"] = self._marked(row["token"], session)
             session.execute(self.table.insert(), row)
         elif hasattr(session, "add"):  # unlike `execute`, it has no `await` that could be forgotten
             if sa.inspect(self._row_class, raiseerr=False) is None:  # after `clear_mappers`
-                self._row_class = _map_row_class(self.table)
+                self._row_class = _map_row_class(self.table, self._marked)
             session.add(self._row_class(**row))
         else:
             raise InvalidRequest(
                 f"put needs a session or a Connection, not {type(session).__name__}; with an "
                 "AsyncConnection, use `await connection.run_sync(outbox.put, ...)`"
             )
+
+    def _marked(self, token: str, connection: sa.Connection) -> str:
+        running = (mover for leader, mover in self._relays.items() if leader in LEADERS)
+        marks = {mover.mark for mover in running if mover.mark and mover.serves(connection)}
+        return marks.pop() + token[MARK_LENGTH:] if len(marks) == 1 else token
 
     @overload
     def relay(self, store: Client, engine: sa.Engine) -> Leader: ...
@@ -149,6 +167,7 @@ class Outbox:
             InvalidRequest: Only one of `store` and `engine` is made for asyncio.
         """
         mover = _Mover(self.table, store, engine)
+        mover.own_marks = self._marks
 
         @functools.cache  # uWSGI can call it twice
         def start_in_worker() -> None:
@@ -160,10 +179,14 @@ class Outbox:
         call_in_other_workers(start_in_worker)
 
         def work(leadership: Leadership) -> None:
-            while not is_master and not leadership.lost.wait(mover.wait_s):
+            if is_master:
+                return
+            run(mover.read_mark())
+            while not leadership.lost.wait(mover.wait_s):
                 run(mover.flush(leadership.lost.is_set, REFUSAL_S))
 
         async def work_in_loop(leadership: aio.Leadership) -> None:
+            await mover.read_mark()
             while not await leadership.lost.wait(mover.wait_s):
                 await mover.flush(leadership.lost.is_set, REFUSAL_S)
 
@@ -172,7 +195,10 @@ class Outbox:
         name = f"outbox/{uuid.uuid4().hex[:12]}"
         function: Any = work if isinstance(store, Client) else work_in_loop
         function._log_name = "outbox relay"
-        return store.lead_in_background(name, function)
+        leader = store.lead_in_background(name, function)
+        running = {one: its for one, its in self._relays.items() if one in LEADERS}
+        self._relays = running | {leader: mover}
+        return leader
 
     @overload
     def flush(self, store: Client, engine: sa.Engine | sa.Connection) -> None: ...
@@ -202,16 +228,21 @@ class _Row:
     """The base of each outbox's mapped class."""
 
     id: int
+    token: str
     inserted_by: tuple[sa.Connection, sa.Table] | None = None
 
 
-def _map_row_class(table: sa.Table) -> type:
+def _map_row_class(table: sa.Table, marked: Callable[[str, sa.Connection], str]) -> type:
+    def mark(_: object, connection: sa.Connection, row: _Row) -> None:
+        row.token = marked(row.token, connection)
+
     def note_insertion(_: object, connection: sa.Connection, row: _Row) -> None:
         if connection.dialect.name != "sqlite":  # it has only one writer
             row.inserted_by = connection, table
 
     row_class = type("OutboxRow", (_Row,), {})
     orm.registry().map_imperatively(row_class, table)
+    sa.event.listen(row_class, "before_insert", mark)
     sa.event.listen(row_class, "after_insert", note_insertion)
     return row_class
 
@@ -249,6 +280,39 @@ class _Mover:
         self._table, self._store, self._engine = table, store, engine
         self._batch_size = BATCH_MAX
         self.wait_s = WAIT_S_MAX  # how long a relay waits before its next `flush`
+        self.mark = ""  # only a relay has one, so `Outbox.flush` sends the rows of all stores
+        self.own_marks: set[str] = set()
+        self._logged: set[tuple[str, bool]] = set()
+
+    def serves(self, connection: sa.Connection) -> bool:
+        """Returns whether the connection certainly writes to the table that this relay reads."""
+        options = connection.get_execution_options(), self._engine.get_execution_options()
+        first, second = (one.get("schema_translate_map") for one in options)
+        return connection.engine.pool is self._engine.engine.pool and first == second
+
+    async def read_mark(self) -> None:
+        """A copy or a backup of the store keeps its mark."""
+        if (item := await _result(self._store.get(MARK_KEY))) is None:
+            new = "m" + uuid.uuid4().hex[: MARK_LENGTH - 1]
+            with suppress(RequestRefused):  # `flush` reports a full store, and names the row
+                await _result(self._store.put(MARK_KEY, new, if_absent=True))
+            item = await _result(self._store.get(MARK_KEY))
+        if item is not None:
+            self.own_marks.add(item.text)
+        self.mark = item.text if item else ""
+
+    def _is_ours(self, row: Any) -> bool:
+        mark = row.token[:MARK_LENGTH]
+        if not self.mark or not mark.startswith("m") or mark in self.own_marks:
+            return True
+        is_overdue = bool(time.time() - row.created_s >= FOREIGN_S)
+        if (event := (mark, is_overdue)) not in self._logged:
+            self._logged.add(event)
+            log, verb = (LOG.error, "takes over") if is_overdue else (LOG.warning, "has found")
+            text = "outbox relay %s messages for another store or namespace: table=%r queue=%r; %s"
+            advice = "unless you have replaced the store, give each application's Outbox a name"
+            log(text, verb, self._table.name, row.queue, advice)
+        return is_overdue
 
     async def flush(self, must_stop: Callable[[], bool], refusal_s: float = math.inf) -> None:
         """Sends the waiting rows, and then raises the first refusal. After `refusal_s`, a refusal
@@ -268,10 +332,11 @@ class _Mover:
         # The IDs have no cursor, because a transaction that commits late adds rows with low ones.
         columns, has_more = self._table.c, False
         size = sa.func.length(columns.value).label("size")
-        oldest = sa.select(columns.id, columns.token, columns.queue, size)
+        oldest = sa.select(columns.id, columns.token, columns.created_s, columns.queue, size)
         rest = oldest = oldest.order_by(columns.queue, columns.id)
         while not stop() and (heads := await self._execute(rest.limit(self._batch_size))):
-            if not (batch := list(_first_batch(heads, refusals))):
+            batch = list(itertools.takewhile(self._is_ours, _first_batch(heads, refusals)))
+            if not batch:
                 rest = oldest.where(columns.queue > heads[0].queue)
                 continue
             try:
