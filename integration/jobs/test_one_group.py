@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import subprocess
 
 import pytest
@@ -113,7 +114,7 @@ def test_the_overview_shows_why_groups_are_blocked_and_says_what_it_omits(
     for message in (largest, *messages[:3]):
         message.fail("HTTP 503")
     text = overview("--limit", "3")
-    assert f"{largest.id} delayed, due in 30 min HTTP 503 g1 18" in text
+    assert re.search(f"{largest.id} delayed, due in 3[0-3] min HTTP 503 g1 18", text)
     assert "and 17 more blocked in other groups" in text
     assert "and 5 more; use --limit" in text  # of 8 taken messages
     assert "more messages may be waiting for a retry" in text

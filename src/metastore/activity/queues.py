@@ -44,8 +44,8 @@ NAME_END = b"/#"
 CONSUMERS = b"consumers/"
 FAILING_KEY = b"failing"  # this key holds a FailureReport about the queue's consecutive failures
 RETRYING_KEY = b"retrying"  # this key holds the ID of a message that has failed unusually often
-# A message with more attempts is reported. With the default backoff, that happens 17 minutes after
-# its first attempt.
+# A message with more attempts is reported. With the default backoff, that happens about 18 minutes
+# after its first attempt.
 ATTEMPTS_USUAL = 9
 CONSUMER_ROLE = "consumer"  # the value of Label.role in a consumer's key
 REASONS_KEPT = 50

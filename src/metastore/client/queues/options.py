@@ -25,7 +25,7 @@ class _Default(int):
 
 
 QUEUE_TTL_S: int = _Default(TTL_S)
-ATTEMPTS_MAX: int = _Default(25)  # with the default backoff, about 14 hours (an overnight outage)
+ATTEMPTS_MAX: int = _Default(25)  # with the default backoff, enough for an overnight outage
 RETRY_DELAY_S: int = _Default(2)
 _DEFAULTS = {
     "ttl_s": QUEUE_TTL_S,

@@ -142,7 +142,7 @@ def test_a_message_returns_after_a_retry_delay_given_as_a_timedelta(
     with pytest.raises(KeyError), queue.take():
         raise KeyError
     assert queue.take(119) is None
-    assert queue.take(2) is not None
+    assert queue.take(14) is not None  # jitter adds up to 12 s
 
 
 @pytest.mark.extended

@@ -112,10 +112,8 @@ def test_each_message_is_found_and_listed_in_its_state(
     assert queue.message(done) is None
     waiting = queue.message(retried)
     (failure,) = waiting.failures
-    assert (failure.reason, round((waiting.due - failure.time).total_seconds())) == (
-        "HTTP 503",
-        900,
-    )
+    assert failure.reason == "HTTP 503"
+    assert 900 <= round((waiting.due - failure.time).total_seconds()) <= 990
 
 
 def test_a_lookup_finds_a_message_that_moves_between_its_reads(simulated: SimulatedCluster) -> None:
@@ -269,7 +267,9 @@ def test_the_defaults_warn_after_17_minutes_and_give_up_after_14_hours(
             break
         waited_s += (message.due - message.failures[-1].time).total_seconds()
         queue.retry_now(message_id)
-    assert (round(warnings_s[0] / 60), round(waited_s / 3600), message.attempts) == (17, 14, 25)
+    assert 17 < warnings_s[0] / 60 < 18.8
+    assert 14.1 < waited_s / 3600 < 15.6
+    assert message.attempts == 25
 
 
 @pytest.mark.parametrize("name", [b"calls", "grüße".encode(), b"\xff"])

@@ -213,7 +213,7 @@ def test_each_failure_keeps_its_reason_and_the_last_ones_their_tracebacks(
         with suppress(ValueError), take(queue) as message:
             assert [one.attempt for one in message.failures] == list(range(1, attempt))
             raise ValueError(attempt)
-        run(advance_messages(client._make_backend(), 3600))
+        run(advance_messages(client._make_backend(), 3960))  # the longest backoff, with jitter
     (dead,) = queue.dead_letters()
     assert [one.reason for one in dead.failures] == [f"ValueError: {n}" for n in range(1, 7)]
     assert ["raise ValueError" in one.traceback for one in dead.failures] == [False] * 3 + [

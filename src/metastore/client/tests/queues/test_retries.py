@@ -23,13 +23,16 @@ def test_retry_after_counts_towards_neither_the_attempts_nor_the_backoff(
 ) -> None:
     queue = simulated.client().queue("calls", max_attempts=2, retry_delay_s=10)
     queue.put("limited")
-    began_at, seen = simulated.now, []
+    failed_at, waits_s, seen = simulated.now, [], []
     mixed = ExceptionGroup("", [KeyError(), RetryAfter(1)])  # counts, because of the real error
     for cause in (RetryAfter(timedelta(seconds=30)), RetryAfter(1), "error", RetryAfter(5), mixed):
         message = queue.take(timeout_s=60)
-        seen.append((round(simulated.now - began_at), message.attempts, message.postponements))
+        waits_s.append(round(simulated.now - failed_at))
+        seen.append((message.attempts, message.postponements))
         message.fail(cause)
-    assert seen == [(0, 1, 0), (30, 1, 1), (31, 1, 2), (41, 2, 2), (46, 2, 3)]
+        failed_at = simulated.now
+    assert waits_s in ([0, 30, 1, 10, 5], [0, 30, 1, 11, 5])  # only the backoff has jitter
+    assert seen == [(1, 0), (1, 1), (1, 2), (2, 2), (2, 3)]
     (dead,) = queue.dead_letters()
     assert (dead.reason, [one.attempt for one in dead.failures]) == ("KeyError", [1, 2])
 
