@@ -42,6 +42,7 @@ def main() -> int:
     has_tier = options.all or options.extended or options.newer_python or options.long
     needs_few_tools = not has_tier and checks.needs_only_test_group(arguments)
     environment.enter(extras=("test" if needs_few_tools else "dev",))
+    from support import stopping
 
     if options.long:
         steps = checks.long_tier(arguments)
@@ -59,7 +60,8 @@ def main() -> int:
         seeds = checks.seeds("1-10", "1-4", "1-2", workers=2, in_background=False)
         steps = (*checks.static(), *seeds, checks.default_tests())
     try:
-        return checks.run(steps)
+        with stopping.on_signals():
+            return checks.run(steps)
     finally:
         checks.end_shared_cluster()
 

@@ -55,7 +55,6 @@ def test_a_script_removes_exported_targets_before_it_starts_its_harness(
     start = Mock(side_effect=SystemExit)
     monkeypatch.syspath_prepend(ROOT / "scripts")
     monkeypatch.setattr("support.environment.enter", Mock())
-    monkeypatch.setattr("metastore.cli.local.command.interrupt_on_signals", Mock())
     monkeypatch.setattr(harness, start)
     monkeypatch.setattr("sys.argv", command.split())
 

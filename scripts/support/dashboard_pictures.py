@@ -59,6 +59,8 @@ def main() -> int:
     parser.add_argument("--all", type=Path, metavar="DIR", help="save all screens in this folder")
     folder = parser.parse_args().all
     environment.enter(extras=("dev",))
+    import stopping
+
     from integration.support.browser import CHROMIUM, running_browser
     from metastore.testing import LocalCluster
 
@@ -67,7 +69,12 @@ def main() -> int:
             "Chromium is not installed; install it, for example with `apt install chromium`"
         )
     cluster = LocalCluster(etcd=True, settings={"cluster_name": "shop-production", **TIMEOUTS})
-    with cluster, running_browser() as browser, contextlib.ExitStack() as stack:
+    with (
+        stopping.on_signals(),
+        cluster,
+        running_browser() as browser,
+        contextlib.ExitStack() as stack,
+    ):
         pages = {
             device: browser.new_page(
                 viewport={"width": width, "height": height}, color_scheme=scheme
