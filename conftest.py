@@ -22,8 +22,10 @@ collect_ignore = [
     "src/metastore/node",
     "src/metastore/transport",
 ]
-if not HAS_ROCKSDB:
-    collect_ignore.append("engines/tests/rocksdb")
+if not HAS_ROCKSDB:  # these files import rocksdict
+    collect_ignore += [
+        f"engines/tests/rocksdb/test_rocksdb_{name}.py" for name in ("binding", "overlay", "steps")
+    ]
 # An example that takes long on a busy machine is no failure. The time limit of a test ends one that
 # hangs.
 settings.register_profile("metastore", deadline=None)
@@ -64,7 +66,9 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     # Not sys.platform, so that these tests are also skipped while the calls of Linux are hidden.
     if item.get_closest_marker("linux") and not hasattr(os, "eventfd"):
         pytest.skip("this test needs Linux")
-    if not HAS_ROCKSDB and ("rocks" in item.nodeid.lower() or item.get_closest_marker("rocksdb")):
+    needs_rocksdb = "rocks" in item.nodeid.lower() or item.get_closest_marker("rocksdb")
+    # Tests with the parameter "rocksdb-module" need only the other binding, and look for it.
+    if needs_rocksdb and not HAS_ROCKSDB and "rocksdb-module" not in item.name:
         pytest.skip("rocksdict is not installed; it has no wheel for Python 3.15")
 
 

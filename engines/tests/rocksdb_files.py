@@ -29,7 +29,8 @@ def binding_params() -> list[Any]:
         except ImportError:
             missing = True
         skip = pytest.mark.skipif(missing, reason=f"the module {name} is not installed")
-        params.append(pytest.param(name, marks=skip))
+        label = "rocksdb-module" if name == "rocksdb" else name  # see the root's conftest.py
+        params.append(pytest.param(name, marks=skip, id=label))
     return params
 
 

@@ -2,7 +2,8 @@
 
 The scripts never change an environment that they did not create. They mark theirs with a stamp
 file. It is in .venv, or in build/venv if .venv belongs to the user. A new environment gets the
-Python of .python-version if that is on PATH, and otherwise the one that runs the script.
+Python of .python-version if that is on PATH, and otherwise the one that runs the script. An
+existing environment keeps its Python.
 
 Every script that needs packages of the project calls `enter()` before it imports one of them. This
 module may import only the standard library, and it requires only Python 3.14 with venv. If the
@@ -31,7 +32,7 @@ import subprocess
 import time
 import tomllib
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -135,8 +136,7 @@ def _update(folder: Path, extras: Sequence[str]) -> None:
 def _create(folder: Path) -> None:
     """Creates an environment without packages. The stamp is the first file and is never deleted, so
     that the next run recognizes the folder after an interruption."""
-    # Either path can be a link inside the folder.
-    python = os.path.realpath(_preferred_python_or_none() or sys.executable)
+    python = base_python()
     folder.mkdir(exist_ok=True)
     (folder / STAMP).touch()
     _write_stamp(folder, {})
@@ -152,18 +152,22 @@ def _create(folder: Path) -> None:
     )
 
 
-def _preferred_python_or_none() -> str | None:
-    """Returns the Python of .python-version, for which all packages exist, if PATH has a working
-    one. A shim of pyenv can be inactive, and Debian's Python can lack ensurepip."""
-    try:
-        name = "python" + (ROOT / ".python-version").read_text().strip()
-        if name == "python{}.{}".format(*sys.version_info):
-            return None
-        command = [name, "-I", "-c", "import ensurepip, sys, venv; print(sys.executable)"]
-        done = subprocess.run(command, capture_output=True, text=True, cwd=ROOT, check=True)
-    except (OSError, subprocess.CalledProcessError):
-        return None
-    return done.stdout.strip()
+def base_python() -> str:
+    """Returns the interpreter for a new environment: the Python of .python-version, for which all
+    packages exist, if PATH has a working one, and otherwise the one that runs this script."""
+    python = sys.executable
+    # A shim of pyenv can be inactive, and Debian's Python can lack ensurepip.
+    with suppress(OSError, subprocess.CalledProcessError):
+        if (version := _preferred_version()) != "{}.{}".format(*sys.version_info):
+            program = "import ensurepip, sys, venv; print(sys.executable)"
+            command = [f"python{version}", "-I", "-c", program]
+            done = subprocess.run(command, capture_output=True, text=True, cwd=ROOT, check=True)
+            python = done.stdout.strip()
+    return os.path.realpath(python)  # the path can be a link inside the environment
+
+
+def _preferred_version() -> str:
+    return (ROOT / ".python-version").read_text().strip()
 
 
 def _install(folder: Path, extras: Sequence[str]) -> None:
@@ -198,11 +202,20 @@ def _run(command: Sequence[str], problem: str, advice: str) -> None:
         output = (done.stdout or "") + done.stderr
         tail = "\n".join("  " + line for line in output.splitlines()[-_PIP_LINES_SHOWN:])
         if "No matching distribution found for rocksdict" in tail:
-            advice = (
-                f"RocksDB needs Python 3.14 with the GIL. If {_chosen_folder()} has another "
-                f"Python, delete that folder and put python3.14 on PATH; otherwise, {advice}"
-            )
+            advice = _replacement_advice() or advice
         raise PreparationFailed(f"{problem}:\n{tail}\n{advice}")
+
+
+def _replacement_advice() -> str:
+    """Returns how to replace the environment, or "" if its Python has a wheel of rocksdict."""
+    folder, wanted = _chosen_folder(), _preferred_version()
+    found = _output_of(folder, "print('%d.%d' % sys.version_info[:2] + sys.abiflags)")
+    if found == wanted:
+        return ""
+    return (
+        f"RocksDB needs Python {wanted} with the GIL, but {folder} has Python {found}. Put "
+        f"python{wanted} on PATH, delete that folder, and run this again."
+    )
 
 
 def _is_current(folder: Path, extras: Sequence[str]) -> bool:
@@ -227,10 +240,14 @@ def _is_usable(folder: Path) -> bool:
 def _base(folder: Path) -> str:
     """Returns what the installed packages are tied to: the path of the checkout, and the version of
     the environment's interpreter, which a system upgrade can change."""
-    program = "import sys; print(*sys.version_info[:2], sep='.')"
-    command = [str(folder / "bin" / "python"), "-I", "-S", "-c", program]
-    version = subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+    version = _output_of(folder, "print(*sys.version_info[:2], sep='.')")
     return f"{ROOT} {version}"
+
+
+def _output_of(folder: Path, statement: str) -> str:
+    """Runs a statement with the environment's interpreter. The statement can use `sys`."""
+    command = [str(folder / "bin" / "python"), "-I", "-S", "-c", f"import sys; {statement}"]
+    return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
 
 
 def _dependencies() -> str:

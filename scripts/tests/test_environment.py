@@ -14,6 +14,8 @@ import pytest
 from scripts.support import environment
 from scripts.support.environment import STAMP, PreparationFailed, _run, prepare
 
+VERSION = f"3.{sys.version_info.minor}"
+
 
 @pytest.fixture(autouse=True)
 def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
@@ -173,10 +175,19 @@ def test_pip_shows_its_progress_only_on_a_terminal(
 
 
 @pytest.mark.parametrize("is_terminal", [False, True])
-def test_a_missing_wheel_of_rocksdict_is_blamed_on_the_version_of_python(
-    monkeypatch: pytest.MonkeyPatch, is_terminal: bool
+@pytest.mark.parametrize(
+    ("preferred", "advice"),
+    [
+        ("3.99", f".venv has Python {VERSION}. Put python3.99 on PATH, delete that folder"),
+        (VERSION, "check the network"),
+    ],
+)
+def test_a_missing_wheel_of_rocksdict_is_blamed_on_another_version_of_python(
+    root: Path, monkeypatch: pytest.MonkeyPatch, is_terminal: bool, preferred: str, advice: str
 ) -> None:
+    prepare([])
+    (root / ".python-version").write_text(preferred)
     monkeypatch.setattr(sys.stderr, "isatty", lambda: is_terminal)
     program = "raise SystemExit('No matching distribution found for rocksdict==0.3.29')"
-    with pytest.raises(PreparationFailed, match="with the GIL"):
+    with pytest.raises(PreparationFailed, match=advice):
         _run([sys.executable, "-c", program], "pip could not install", "check the network")
