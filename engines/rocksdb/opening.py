@@ -13,7 +13,8 @@ from metastore.engines.rocksdb.binding import (
     open_with,
 )
 
-INSTALL_HINT = "pip install metastore-raft[rocksdb], with Python 3.14"  # no later wheels exist
+# rocksdict has no wheel for a later version of Python.
+INSTALL_HINT = "pip install 'metastore-raft[rocksdb]' with Python 3.14"
 
 
 def open_database(

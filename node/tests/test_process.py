@@ -244,7 +244,7 @@ def test_a_bad_setting_is_exit_code_2_of_the_real_process() -> None:
 @pytest.mark.parametrize(
     ("binding", "advice"),
     [
-        ("rocksdict", "engine requires the rocksdict package: run pip install 'metastore"),
+        ("rocksdict", "pip install '.[rocksdb]' in a checkout, with Python 3.14"),
         ("rocksdb", "install faust-streaming-rocksdb"),
     ],
     ids=["default binding", "other binding"],
@@ -279,7 +279,7 @@ def test_an_engine_library_that_cannot_be_loaded_is_a_configuration_error(
     monkeypatch.setattr("metastore.engines.rocksdb.store.open_database", fail)
     data_dir = str(tmp_path / "data")
     assert process.main(["--node-id", "1", "--data-dir", data_dir, "--engine", "rocksdb"]) == 2
-    assert "a library is missing; pip install" in capsys.readouterr().err
+    assert "(a library is missing)" in capsys.readouterr().err
 
 
 @pytest.mark.extended

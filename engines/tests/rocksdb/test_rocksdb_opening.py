@@ -20,11 +20,12 @@ from metastore.engines.tests.rocksdb_files import LOG, binding_params, opened
 def test_the_error_for_a_missing_binding_names_the_pip_extra_to_install(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    advice = r"pip install 'metastore-raft\[rocksdb\]' with Python 3\.14"
     monkeypatch.setattr(opening, "find_spec", lambda _: None)
-    with pytest.raises(EngineMissing, match=r"pip install metastore-raft\[rocksdb\]"):
+    with pytest.raises(EngineMissing, match=advice):
         open_database(tmp_path)
     monkeypatch.setitem(sys.modules, "metastore.engines.rocksdb.rocksdict_binding", None)
-    with pytest.raises(EngineMissing, match=r"pip install metastore-raft\[rocksdb\]"):
+    with pytest.raises(EngineMissing, match=advice):
         open_database(tmp_path, name="rocksdict")
     with pytest.raises(EngineMissing, match="leveldb"):
         open_database(tmp_path, name="leveldb")
