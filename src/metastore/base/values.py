@@ -15,6 +15,7 @@ _JSON_TYPES = (dict, list, str, int, float, bool, type(None))
 _ADVICE = "use a pydantic model instead"
 # How the types of pydantic's errors begin if a number, a length or a pattern is out of bounds.
 _CONSTRAINTS = ("greater_than", "less_than", "multiple_of", "too_", "string_too_", "string_pattern")
+_CONSTRAINT_MODULES = ("annotated_types", "pydantic.fields", "pydantic.types")
 
 
 class HasValue:
@@ -115,16 +116,18 @@ def _adapter_of(key: _Kind) -> tuple[Any, bool]:
     """Returns pydantic's TypeAdapter or None, and whether it only checks what msgspec has built."""
     if any(map(_needs_pydantic, key.classes)):
         return _make_adapter(key.kind), False
-    hints = [key.kind]
+    parts = key.classes.copy()
     with suppress(NameError, TypeError):  # msgspec reports the fields that it needs
-        hints += [hint for _, hint in _fields_in(key.kind, set(), include_extras=True)]
-    parts = [part for hint in hints for part in _classes_in(hint)]
+        for _, hint in _fields_in(key.kind, set(), include_extras=True):
+            parts += _classes_in(hint)
     if any(map(_has_extra_items, parts)):
         if find_spec("pydantic") is None:
             raise TypeError(f"{_name_of(key.kind)} has extra_items; install pydantic to read it")
         return _make_adapter(key.kind), False
-    if any(type(one).__module__ in ("annotated_types", "pydantic.fields") for one in parts):
-        with suppress(ImportError, TypeError):  # only msgspec can read a Struct
+    if any(type(one).__module__ in _CONSTRAINT_MODULES for one in parts):
+        # pydantic may be missing, and it cannot build a Struct or a pattern with a lookahead. Such
+        # a type must remain readable, and the errors of these cases have no common base.
+        with suppress(Exception):
             return _make_adapter(key.kind), True
     return None, False
 
@@ -140,9 +143,13 @@ def _make_adapter(kind: Any) -> Any:
 
 
 def _has_extra_items(cls: object) -> bool:
-    """Returns whether a TypedDict declares other keys (PEP 728), which msgspec would drop."""
+    """Returns whether a TypedDict declares or inherits other keys (PEP 728), which msgspec would
+    drop."""
     extra = getattr(cls, "__extra_items__", Never)
-    return extra is not Never and not repr(extra).endswith("NoExtraItems")
+    if repr(extra).endswith("NoExtraItems"):  # `typing` and `typing_extensions` each have one
+        bases = getattr(cls, "__orig_bases__", ())
+        return any(_has_extra_items(get_origin(base) or base) for base in bases)
+    return extra is not Never
 
 
 def _check_constraints(adapter: Any, stored: bytes) -> None:
@@ -151,7 +158,7 @@ def _check_constraints(adapter: Any, stored: bytes) -> None:
     from pydantic import ValidationError
 
     try:
-        adapter.validate_json(stored)
+        adapter.validate_json(stored, by_name=True)  # a dataclass is stored without its aliases
     except ValidationError as error:
         if any(one["type"].startswith(_CONSTRAINTS) for one in error.errors()):
             raise

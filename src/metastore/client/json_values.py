@@ -70,11 +70,14 @@ def _convert_other(value: object) -> object:
 
 def _passes_nan_on(model: Any) -> bool:
     """Returns whether a replaced `model_dump`, such as SQLModel's, leaves a NaN to pydantic."""
+    if not hasattr(model, "__pydantic_validator__"):
+        return False
     found: list[str] = []
     with suppress(TypeError, ValueError):  # only the JSON mode has to work
-        text = json.dumps(model.model_dump(), skipkeys=True, default=lambda _: None)
+        plain = model.model_dump(**_OPTIONS | {"mode": "python"})
+        text = json.dumps(plain, skipkeys=True, default=lambda _: None)
         json.loads(text, parse_constant=found.append)
-    return bool(found) and hasattr(model, "__pydantic_validator__")
+    return bool(found)
 
 
 def _dump(models: list[Any]) -> Any:

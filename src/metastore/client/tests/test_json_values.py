@@ -4,6 +4,7 @@ import dataclasses
 import enum
 import functools
 import math
+import typing
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from typing import Annotated, Any, Literal
@@ -125,6 +126,14 @@ def test_a_replaced_model_dump_can_turn_nan_into_null() -> None:
     assert encode_json(Cleaning(field=math.nan)) == b'{"field": null, "unit": "nan"}'
 
 
+def test_a_replaced_model_dump_always_gets_its_options() -> None:
+    class Tagging(Delegating):
+        def model_dump(self, **options: Any) -> Any:
+            return super().model_dump(**options) | {"mode": options["mode"]}
+
+    assert encode_json(Tagging(field=None)) == b'{"field": null, "mode": "json"}'
+
+
 def test_the_search_for_nan_dumps_a_model_with_its_aliases_and_options() -> None:
     class User(pydantic.BaseModel, ser_json_bytes="base64"):
         data: Any = pydantic.Field(alias="userData")
@@ -198,12 +207,22 @@ def read(text: bytes, kind: object) -> Any:
     return KeyValue(b"", text, 0, 0, 0, 0).json(kind)
 
 
-@pytest.mark.parametrize("size", [pydantic.PositiveInt, Annotated[int, pydantic.Field(gt=0)]])
-def test_a_constraint_is_checked_outside_of_a_model(size: Any) -> None:
-    for kind in (dict[str, size], dataclasses.make_dataclass("Limits", [("size", size)])):
-        assert read(b'{"size": 1}', kind)
-        with pytest.raises(ValueError, match="greater than 0"):
-            read(b'{"size": -1}', kind)
+@pytest.mark.parametrize(
+    ("field", "valid", "invalid"),
+    [
+        (pydantic.PositiveInt, 1, -1),
+        (Annotated[int, pydantic.Field(gt=0)], 1, -1),
+        (Annotated[str, pydantic.StringConstraints(max_length=1)], "a", "ab"),
+    ],
+    ids=["PositiveInt", "Field", "StringConstraints"],
+)
+def test_a_constraint_is_checked_outside_of_a_model(
+    field: Any, valid: object, invalid: object
+) -> None:
+    for kind in (dict[str, field], dataclasses.make_dataclass("Limits", [("size", field)])):
+        assert read(encode_json({"size": valid}), kind)
+        with pytest.raises(ValueError, match=r"greater than 0|at most 1"):
+            read(encode_json({"size": invalid}), kind)
 
 
 def test_a_dataclass_with_a_constraint_is_read_as_it_was_stored() -> None:
@@ -214,15 +233,58 @@ def test_a_dataclass_with_a_constraint_is_read_as_it_was_stored() -> None:
 
     (user := User(1)).visits = 5
     assert read(encode_json(user), User) == user
+    with pytest.raises(ValueError, match="greater than 0"):
+        read(encode_json(User(-1)), User)
 
 
-def test_a_struct_with_a_constraint_of_pydantic_can_still_be_read() -> None:
-    kind = msgspec.defstruct("Limits", [("size", pydantic.PositiveInt)])
+def test_only_a_constraint_fails_the_second_read_of_a_dataclass() -> None:
+    def refuse(_: object) -> None:
+        raise ValueError("the validator expects another format")
+
+    size = Annotated[pydantic.PositiveInt, pydantic.BeforeValidator(refuse)]
+    kind = dataclasses.make_dataclass("Limits", [("size", size)])
     assert read(b'{"size": 1}', kind) == kind(1)
 
 
-def test_a_typeddict_keeps_the_extra_items_that_it_declares() -> None:
-    class Limits(typing_extensions.TypedDict, extra_items=int):
+@pytest.mark.parametrize(
+    ("make", "pattern"),
+    [(msgspec.defstruct, "a"), (dataclasses.make_dataclass, "(?=a)")],
+    ids=["Struct", "lookahead"],
+)
+def test_a_type_with_a_constraint_that_pydantic_cannot_build_can_still_be_read(
+    make: Any, pattern: str
+) -> None:
+    kind = make("User", [("name", Annotated[str, pydantic.Field(pattern=pattern)])])
+    assert read(b'{"name": "ann"}', kind) == kind("ann")
+
+
+# `typing` accepts `extra_items` since Python 3.15.
+TYPED_DICTS = [one.TypedDict for one in (typing, typing_extensions) if hasattr(one, "NoExtraItems")]
+
+
+@pytest.mark.parametrize("base", TYPED_DICTS)
+def test_a_typeddict_keeps_the_extra_items_that_it_declares_or_inherits(base: Any) -> None:
+    class Limits(base, extra_items=int):
         default: int
 
-    assert read(b'[{"default": 1, "acme": 2}]', list[Limits]) == [{"default": 1, "acme": 2}]
+    class Inheriting(Limits):
+        pass
+
+    for kind in (Limits, Inheriting):
+        assert read(b'[{"default": 1, "acme": 2}]', list[kind]) == [{"default": 1, "acme": 2}]
+
+
+@pytest.mark.parametrize("base", TYPED_DICTS)
+def test_only_a_typeddict_with_extra_items_needs_pydantic(
+    base: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Plain(base):
+        default: int
+
+    class Limits(Plain, extra_items=int):
+        pass
+
+    monkeypatch.setattr("metastore.base.values.find_spec", lambda _: None)
+    assert read(b'{"default": 1, "acme": 2}', Plain) == {"default": 1}
+    with pytest.raises(TypeError, match="install pydantic"):
+        read(b'{"default": 1}', Limits)
