@@ -7,11 +7,11 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import make_dataclass
+from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import partial, update_wrapper
+from functools import cached_property, partial, update_wrapper
 from pathlib import Path
 from typing import Any
 from uuid import UUID
@@ -418,6 +418,23 @@ def test_only_immutable_objects_are_compared_by_value(start: Start) -> None:
         model = pydantic.create_model("Order", __config__={"frozen": frozen}, user=str)
         assert is_compared(lambda text, model=model: model(user=text)) == frozen
         assert is_compared(make_dataclass("Reminder", ["user"], frozen=frozen)) == frozen
+
+
+def test_equal_records_are_one_job_although_their_local_state_differs(start: Start) -> None:
+    @dataclass(frozen=True)
+    class Report:
+        host: str = field(compare=False)
+
+    class Settings(pydantic.BaseModel, frozen=True):
+        @cached_property
+        def url(self) -> str:
+            return "https://example.com"
+
+    process = start(paused=True)
+    used = Settings()
+    assert used.url
+    for pair in ((Report("a"), Report("b")), (Settings(), used)):
+        assert len({name_of(process.add_job(print, args=[one], **HOURLY)) for one in pair}) == 1
 
 
 def test_a_name_covers_the_comparable_arguments_with_which_the_job_was_added(start: Start) -> None:

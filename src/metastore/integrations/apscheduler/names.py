@@ -119,8 +119,10 @@ def _to_plain(value: Any) -> object:
     if isinstance(value, Enum):
         return [kind.__name__, value.name or value.value]  # a flag can lack a name
     if getattr(getattr(kind, "__dataclass_params__", None), "frozen", False):
-        names = [one.name for one in dataclasses.fields(kind)]
+        names = [one.name for one in dataclasses.fields(kind) if one.compare]
         return [kind.__name__, {name: getattr(value, name, None) for name in names}]
     if hasattr(kind, "__pydantic_fields__") and getattr(kind, "model_config", {}).get("frozen"):
-        return [kind.__name__, dict(value), value.__pydantic_private__]
+        # Not `dict(value)`, which also has the cached properties that this process has read.
+        fields = {name: vars(value).get(name) for name in kind.__pydantic_fields__}
+        return [kind.__name__, fields, value.__pydantic_extra__, value.__pydantic_private__]
     raise TypeError("the value is not comparable")
