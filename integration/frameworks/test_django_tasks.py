@@ -206,6 +206,24 @@ class BackendTests(TestCase):
                 assert run(result) == []
         assert (result.status, waiting(), steps[:2]) == ("SUCCESSFUL", 0, ["write", "doubt"])
 
+    def test_a_task_that_cannot_start_within_its_time_limit_loses_no_attempt(self):
+        add.enqueue(1, second=2)
+        own, queue = add.get_backend(), metastore.Client().queue("tasks/default/default")
+        claims, run_task = [], backend.MetastoreBackend._run
+
+        def note_and_run(self, message):
+            claims.append(message.attempts)
+            run_task(self, message)
+
+        down = mock.patch.object(own._store.leases, "write", side_effect=metastore.Unavailable(""))
+        noting = mock.patch.object(backend.MetastoreBackend, "_run", note_and_run)
+        limit = mock.patch.dict(own._options, time_limit_s=60)
+        with down, noting, limit, mock.patch.object(backend, "RETRY_S", 0.01):
+            (worker,) = start_workers()
+            eventually("the task is claimed again", lambda: len(claims) > 1, 60)
+            assert worker.stop()
+        assert (claims[:2], queue.count()) == ([1, 1], 1)
+
     def test_an_error_after_a_stop_is_not_the_result(self):
         result, queue = fail.enqueue("stopped"), metastore.Client().queue("tasks/default/default")
         (worker,) = start_workers()
@@ -335,7 +353,7 @@ def project(programs: Programs) -> Iterator[Project]:
 
 
 def test_tasks_run_in_the_tests_of_a_project(project: Project) -> None:
-    assert "Ran 21 tests" in project.run("manage.py", "test")
+    assert "Ran 22 tests" in project.run("manage.py", "test")
     assert not (project.root / "shop-store").exists()
 
 

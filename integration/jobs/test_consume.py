@@ -604,6 +604,37 @@ def test_a_check_after_the_functions_own_stop_fails_the_attempt(
     assert attempts == [1, 2]
 
 
+@pytest.mark.parametrize("is_coroutine", [False, True])
+def test_a_function_can_clear_its_own_stop_but_not_the_clients(
+    first: Client, is_coroutine: bool
+) -> None:
+    def clear(message: Any) -> None:
+        message.stop.clear()
+        is_checked = False
+        with suppress(LeaseLost):
+            message.check()
+            is_checked = True
+        seen.append((message.stop.is_set(), is_checked))
+
+    def work(message: Any) -> None:
+        message.stop.set()
+        clear(message)
+        message.stop.wait(WAIT_S)
+        clear(message)
+
+    async def work_in_loop(message: Any) -> None:
+        message.stop.set()
+        clear(message)
+        await message.stop.wait(WAIT_S)
+        clear(message)
+
+    seen: list[tuple[bool, bool]] = []
+    fill(first, 1)
+    with first.queue("q").consume(work_in_loop if is_coroutine else work):
+        eventually("it has cleared its own stop", lambda: seen)
+    assert seen == [(False, True), (True, False)]
+
+
 @pytest.mark.parametrize("checks", [False, True])
 def test_a_message_with_one_attempt_is_not_repeated_after_it_has_given_up(
     first: Client, second: Client, checks: bool

@@ -46,7 +46,8 @@ class BaseTick[Stop]:
         Raises:
             LeaseLost: `stop` is set, the lease has been lost, or the run has ended. Within its
                 `time_limit_s`, the run then counts as interrupted and is repeated, even if the
-                function catches the error and returns.
+                function catches the error and returns. If only the function has set `stop`, the
+                exception is an ordinary failure.
         """
         self._check()
 

@@ -34,7 +34,8 @@ class BaseConsumedMessage[Stop](HasValue):
         self.stop = stop
         """An event that is set when the consumer is stopped, loses its lease or exceeds its
         `time_limit_s`. `stop.wait(seconds)` returns whether it is set. A function that finds it set
-        and then returns has given up, as with `check`, so the message returns to the queue."""
+        and then returns has given up, as with `check`, so the message returns to the queue, or
+        becomes a dead letter with `max_attempts=1`."""
 
     def check(self) -> None:
         """Raises an exception if the work should stop.
@@ -42,7 +43,8 @@ class BaseConsumedMessage[Stop](HasValue):
         Raises:
             LeaseLost: `stop` is set, or the lease has been lost. The message is then not removed,
                 even if the function catches the error and returns. If the consumer was stopped, the
-                attempt does not count.
+                attempt does not count, except that `max_attempts=1` makes a dead letter. If only
+                the function has set `stop`, the exception is an ordinary failure.
         """
         self._check()
 

@@ -61,6 +61,7 @@ class Outcome(Enum):
 
 
 class AwaitableSignal(Protocol):
+    def set(self) -> None: ...
     def is_set(self) -> bool: ...
     async def wait(self, timeout: float | None = None) -> bool: ...
 
@@ -84,6 +85,12 @@ class _Stop(threading.Event):
     def request(self) -> None:
         self.is_requested = True
         self.set()
+
+    def clear(self) -> None:
+        """Clears only a stop that the application has set."""
+        super().clear()
+        if self.is_requested:  # read afterwards, because `request` can run in another thread
+            self.set()
 
     def is_set(self) -> bool:
         return self.show(self.peek())
@@ -131,10 +138,9 @@ class AsyncStop(AsyncSignal):
         super().set()
 
     def clear(self) -> None:
-        super().clear()
         self._stop.clear()
-        if self._stop.is_requested:  # the application can take back only its own stop
-            self._stop.set()
+        if not self._stop.is_requested:
+            super().clear()
 
 
 class Call(Cancellable):
@@ -216,7 +222,7 @@ class Call(Cancellable):
             return Outcome.GAVE_UP if must_end else Outcome.DISRUPTED
         if must_end and consists_of(failure, *_REACTIONS):
             return Outcome.GAVE_UP
-        if self.is_stopped and not self._has_failed_before_stop:
+        if self.stop.is_requested and not self._has_failed_before_stop:
             return Outcome.FAILED_AFTER_STOP
         return Outcome.FAILED
 
