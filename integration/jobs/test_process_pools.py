@@ -173,6 +173,26 @@ def test_a_pool_skips_the_jobs_of_the_main_module_until_start_jobs(run: Run, met
     assert run(guarded, top="import shop") == []
 
 
+def test_a_manager_skips_the_jobs_of_the_main_module(run: Run) -> None:
+    top = """
+        import shop
+        from multiprocessing.managers import BaseManager
+
+        class Probe:
+            def started(self):
+                return started()
+
+        class Manager(BaseManager): ...
+
+        Manager.register("Probe", Probe)
+    """
+    guarded = """
+        with Manager(ctx=get_context("spawn")) as manager:
+            assert manager.Probe().started() == []
+    """
+    assert run(guarded, top=dedent(top)) == []
+
+
 OWN_PROCESS = """
 import shop
 
@@ -207,7 +227,9 @@ def test_defer_jobs_keeps_jobs_out_of_a_pool_without_a_warning(run: Run, imports
 
 
 LEASE_IN_CHILD = """
-import atexit
+import atexit, warnings
+
+warnings.filterwarnings("ignore", ".* use of fork", DeprecationWarning)
 store = metastore.Client(timeout_s=30)
 
 def register():
@@ -220,8 +242,6 @@ def register():
 @pytest.mark.parametrize("method", ["spawn", "forkserver", "fork"])
 def test_a_child_releases_only_its_own_leases_when_it_exits(run: Run, method: str) -> None:
     guarded = f"""
-        if {method!r} == "fork":
-            import warnings; warnings.simplefilter("ignore")  # about the client's thread
         store.put("parent", "", lease=(lease := store.lease(600)))
         (child := get_context({method!r}).Process(target=register)).start()
         child.join()

@@ -312,6 +312,67 @@ def test_the_jobs_of_gunicorn_run_in_its_workers_also_after_a_reload(
     assert job_of(first, "note").state == "stopped", "a worker has left its lease to expire"
 
 
+DIRTY_APP = """
+import os
+from gunicorn.dirty import DirtyApp
+from metastore.client.runs.dispatcher import dispatchers
+
+class Model(DirtyApp):
+    def init(self):
+        from app import store
+        store.queue("images").consume(lambda _: store.put("consumer", json=os.getpid()))
+        running = [one.name for one in dispatchers() if one.is_running]
+        store.put("dirty worker", json=[os.getpid(), running])
+"""
+
+
+@pytest.mark.parametrize("options", ["", "--preload"])
+def test_a_dirty_worker_of_gunicorn_runs_the_consumer_that_it_declares(
+    start: Start, first: Client, tmp_path: Path, options: str
+) -> None:
+    (tmp_path / "model.py").write_text(DIRTY_APP)
+    first.queue("images").put("cat")
+    arguments = f"-m gunicorn app:app --bind 127.0.0.1:0 --no-control-socket {options}"
+    dirty = "--dirty-app model:Model --dirty-workers 1"
+    # With --preload, the master defers this job, and the dirty worker inherits the deferral.
+    start("store.every(0.05, note)" if options else "", *arguments.split(), *dirty.split())
+    worker, running = eventually("it starts", lambda: first.get_json("dirty worker"), WAIT_S)
+    assert running == ["images"]
+    assert eventually("the consumer runs", lambda: first.get_json("consumer"), WAIT_S) == worker
+
+
+LEASE_HOLDERS = {
+    "threaded": """
+from metastore import Client
+
+store = Client(timeout_s=30)
+store.put("held", "", lease=(lease := store.lease(600)))
+""",
+    "asyncio": """
+import asyncio
+from metastore import aio
+
+async def main():
+    await store.put("held", "", lease=(lease := await store.lease(600)))
+    return lease
+
+store = aio.Client(timeout_s=30)
+lease = asyncio.run(main())
+""",
+}
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="lazy imports need Python 3.15")
+@pytest.mark.parametrize("client", LEASE_HOLDERS)
+def test_a_program_with_lazy_imports_releases_its_lease_when_it_exits(
+    start: Start, first: Client, client: str
+) -> None:
+    program = start("", "-X", "lazy_imports=all", "-c", LEASE_HOLDERS[client])
+    _, errors = program.communicate(timeout=WAIT_S)
+    assert program.returncode == 0, errors
+    assert first.get("held") is None
+
+
 FORKING_MASTER = """
 import metastore
 metastore.defer_jobs()

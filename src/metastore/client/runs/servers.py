@@ -108,15 +108,18 @@ def start_jobs() -> None:
 
 def start_or_defer(dispatcher: Dispatcher) -> None:
     """Starts a job or a consumer of the threaded client, unless this is the wrong process."""
+    global _deferred
     if frameworks.is_reloader() or (redirection.active and redirection.active.holds(dispatcher)):
         return
     if frameworks.lacks_threads():
         LOG.warning("job cannot run; start uWSGI with --enable-threads: name=%r", dispatcher.name)
     frameworks.call_before_reloading(_stop_without_waiting)
+    if frameworks.is_dirty_worker():
+        _deferred = None  # it was inherited from the master, whose jobs belong to the other workers
     if _deferred is None and frameworks.call_in_workers(start_jobs):
         defer_jobs()
 
-    if _deferred is not None and not frameworks.is_dirty_worker():
+    if _deferred is not None:
         _deferred.add(dispatcher)
     elif _start_jobs_called_by == os.getpid():
         dispatcher.start()
