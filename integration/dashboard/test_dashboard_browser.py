@@ -524,7 +524,7 @@ def test_the_finding_about_a_group_names_it_and_shows_its_command_as_code(
 
 @pytest.mark.parametrize("width", [1280, 390])
 def test_a_queue_is_paused_and_its_messages_are_found_retried_and_cancelled(
-    one_node: LocalCluster, open_page: Open, width: int
+    one_node: LocalCluster, open_page: Open, width: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def press(name: str, role: str = "button") -> None:
         page.get_by_role(role, name=name, exact=True).click()
@@ -534,6 +534,7 @@ def test_a_queue_is_paused_and_its_messages_are_found_retried_and_cancelled(
         press("Find")
         api.expect(page.locator("tr.details")).to_contain_text(expected)
 
+    monkeypatch.setattr("metastore.client.queues.message.JITTER_MAX", 0)  # keeps the order
     with one_node.client() as client:
         hooks = client.namespace("calls/").queue(b"hooks\xff", retry_delay_s=900)
         body = "." + "é" * 3000 + SCRIPT  # a list cuts it within a character

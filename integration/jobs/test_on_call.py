@@ -104,7 +104,7 @@ def test_the_asyncio_queue_has_the_same_controls(node: LocalCluster) -> None:
             for message in await queue.take_many(2):
                 await message.fail()
             assert await queue.pause()
-            assert [message.id async for message in queue.messages("delayed")] == ids
+            assert {message.id async for message in queue.messages("delayed")} == set(ids)
             assert (await queue.retry_now(ids[0]), await queue.retry_all_now()) == (True, 1)
             assert ((await queue.message(ids[1])).state, await queue.take(0)) == ("ready", None)
             taking = asyncio.create_task(queue.take(WAIT_S))
