@@ -240,7 +240,7 @@ class WriteAdmission:
             return ""
         node_ids = ", ".join(map(str, self._members.membership.ids_below(needed)))
         return (
-            f"the request requires cluster version {needed}, but the cluster is at version "
+            f"{versions.REFUSAL} {needed}, but the cluster is at version "
             f"{self._members.cluster_version}; first upgrade and start these nodes, or remove them "
             f"with `metastore member remove`: {node_ids}"
         )

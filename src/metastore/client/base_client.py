@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Self, cast
@@ -38,6 +39,8 @@ OPERATIONS_MAX = rules.OPERATIONS_MAX - 1
 REQUEST_BYTES_MAX = schema.REQUEST_BYTES_MAX - HEADER_BYTES_MAX
 # For the test kit; without namespaces. Unlike a WeakSet, it can be copied while threads add to it.
 CLIENTS: WeakValueDictionary[int, BaseClient] = WeakValueDictionary()
+# If False, a request that needs a higher cluster version raises WrongVersion at once.
+AWAITS_UPGRADE = ContextVar("metastore_awaits_upgrade", default=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +142,9 @@ class BaseClient(ProcessBound):
         deadline = self._driver.now() + self._limit(timeout_s)
         if (runs := CALLING.get()) and any(one.is_accepted_work for one in runs):
             operations = as_accepted_work(operations)
-        return make_request(operations, deadline, level, use_sessions=self._use_sessions)
+        request = make_request(operations, deadline, level, use_sessions=self._use_sessions)
+        request.awaits_upgrade = AWAITS_UPGRADE.get()
+        return request
 
 
 def make_request(

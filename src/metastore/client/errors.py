@@ -244,7 +244,8 @@ class WrongCluster(RequestRefused):
 
 
 class WrongVersion(RequestRefused):
-    """The node does not support the protocol version of this client."""
+    """The node does not support the protocol version of this client, or some nodes are too old for
+    a message of an outbox."""
 
 
 class ClusterCorrupt(RequestRefused):

@@ -58,6 +58,7 @@ class PendingRequest:
 
     __slots__ = (
         "after_watch",
+        "awaits_upgrade",
         "deadline",
         "encoded",
         "error",
@@ -112,6 +113,8 @@ class PendingRequest:
         # Set by the caller
         # The number of the last watch that a node must accept before this request is sent, or 0.
         self.after_watch = 0
+        # Whether the request is retried while the cluster version is too low for it.
+        self.awaits_upgrade = True
         # Called when the request succeeds or fails. Must not block or raise.
         self.on_done: Callable[[], None] | None = None
 
