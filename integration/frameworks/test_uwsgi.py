@@ -112,7 +112,9 @@ def test_an_application_under_uwsgi_starts_the_node_of_its_folder(
 
 
 RELAY = """
+import threading
 import sqlalchemy as sa
+import uwsgi
 from metastore.integrations.sqlalchemy import Outbox
 
 outbox, engine = Outbox(metadata := sa.MetaData()), sa.create_engine("sqlite:///app.db")
@@ -120,17 +122,33 @@ sa.event.listen(engine, "connect", lambda _, record: record.info.update(opener=o
 metadata.create_all(engine)
 sa.event.listen(engine, "checkout", lambda _, record, proxy: note(record.info["opener"]))
 outbox.relay(store, engine)
+for thread in threading.enumerate():
+    note(thread.name.replace(" ", ""))
 """
+IDLE_THREADS = {"metastore-folder", "metastore-leases", "metastore-deferred-jobs"}
+OWN_HOOK = 'uwsgi.post_fork_hook = lambda: note("hook")'
+DECORATED_HOOK = 'import uwsgidecorators; uwsgidecorators.postfork(lambda: note("hook"))'
 
 
-def test_without_a_master_each_worker_has_a_relay_with_its_own_connection(
-    programs: Programs, start: Start
-) -> None:
-    def polls() -> set[tuple[str, ...]]:
-        lines = (programs.root / "notes").read_text().splitlines()
-        return {tuple(line.split()) for line in lines if line[0].isdigit()}
+@pytest.mark.parametrize(
+    ("has_master", "hook"),
+    [(False, OWN_HOOK), (True, DECORATED_HOOK)],
+    ids=["without a master", "with a master"],
+)
+def test_each_worker_has_the_job_and_a_relay_with_its_own_connection(
+    programs, start, has_master, hook
+):
+    def notes():
+        return [line.split() for line in (programs.root / "notes").read_text().splitlines()]
 
-    (programs.root / "app.py").write_text(APPLICATION + RELAY)
-    start(has_master=False)
+    def polls():
+        return {(what, pid) for what, pid in notes() if what.isdigit()}
+
+    store = programs.open()
+    (programs.root / "app.py").write_text(APPLICATION + RELAY + hook)
+    start(has_master=has_master)
     eventually("both workers poll", lambda: len(polls()) >= 2, WAIT_S)
-    assert all(opener == user for opener, user in polls())
+    assert polls() == {(pid, pid) for what, pid in notes() if what == "hook"}
+    eventually("both workers have the job", lambda: job_of(store, "tick").waiters, WAIT_S)
+    # A thread that is busy during the fork can leave the worker with a locked GIL.
+    assert {what for what, _ in notes() if what.startswith("metastore")} <= IDLE_THREADS

@@ -1,4 +1,4 @@
-"""Named changes that break or replace a part of a node, or make it a node of the next release.
+"""Named changes that break or replace a part of a node, or make it a node of another release.
 
 `faulty_node.py --change NAME` applies one change before the node starts. A broken part raises an
 exception at its first task.
@@ -87,4 +87,8 @@ def _fake_raft_node() -> None:
     Node.begin = begin_with_fake  # type: ignore[method-assign]
 
 
-CHANGES = BROKEN | {"next release": _know_more, "fake raft node": _fake_raft_node}
+CHANGES = BROKEN | {
+    "next release": _know_more,
+    "first cluster version": lambda: setattr(versions, "CLUSTER_VERSION_MAX", 1),
+    "fake raft node": _fake_raft_node,
+}

@@ -5,7 +5,7 @@ celery/            a broker, a result backend, and a scheduler for `celery beat`
 celery_plugin      registers the scheme metastore:// with Celery, also for the command `celery`
 last_runs          the part that both schedulers share: the election, and the times of the last runs
 django             a backend for its tasks
-sqlalchemy         an outbox: a message is sent if an SQL transaction commits
+sqlalchemy/        an outbox: a message is sent if an SQL transaction commits
 limits             storages for rate limits, for Flask-Limiter and slowapi
 counter_budget     how many counters those storages may keep
 expiry             leases that many results share

@@ -16,7 +16,8 @@ import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
-from typing import Any
+from types import ModuleType
+from typing import Any, ClassVar
 
 Hook = Callable[[], None]
 
@@ -40,26 +41,10 @@ def call_in_workers(start: Hook) -> bool:
         _call_in_gunicorn_workers(application, start)
         return True
     uwsgi = sys.modules.get("uwsgi")
-    if uwsgi is not None and uwsgi.masterpid() == os.getpid():
+    if uwsgi is not None and _is_before_uwsgi_forks(uwsgi):
         _call_in_uwsgi_workers(uwsgi, start)
         return True
     return False
-
-
-def call_in_other_workers(start: Hook) -> None:
-    """Without a master, uWSGI's first process forks the other workers after the import, and then
-    becomes a worker itself. Lets only those others call `start`."""
-    uwsgi, first_id = sys.modules.get("uwsgi"), os.getpid()
-    if uwsgi is not None and uwsgi.masterpid() == uwsgi.worker_id() == 0:
-        earlier = vars(uwsgi).get("post_fork_hook")  # uwsgidecorators needs a master
-
-        def after_fork() -> None:
-            if earlier is not None:
-                earlier()
-            if os.getpid() != first_id:
-                start()
-
-        vars(uwsgi)["post_fork_hook"] = after_fork
 
 
 def _gunicorn_application_or_none() -> object:
@@ -103,25 +88,38 @@ def _call_in_gunicorn_workers(application: Any, start: Hook) -> None:
     application.wsgi = load_and_start
 
 
-def _call_in_uwsgi_workers(uwsgi: Any, start: Hook) -> None:
-    # uWSGI has one slot for a hook. uwsgidecorators shares it, but its import overwrites this slot
-    # and others. So import it before the application can, and keep what the application has set.
-    slots = {name: vars(uwsgi).get(name) for name in ("post_fork_hook", "spooler", "mule_msg_hook")}
-    try:
-        decorators = import_module("uwsgidecorators")
-    except ImportError:  # Debian ships uwsgidecorators as a separate package
-        decorators = None
-    vars(uwsgi).update({name: hook for name, hook in slots.items() if hook is not None})
-    if decorators is not None:
-        decorators.postfork(start)
-    if (earlier := slots["post_fork_hook"]) is not None or decorators is None:
+def _is_before_uwsgi_forks(uwsgi: ModuleType) -> bool:
+    """Without a master, the first process forks the others after the import, and only then becomes
+    a worker. Until then, it counts as a master: uWSGI does not reset the GIL after a fork, so a
+    worker hangs forever if another thread was holding it or waiting for it."""
+    return bool(uwsgi.masterpid() == os.getpid() or uwsgi.masterpid() == uwsgi.worker_id() == 0)
 
-        def after_fork() -> None:
-            if earlier is not None:
-                earlier()
-            start()  # idempotent, so it is safe even if `earlier` has also called `start`
 
-        uwsgi.post_fork_hook = after_fork
+class _HookedUwsgi(ModuleType):
+    """uWSGI's module has one slot for a hook, which the application or uwsgidecorators can assign
+    at any time. This class keeps our hooks behind whatever is assigned."""
+
+    waiting: ClassVar[list[Hook]] = []
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name == "post_fork_hook":
+            value = functools.partial(self._after_fork, value)
+        super().__setattr__(name, value)
+
+    def _after_fork(self, assigned: Hook | None) -> None:
+        try:
+            if assigned is not None:
+                assigned()
+        finally:
+            while self.waiting:
+                self.waiting.pop(0)()
+
+
+def _call_in_uwsgi_workers(uwsgi: ModuleType, start: Hook) -> None:
+    _HookedUwsgi.waiting.append(start)
+    if not isinstance(uwsgi, _HookedUwsgi):
+        uwsgi.__class__ = _HookedUwsgi
+        uwsgi.__setattr__("post_fork_hook", vars(uwsgi).get("post_fork_hook"))
 
 
 def lacks_threads() -> bool:
