@@ -5,6 +5,10 @@ import asyncio
 import enum
 import functools
 import itertools
+import signal
+import subprocess
+import sys
+import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -19,11 +23,26 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 import metastore
+from integration.cluster.test_mixed_versions import TODAY, install
 from integration.documentation.test_guides import blocks
 from integration.support import databases
+from integration.support.node_processes import NodeProcesses
 from integration.support.tenants import add_token, client_of
-from metastore import Client, InvalidRequest, OutcomeUnknown, PermissionDenied, aio
-from metastore.integrations.sqlalchemy import FOREIGN_S, WAIT_S_MAX, WAIT_S_MIN, Outbox, _Mover, run
+from metastore import (
+    Client,
+    ClientMisused,
+    InvalidRequest,
+    OutcomeUnknown,
+    PermissionDenied,
+    RequestRefused,
+    WrongVersion,
+    aio,
+)
+from metastore.client.coroutine_runner import run
+from metastore.integrations.sqlalchemy import Outbox, pacing
+from metastore.integrations.sqlalchemy.marks import FOREIGN_S
+from metastore.integrations.sqlalchemy.pacing import WAIT_S_MAX, WAIT_S_MIN, Pace
+from metastore.integrations.sqlalchemy.sweep import Sweeper
 from metastore.testing import Clock, LocalCluster
 from metastore.testing.waiting import eventually
 
@@ -71,31 +90,38 @@ def received(store: Client, name: str = "mails") -> list[str]:
     return texts
 
 
-def flush_interrupted(store: Client, engine: Any, point: int, action: Callable[[], None]) -> None:
-    """Calls `action` at that point between the calls to the database and the store."""
-    points, own = itertools.count(), store.namespace("")
+def poll(store, engine, must_stop=lambda: False):
+    """Does what a relay does after each wait."""
+    run(Pace().poll(Sweeper(outbox._mover(store, engine), must_stop)))
 
-    def reach() -> None:
+
+def interrupted(store, engine, point, action):
+    """Returns a mover that calls `action` at that point between its calls to the database and the
+    store."""
+    points, mover = itertools.count(), outbox._mover(store, engine)
+
+    def reach():
         if next(points) == point:
             action()
 
-    def txn(*arguments: Any) -> Any:
+    async def between_points(call, *arguments):
         reach()
-        result = store.txn(*arguments)
-        reach()
-        return result
-
-    async def execute(statement: Any) -> Any:
-        reach()
-        result = await _Mover._execute(mover, statement)
+        result = await call(*arguments)
         reach()
         return result
 
-    vars(own)["txn"] = txn
-    mover = _Mover(outbox.table, own, engine)
-    mover._execute = execute
+    mover.transact = functools.partial(between_points, mover.transact)
+    mover.database.execute = functools.partial(between_points, mover.database.execute)
+    return mover
+
+
+def flush_interrupted(store: Client, engine: Any, point: int, action: Callable[[], None]) -> None:
     with suppress(OutcomeUnknown):
-        run(mover.flush(lambda: False))
+        run(Pace().poll(Sweeper(interrupted(store, engine, point, action))))
+
+
+def count_calls(mover, name):
+    return mock.patch.object(mover, name, side_effect=getattr(mover, name))
 
 
 def crash() -> None:
@@ -143,14 +169,14 @@ def test_a_new_row_with_the_id_of_a_sent_one_is_another_message(metastore_store,
 @only("sqlite")
 def test_a_relay_that_is_overtaken_with_a_smaller_batch_keeps_the_rest(metastore_store, engine):
     def send_one():
-        mover, stops = _Mover(outbox.table, metastore_store, engine), itertools.count()
-        mover._batch_size = 1
-        run(mover.flush(lambda: next(stops) > 0))
+        with engine.connect() as connection:
+            first = connection.execute(outbox.table.select().order_by("id")).first()
+        if first is not None:
+            run(outbox._mover(metastore_store, engine).move({first.token: first.id}))
 
     for point in POINTS:
         commit(engine, "a", "b")
-        flush_interrupted(metastore_store, engine, point, send_one)
-        outbox.flush(metastore_store, engine)
+        run(pacing.flush(interrupted(metastore_store, engine, point, send_one)))
         assert received(metastore_store) == ["a", "b"]
 
 
@@ -182,9 +208,9 @@ def test_put_refuses_what_the_store_would_refuse(metastore_store: Client, engine
 
 def test_a_relay_reads_each_large_message_once(metastore_store, engine):
     commit(engine, *(values := [letter * 400_000 for letter in "abcde"]))
-    batches, mover = [], _Mover(outbox.table, metastore_store, engine)
-    mover._move = lambda ids: batches.append(len(ids)) or _Mover._move(mover, ids)
-    run(mover.flush(lambda: False))
+    with count_calls(mover := outbox._mover(metastore_store, engine), "move") as move:
+        run(pacing.flush(mover))
+    batches = [len(call.args[0]) for call in move.call_args_list]
     assert (batches, received(metastore_store) == values) == ([2, 2, 1], True)
 
 
@@ -327,13 +353,16 @@ def test_a_relay_follows_the_schema_translate_map(metastore_store, engine):
 
 
 @only("sqlite")
-def test_only_a_relay_raises_a_refusal_before_the_end_of_a_backlog(metastore_store, engine):
+def test_only_a_relay_raises_a_refusal_before_the_end_of_a_backlog(
+    metastore_store, engine, monkeypatch
+):
+    monkeypatch.setattr(pacing, "REFUSAL_S", 0)
     commit(engine, "edited")
     with engine.begin() as connection:
         connection.execute(outbox.table.update().values(options=""))
     commit(engine, *["news"] * 300, queue="news")
     with pytest.raises(InvalidRequest, match="row 1"):
-        run(_Mover(outbox.table, metastore_store, engine).flush(lambda: False, refusal_s=0))
+        poll(metastore_store, engine)
     assert 0 < metastore_store.queue("news").count() < 300
     with pytest.raises(InvalidRequest, match="row 1"):
         outbox.flush(metastore_store, engine)
@@ -342,7 +371,8 @@ def test_only_a_relay_raises_a_refusal_before_the_end_of_a_backlog(metastore_sto
 
 @only("sqlite")
 def test_put_works_after_the_mappers_were_cleared(metastore_store, engine):
-    sa.inspect(outbox._row_class).registry.dispose()  # as `clear_mappers` does with all registries
+    # `clear_mappers` does this with all registries.
+    sa.inspect(outbox._inserter._mapped_class).registry.dispose()
     commit(engine, "a")
     outbox.flush(metastore_store, engine)
     assert received(metastore_store) == ["a"]
@@ -405,8 +435,8 @@ def test_a_message_that_is_inserted_again_ends_with_its_savepoint(metastore_stor
 def shop(metastore_store, engine):
     """The relay of a namespace, which marks the messages of `engine`, but sends none."""
     store = metastore_store.namespace("shop/")
-    with mock.patch.object(_Mover, "flush", mock.AsyncMock()), outbox.relay(store, engine) as relay:
-        eventually("the relay has its mark", lambda: outbox._relays[relay].mark)
+    with mock.patch.object(Pace, "poll") as polls, outbox.relay(store, engine):
+        eventually("the relay has its mark", lambda: polls.called)
         commit(engine, "by a session")
         with engine.begin() as connection:
             outbox.put(connection, "mails", "by a connection")
@@ -428,6 +458,24 @@ def test_a_relay_leaves_the_messages_of_another_namespace(metastore_store, engin
     assert received(metastore_store) == []
 
 
+@only("sqlite")
+def test_a_relay_leaves_the_message_that_another_connection_has_put(metastore_store, engine, shop):
+    with engine.begin() as connection:
+        connection.execute(outbox.table.delete().where(outbox.table.c.value == b"by a session"))
+    commit(engine, "unmarked", queue="news")
+    with Outbox(sa.MetaData()).relay(metastore_store, engine):
+        eventually("a message", lambda: received(metastore_store, "news"))
+    assert received(metastore_store) == []
+
+
+def test_a_foreign_message_holds_back_the_later_ones_of_its_queue(metastore_store, engine, shop):
+    commit(engine, "behind them")
+    commit(engine, "other", queue="news")
+    with Outbox(sa.MetaData()).relay(metastore_store, engine):
+        eventually("a message", lambda: received(metastore_store, "news"))
+    assert received(metastore_store) == []
+
+
 def test_a_new_store_gets_the_old_messages_first(metastore_store, engine, shop, caplog):
     with Outbox(sa.MetaData()).relay(metastore_store, engine):
         commit(engine, "new")
@@ -441,10 +489,23 @@ def test_a_new_store_gets_the_old_messages_first(metastore_store, engine, shop, 
 @only("sqlite")
 def test_a_relay_marks_only_the_messages_of_its_engine(metastore_store, engine):
     other = sa.create_engine(engine.url)
-    with outbox.relay(metastore_store, engine) as relay, other.connect() as connection:
-        eventually("the relay has its mark", lambda: outbox._relays[relay].mark)
-        assert outbox._marked("0" * 32, connection) == "0" * 32
+    tenant = engine.execution_options(schema_translate_map={None: "main"})
+    with mock.patch.object(Pace, "poll") as polls, outbox.relay(metastore_store, engine):
+        eventually("the relay has its mark", lambda: polls.called)
+        for one in (engine, other, tenant):
+            commit(one, "")
+    with engine.connect() as connection:
+        tokens = connection.scalars(sa.select(outbox.table.c.token).order_by("id")).all()
+    mark = metastore_store.get_text("_outbox/#mark")
+    assert [token.startswith(mark) for token in tokens] == [True, False, False]
     other.dispose()
+
+
+@only("sqlite")
+def test_a_relay_of_a_master_starts_no_thread(metastore_store, engine, monkeypatch):
+    monkeypatch.setattr("metastore.integrations.sqlalchemy.outbox.call_in_workers", lambda _: True)
+    relay = outbox.relay(metastore_store, engine)
+    assert (relay._thread.ident, relay.stop()) == (None, True)
 
 
 def test_two_outboxes_can_share_a_database(metastore_store, engine):
@@ -456,23 +517,33 @@ def test_two_outboxes_can_share_a_database(metastore_store, engine):
     assert received(metastore_store) == []
 
 
+@only("sqlite")
+def test_an_error_keeps_a_database_in_memory(metastore_store, url):
+    engine = sa.create_engine("sqlite://")
+    customers.create(engine)
+    with pytest.raises(sa.exc.OperationalError, match="no such table"):
+        outbox.flush(metastore_store, engine)
+    assert sa.inspect(engine).has_table("customers")
+    engine.dispose()
+
+
 def test_the_backlog_of_one_queue_delays_no_other(metastore_store, engine):
     commit(engine, *["news"] * 300, queue="bulk")
     commit(engine, "new password")
     mails = metastore_store.queue("mails")
-    run(_Mover(outbox.table, metastore_store, engine).flush(lambda: mails.count() > 0))
+    poll(metastore_store, engine, lambda: mails.count() > 0)
     assert (len(received(metastore_store, "bulk")), mails.count()) == (64, 1)
 
 
 @only("sqlite")
 def test_a_relay_looks_again_sooner_after_it_has_found_rows(metastore_store, engine):
-    mover, quiet_s = _Mover(outbox.table, metastore_store, engine), 0
+    pace, sweeper, quiet_s = Pace(), Sweeper(outbox._mover(metastore_store, engine)), 0
     commit(engine, "a")
-    run(mover.flush(lambda: False))
+    run(pace.poll(sweeper))
     while quiet_s < 5:
-        assert mover.wait_s == pytest.approx(min(WAIT_S_MIN + quiet_s / 10, WAIT_S_MAX))
-        quiet_s += mover.wait_s
-        run(mover.flush(lambda: False))
+        assert pace.wait_s == pytest.approx(min(WAIT_S_MIN + quiet_s / 10, WAIT_S_MAX))
+        quiet_s += pace.wait_s
+        run(pace.poll(sweeper))
 
 
 @only("sqlite")
@@ -491,6 +562,159 @@ def test_a_queue_that_the_token_may_not_write_holds_back_no_other(engine, caplog
                 eventually("a log line", lambda: "outbox relay failed" in caplog.text)
         outbox.flush(operator, engine)
         assert received(operator, "audit") == ["secret"]
+
+
+@only("sqlite")
+def test_a_full_store_is_asked_once_for_all_queues(engine):
+    for number in range(200):
+        commit(engine, "a", queue=f"tenant{number}")
+    with LocalCluster(1, settings={"quota_bytes": "1MiB"}) as cluster, cluster.client() as store:
+        store.put("large", "x" * 1_200_000)
+        eventually("the store is full", store.admin.alarms)
+        with (
+            count_calls(mover := outbox._mover(store, engine), "transact") as transact,
+            pytest.raises(RequestRefused, match="accepts no message of metastore_outbox"),
+        ):
+            run(pacing.flush(mover))
+        assert transact.call_count == 1
+        store.delete("large")
+        eventually("the store has space", lambda: not store.admin.alarms())
+        outbox.flush(store, engine)
+        assert received(store, "tenant199") == ["a"]
+
+
+@only("sqlite")
+def test_batches_shrink_to_the_limit_of_a_node(engine):
+    commit(engine, *(values := [str(number) for number in range(100)]))
+    with LocalCluster(1, settings={"txn_operations_max": 16}) as cluster, cluster.client() as store:
+        outbox.flush(store, engine)
+        assert received(store) == values
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    yield (made := NodeProcesses(tmp_path, 3, (), "memory"))
+    made.end()
+
+
+@only("sqlite")
+def test_a_message_that_needs_an_upgrade_holds_back_only_its_queue(engine, cluster, caplog):
+    old = 3
+    install(cluster, ("--change", "first cluster version"), old)  # which has no groups
+    cluster.start()
+    commit(engine, "grouped", queue="index", group="17")
+    commit(engine, "behind it", queue="index")
+    commit(engine, "a", "b")
+    with cluster.client(timeout_s=60) as store, cluster.client(timeout_s=2) as impatient:
+        cluster.signal(signal.SIGTERM, old)  # so that it does not lead
+        cluster.wait_until_gone(old)
+        with outbox.relay(store, engine):
+            eventually("the others arrive", lambda: store.queue("mails").count() == 2)
+            eventually("a log line", lambda: "holds back 'index'" in caplog.text)
+        commit(engine, "c")
+        with pytest.raises(WrongVersion, match=r"row 1 .* 'index'.* cluster version 2"):
+            outbox.flush(impatient, engine)
+        assert (received(store), received(store, "index")) == (["a", "b", "c"], [])
+
+        def upgrade_and_sleep(seconds):
+            if old not in started:
+                started.append(old)
+                cluster.start(old)
+            return sleep(seconds)
+
+        install(cluster, TODAY, old)
+        mover, started = outbox._mover(store, engine), []
+        sleep, mover.backend.sleep = mover.backend.sleep, upgrade_and_sleep
+        run(pacing.flush(mover))
+        assert received(store, "index") == ["grouped", "behind it"]
+
+
+@only("postgresql")
+def test_a_sudden_backlog_is_not_read_with_the_plans_of_an_empty_table(metastore_store, engine):
+    def rows_scanned():
+        with engine.connect() as connection:  # the pool's only one
+            connection.exec_driver_sql("SELECT pg_stat_force_next_flush()")
+            connection.commit()
+            query = "SELECT pg_stat_get_tuples_returned('metastore_outbox'::regclass)"
+            return connection.exec_driver_sql(query).scalar()
+
+    other = sa.create_engine(engine.url, isolation_level="AUTOCOMMIT", poolclass=sa.NullPool)
+    with other.connect() as connection:
+        connection.exec_driver_sql("ALTER TABLE metastore_outbox SET (autovacuum_enabled = off)")
+        connection.exec_driver_sql("VACUUM ANALYZE metastore_outbox")
+        for _ in range(20):
+            poll(metastore_store, engine)
+        connection.exec_driver_sql(
+            "INSERT INTO metastore_outbox (token, created_s, queue, value, options) "
+            "SELECT md5(n::text), 0, 'mails', 'x', '{}' FROM generate_series(1, 60000) AS n"
+        )
+    mails = metastore_store.queue("mails")
+    poll(metastore_store, engine, lambda: mails.count() >= 640)
+    assert rows_scanned() <= 60_000  # only by the query that has found the backlog
+
+
+@only("sqlite")
+def test_the_clock_follows_messages_through_the_outbox(metastore_store, metastore_clock, engine):
+    def count_down(message):
+        seen.append(number := message.json())
+        if number:
+            commit(engine, str(number - 1), delay_s=3600 if number == 1 else None)
+
+    seen = []
+    metastore_store.queue("mails").consume(count_down)
+    metastore_clock.add_outbox(outbox, metastore_store, engine)
+    commit(engine, "3")
+    metastore_clock.drain()
+    assert seen == [3, 2, 1]
+    metastore_clock.advance(3600)
+    assert seen == [3, 2, 1, 0]
+
+
+@only("sqlite")
+@pytest.mark.parametrize("is_async", [False, True])
+def test_no_run_shares_a_connection_with_the_flush_of_the_clock(
+    metastore_store, metastore_clock, engine, is_async
+):
+    events, mails, has_run = [], metastore_store.queue("mails"), threading.Event()
+
+    def note(_):
+        events.append("run")
+        has_run.set()
+
+    async def note_in_loop(message):
+        note(message)
+
+    @sa.event.listens_for(engine, "after_cursor_execute")
+    def linger(connection, cursor, statement, *_):
+        if statement.startswith("DELETE"):
+            eventually("the message is taken", lambda: mails.messages("taken") or has_run.is_set())
+            has_run.wait(0.2)
+            events.append("flush")
+
+    mails.consume(note_in_loop if is_async else note)
+    with engine.connect() as connection:
+        metastore_clock.add_outbox(outbox, metastore_store, connection)
+        outbox.put(connection, "mails", "uncommitted")
+        metastore_clock.drain()
+    assert events == ["flush", "run"]
+
+
+@only("sqlite")
+def test_the_clock_flushes_in_the_loop_of_the_test(metastore_aio_store, metastore_clock, engine):
+    async def main():
+        async_engine = create_async_engine(engine.url.set(drivername="sqlite+aiosqlite"))
+        shop, loops = metastore_aio_store.namespace("shop/"), set()
+        note = lambda *_: loops.add(asyncio.get_running_loop())  # noqa: E731
+        sa.event.listen(async_engine.sync_engine, "after_cursor_execute", note)
+        metastore_clock.add_outbox(outbox, shop, async_engine)
+        with pytest.raises(ClientMisused, match="to_thread"):
+            metastore_clock.drain()
+        await asyncio.to_thread(metastore_clock.drain)
+        assert (await shop.queue("mails").count(), loops) == (1, {asyncio.get_running_loop()})
+        await async_engine.dispose()
+
+    commit(engine, "a")
+    asyncio.run(main())
 
 
 def test_enums_and_any_text_keep_their_values(metastore_store, engine):
@@ -539,6 +763,13 @@ def test_the_guide_for_asyncio(metastore_store, engine):
     asyncio.run(main())
     assert [message.json() for message in names["taken"]] == ["gold", "silver"]
     assert received(metastore_store)[-1] == "uncommitted"
+
+
+def test_the_test_of_the_guide(tmp_path):
+    for name, word in [("accounts.py", "FastAPI("), ("test_accounts.py", "add_outbox")]:
+        (code,) = (text for _, text in blocks(GUIDE, "python") if word in text)
+        (tmp_path / name).write_text(code)
+    subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=tmp_path, check=True)
 
 
 @only("sqlite")

@@ -2,7 +2,7 @@
 
     local        LocalCluster, a cluster of real node processes; built on nodes.py
     plugin       the pytest fixtures; django.py has the Django test runner
-    clock        Clock, which advances time for jobs and drains queues
+    clock        Clock, which advances time for jobs and drains queues; outboxes.py flushes for it
     redirection  redirects `open` and `Client()` to a test cluster; sharing.py reuses clusters
                  across tests, and application.py cleans up each test's clients and jobs
     proxies      TCP proxies with which a test cuts network links

@@ -171,7 +171,7 @@ def _stop_leaders(client: AnyClient) -> None:
         if isinstance(leader, Leader):
             leader.stop(CLOSE_S)
         else:
-            _run_in(leader._task.get_loop(), leader.stop(CLOSE_S))
+            run_in(leader._task.get_loop(), leader.stop(CLOSE_S))
 
 
 def _close(client: AnyClient) -> None:
@@ -180,10 +180,18 @@ def _close(client: AnyClient) -> None:
         client.close(CLOSE_S)
         return
     # A plugin for asyncio can keep the loop of the client for later tests.
-    _run_in(client._bridge._loop, client.close(CLOSE_S))
+    run_in(client._bridge._loop, client.close(CLOSE_S))
 
 
-def _run_in(loop: asyncio.AbstractEventLoop | None, call: Coroutine[Any, Any, object]) -> None:
+def running_loop_or_none() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+def run_in(loop: asyncio.AbstractEventLoop | None, call: Coroutine[Any, Any, object]) -> None:
+    """Waits for the call in that loop, or in a new one if that loop has ended."""
     if loop is not None and loop.is_running():
         asyncio.run_coroutine_threadsafe(call, loop).result()
     elif loop is not None and not loop.is_closed():

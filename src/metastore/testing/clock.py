@@ -1,18 +1,19 @@
 """Lets a test advance time for jobs and queues, and wait until their work is done."""
 
-import asyncio
 import math
 import sys
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from datetime import datetime, timedelta
 from functools import cache, partial
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
-from metastore import Client, ClientMisused, InvalidRequest
+from metastore import Client, ClientMisused, InvalidRequest, aio
 from metastore.base import clock, redirection
 from metastore.client.coroutine_runner import run
+from metastore.client.exception_groups import consists_of
 from metastore.client.jobs.periodic import Scheduler
 from metastore.client.jobs.schedule import Schedule, to_datetime
 from metastore.client.queues.advancing import advance_messages, advance_names, delayed_messages
@@ -21,8 +22,13 @@ from metastore.client.runs.calls import Call, Outcome
 from metastore.client.runs.dispatcher import Dispatcher
 from metastore.client.runs.execution import RUN_CONTEXTS
 from metastore.client.runs.idleness import CALL_OBSERVERS
-from metastore.testing.application import POLL_INTERVAL_S
+from metastore.testing.application import POLL_INTERVAL_S, running_loop_or_none
+from metastore.testing.outboxes import Outboxes
 from metastore.testing.redirection import Redirection
+
+if TYPE_CHECKING:  # SQLAlchemy is optional
+    from metastore.integrations.sqlalchemy import Outbox
+    from metastore.integrations.sqlalchemy.connections import Bind
 
 # If one advance() call spans many scheduled times (ticks) of a job, the clock stops only at the
 # last TICKS_MAX of them.
@@ -30,6 +36,9 @@ TICKS_MAX = 100
 SILENCE_S_MAX = 60.0  # advance() times out if no run finishes for this long
 # After so many exceptions, the first one is raised even if work is left, as with RetryAfter(0).
 FAILURES_MAX = 100
+RETRY_AFTER_HINT = "To let the message wait and run again, pass expected=metastore.RetryAfter."
+
+type ExceptionTypes = type[BaseException] | tuple[type[BaseException], ...]
 
 
 class Clock:
@@ -50,7 +59,8 @@ class Clock:
         if start is not None and (not isinstance(start, datetime) or start.tzinfo is None):
             raise InvalidRequest(f"start must be a timezone-aware datetime, not {start!r}")
         self._now_ms = round(1000 * (time.time() if start is None else start.timestamp()))
-        self._failures: list[BaseException] = []
+        self._failures: deque[BaseException] = deque()  # that no `advance` has seen yet
+        self._outboxes = Outboxes()
         self._runs_count = 0
         self._progress_at = 0.0
         self._stack: ExitStack | None = None
@@ -73,6 +83,8 @@ class Clock:
             self._set(self._now_ms)
             CALL_OBSERVERS.append(self._on_call_end)
             stack.callback(CALL_OBSERVERS.remove, self._on_call_end)
+            RUN_CONTEXTS.append(self._outboxes)
+            stack.callback(RUN_CONTEXTS.remove, self._outboxes)
             if "django.test" in sys.modules and sys.modules["django.conf"].settings.configured:
                 from metastore.testing.django import SharedConnections
 
@@ -91,7 +103,16 @@ class Clock:
         """The time that the jobs see, in UTC."""
         return to_datetime(self._now_ms)
 
-    def advance(self, seconds: float | timedelta, *, raises: bool = True) -> list[BaseException]:
+    def add_outbox(self, outbox: Outbox, store: Client | aio.Client, engine: Bind) -> None:
+        """Lets `advance` and `drain` send an outbox's messages, including those that runs add.
+
+        `store` and `engine` are the arguments of `Outbox.flush`, whose errors both calls raise.
+        """
+        self._outboxes.add(outbox, store, engine)
+
+    def advance(
+        self, seconds: float | timedelta, *, raises: bool = True, expected: ExceptionTypes = ()
+    ) -> list[BaseException]:
         """Advances the clock, and returns when jobs and consumers have done all work that became
         due.
 
@@ -102,11 +123,13 @@ class Clock:
 
         Args:
             seconds: How far to advance, in seconds or as a timedelta.
-            raises: If True, the first exception from a run is re-raised, and the clock stops at the
-                time of that run.
+            raises: If True, the first unexpected exception from a run is re-raised, and the clock
+                stops at the time of that run. If False, every exception is expected.
+            expected: An exception class such as RetryAfter, or a tuple of them. The clock continues
+                after these exceptions, so that the retries run.
 
         Returns:
-            The exceptions from the runs, if `raises` is False.
+            The expected exceptions from the runs.
 
         Raises:
             TimeoutError: Work is pending, but no run has finished for 60 real seconds. A run that
@@ -117,24 +140,26 @@ class Clock:
             raise InvalidRequest(
                 f"seconds must be a non-negative number or timedelta, not {seconds!r}"
             )
+        failures = _Failures(self._failures, expected if raises else BaseException)
         start_ms, end_ms = self._now_ms, self._now_ms + round(seconds * 1000)
         first_visit_ms = cache(partial(_first_visit_ms, start_ms=start_ms, end_ms=end_ms))
         with self._running():
-            self._settle(raises)
-            while self._now_ms < end_ms and not (raises and self._failures):
+            self._settle(failures)
+            while self._now_ms < end_ms and not failures.unexpected():
                 self._step(int(min([end_ms, *self._due_ticks(first_visit_ms)])))
-                self._settle(raises)
-        failures, self._failures = self._failures, []
-        if raises and failures:
-            raise failures[0]
-        return failures
+                self._settle(failures)
+        if unexpected := failures.unexpected():
+            if Failure.of(unexpected[0]).is_postponement:
+                unexpected[0].add_note(RETRY_AFTER_HINT)
+            raise unexpected[0]
+        return failures.expected
 
-    def drain(self, *, raises: bool = True) -> list[BaseException]:
+    def drain(self, *, raises: bool = True, expected: ExceptionTypes = ()) -> list[BaseException]:
         """Waits until the consumers have processed all due messages, including any that they add.
 
-        Equivalent to `advance(0)`, which documents the argument and the result.
+        Equivalent to `advance(0)`, which documents the arguments and the result.
         """
-        return self.advance(0, raises=raises)
+        return self.advance(0, raises=raises, expected=expected)
 
     def _set(self, now_ms: int) -> None:
         self._now_ms = now_ms
@@ -154,9 +179,7 @@ class Clock:
     def _running(self) -> Iterator[None]:
         if self._stack is None:
             raise ClientMisused("a Clock works only inside its `with` block")
-        loop = None
-        with suppress(RuntimeError):
-            loop = asyncio.get_running_loop()
+        loop = running_loop_or_none()
         if loop is not None and any(one.loop is loop for one in self._application.dispatchers()):
             raise ClientMisused(
                 "advance() would block the event loop that the runs need; use `await "
@@ -182,26 +205,51 @@ class Clock:
         self._set(self._now_ms + step_ms)
         run(advance_messages(self._backend, step_ms / 1000, messages))
 
-    def _settle(self, raises: bool) -> None:
+    def _settle(self, failures: _Failures) -> None:
         """Waits for a round without runs, because any run can make work for the others."""
         count, self._progress_at = -1, clock.now()
-        while count != self._runs_count and not self._gives_up(raises):
+        while count != self._runs_count and not failures.are_too_many:
             count = self._runs_count
-            found = self._application.dispatchers()
-            for one in found:
-                refresh(one)
-            self._wait_until_idle(found, raises)
+            self._run_due_work(failures)
+            if self._outboxes and not failures.are_too_many:
+                self._outboxes.flush()
+                self._run_due_work(failures)
 
-    def _gives_up(self, raises: bool) -> bool:
-        return raises and len(self._failures) >= FAILURES_MAX
-
-    def _wait_until_idle(self, found: list[Dispatcher], raises: bool) -> None:
+    def _run_due_work(self, failures: _Failures) -> None:
+        found = self._application.dispatchers()
+        for one in found:
+            refresh(one)
         while busy := [f"the {one.kind} {one.name!r}" for one in found if not is_idle(one)]:
-            if self._gives_up(raises):
+            if failures.are_too_many:
                 return
             if clock.now() > self._progress_at + SILENCE_S_MAX:
                 raise TimeoutError(f"{', '.join(busy)} did not finish within {SILENCE_S_MAX:g} s")
             time.sleep(POLL_INTERVAL_S)
+
+
+class _Failures:
+    """Sorts the exceptions of runs, which other threads add to `arriving`, for one `advance`."""
+
+    def __init__(self, arriving: deque[BaseException], expected: ExceptionTypes) -> None:
+        self._kinds = expected if isinstance(expected, tuple) else (expected,)
+        if not all(isinstance(one, type) and issubclass(one, BaseException) for one in self._kinds):
+            raise InvalidRequest(
+                f"expected must be an exception class or a tuple of them, not {expected!r}"
+            )
+        self._arriving = arriving
+        self.expected: list[BaseException] = []
+        self._unexpected: list[BaseException] = []
+
+    def unexpected(self) -> list[BaseException]:
+        while self._arriving:
+            failure = self._arriving.popleft()
+            is_expected = consists_of(failure, *self._kinds)
+            (self.expected if is_expected else self._unexpected).append(failure)
+        return self._unexpected
+
+    @property
+    def are_too_many(self) -> bool:
+        return len(self.unexpected()) >= FAILURES_MAX
 
 
 def refresh(dispatcher: Dispatcher) -> None:

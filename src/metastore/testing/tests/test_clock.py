@@ -6,7 +6,17 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from metastore import Client, ClientMisused, ConsumedMessage, RetryAfter, Tick, TimedOut, aio
+from metastore import (
+    Client,
+    ClientMisused,
+    ConsumedMessage,
+    InvalidRequest,
+    RetryAfter,
+    Tick,
+    TimedOut,
+    aio,
+    ops,
+)
 from metastore.testing import Clock
 
 pytestmark = pytest.mark.metastore(nodes=1)
@@ -134,6 +144,33 @@ def test_the_test_gets_the_exceptions_of_runs(metastore_store: Client, clock: Cl
     mails.put("")
     failures = clock.advance(timedelta(days=1), raises=False)
     assert [failure.args for failure in failures] == [(1,), (2,), (3,), (4,)]
+
+
+def test_expected_exceptions_pass_and_hide_no_other(metastore_store, clock):
+    def call(message):
+        if message.postponements < 2:
+            raise RetryAfter(30)
+        raise ExceptionGroup("", [RetryAfter(30), KeyError()])
+
+    calls = metastore_store.queue("calls")
+    calls.consume(call)
+    calls.put("")
+    with pytest.raises(RetryAfter, match="pass expected="):
+        clock.drain()
+    assert [type(one) for one in clock.advance(45, expected=RetryAfter)] == [RetryAfter]
+    with pytest.raises(ExceptionGroup):
+        clock.advance(3600, expected=(RetryAfter, OSError))
+    assert clock.now < START + timedelta(seconds=61)
+    with pytest.raises(InvalidRequest, match="exception class"):
+        clock.drain(expected=RetryAfter(1))
+
+
+def test_drain_does_not_give_up_after_many_expected_exceptions(metastore_store, clock, monkeypatch):
+    monkeypatch.setattr("metastore.testing.clock.FAILURES_MAX", 1)
+    calls = metastore_store.queue("calls")
+    calls.consume(lambda _: RetryAfter(60))
+    metastore_store.batch([ops.enqueue("calls", "")] * 20)
+    assert len(clock.drain(expected=RetryAfter)) == 20
 
 
 def test_a_message_that_is_postponed_forever_does_not_hang_the_test(

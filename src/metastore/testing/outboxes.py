@@ -1,0 +1,67 @@
+"""The outboxes that a test's Clock flushes between the runs of jobs and consumers."""
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from typing import TYPE_CHECKING, cast
+
+from metastore import Client, ClientMisused, aio
+from metastore.testing.application import POLL_INTERVAL_S, run_in, running_loop_or_none
+
+if TYPE_CHECKING:
+    import sqlalchemy as sa
+    from sqlalchemy.ext.asyncio import AsyncEngine
+
+    from metastore.integrations.sqlalchemy import Outbox
+    from metastore.integrations.sqlalchemy.connections import Bind
+
+
+class Outboxes:
+    """Also a RunContext, which delays each run until the end of a flush. A test's database often
+    has a single connection, on which the flush would commit or roll back the run's transaction."""
+
+    def __init__(self) -> None:
+        self._flushes: list[Callable[[], object]] = []
+        self._runs_may_begin = threading.Event()
+        self._runs_may_begin.set()
+
+    def __bool__(self) -> bool:
+        return bool(self._flushes)
+
+    def add(self, outbox: Outbox, store: Client | aio.Client, engine: Bind) -> None:
+        if isinstance(store, Client):
+            self._flushes.append(lambda: outbox.flush(store, cast("sa.Engine", engine)))
+            return
+        callers_loop = running_loop_or_none()
+
+        def flush_in_loop() -> None:
+            if running_loop_or_none() is not None:
+                raise ClientMisused(
+                    "advance() would block the event loop that the outbox needs; use `await "
+                    "asyncio.to_thread(clock.advance, …)`"
+                )
+            # The engine's connections belong to the loop of the application, as the client does.
+            loop = (store._origin or store)._bridge._loop or callers_loop
+            run_in(loop, outbox.flush(store, cast("AsyncEngine", engine)))
+
+        self._flushes.append(flush_in_loop)
+
+    def flush(self) -> None:
+        self._runs_may_begin.clear()
+        try:
+            for flush in self._flushes:
+                flush()
+        finally:
+            self._runs_may_begin.set()
+
+    @contextmanager
+    def around_function(self) -> Iterator[None]:
+        self._runs_may_begin.wait()
+        yield
+
+    @asynccontextmanager
+    async def around_coroutine(self) -> AsyncIterator[None]:
+        while not self._runs_may_begin.is_set():  # the flush may need this loop
+            await asyncio.sleep(POLL_INTERVAL_S)
+        yield
