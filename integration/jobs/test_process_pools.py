@@ -29,6 +29,11 @@ from metastore.client.runs.dispatcher import dispatchers
 def started():
     return [one.name for one in dispatchers() if one._runner is not None]
 
+STARTED_AT_IMPORT = started()
+
+def started_at_import():
+    return STARTED_AT_IMPORT
+
 def import_shop():
     import shop
     return started()
@@ -171,6 +176,26 @@ def test_a_pool_skips_the_jobs_of_the_main_module_until_start_jobs(run: Run, met
             assert pool.apply(started) == BOTH
     """
     assert run(guarded, top="import shop") == []
+
+
+def test_a_fork_server_skips_the_jobs_of_a_module_that_it_preloads(run: Run) -> None:
+    guarded = """
+        (context := get_context("forkserver")).set_forkserver_preload(["shop", "tasks"])
+        with context.Pool(1) as pool:
+            assert pool.apply(started_at_import) == pool.apply(started) == []
+            pool.apply(metastore.start_jobs)
+            assert pool.apply(started) == BOTH
+    """
+    assert run(guarded) == []
+
+
+def test_a_child_of_a_fork_server_starts_the_jobs_that_its_target_imports(run: Run) -> None:
+    guarded = """
+        (server := get_context("forkserver").Process(target=serve)).start()
+        server.join()
+        assert server.exitcode == 0
+    """
+    assert run(guarded, top="def serve(): assert import_shop() == BOTH") == []
 
 
 def test_a_manager_skips_the_jobs_of_the_main_module(run: Run) -> None:

@@ -68,7 +68,11 @@ def _gunicorn_application_or_none() -> object:
 def is_dirty_worker() -> bool:
     """Returns whether a dirty worker of gunicorn is calling. It is no Worker, and never loads the
     application, so it would never start deferred jobs."""
-    if (module := sys.modules.get("gunicorn.dirty.worker")) is None:
+    return _is_called_by("gunicorn.dirty.worker")
+
+
+def _is_called_by(module_name: str) -> bool:
+    if (module := sys.modules.get(module_name)) is None:
         return False
     frames = traceback.walk_stack(sys._getframe())
     return any(frame.f_globals is vars(module) for frame, _ in frames)
@@ -144,8 +148,13 @@ def is_pool_import() -> bool:
 
 
 def is_child_starting() -> bool:
-    """Returns whether a new child of `multiprocessing` is repeating its parent's imports."""
-    return bool(_process_attribute("_inheriting"))
+    """Returns whether a new child of `multiprocessing` is repeating its parent's imports, or a fork
+    server is preloading modules."""
+    if _process_attribute("_inheriting"):
+        return True
+    # The children of a fork server keep its frames, but unlike it they know their parent.
+    is_server_or_child = _is_called_by("multiprocessing.forkserver")
+    return is_server_or_child and import_module("multiprocessing").parent_process() is None
 
 
 @functools.cache
