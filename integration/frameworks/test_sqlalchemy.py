@@ -140,7 +140,7 @@ def test_a_suspended_relay_and_a_crashing_one_send_each_message_once(
 
         commit(engine, "a", "b")
         flush_interrupted(metastore_store, engine, suspended_at, overtake)
-        outbox.flush(metastore_store, engine)
+        poll(metastore_store, engine)
         assert received(metastore_store) == ["a", "b", "c"]
 
 
@@ -608,13 +608,15 @@ def test_a_message_that_needs_an_upgrade_holds_back_only_its_queue(engine, clust
     with cluster.client(timeout_s=60) as store, cluster.client(timeout_s=2) as impatient:
         cluster.signal(signal.SIGTERM, old)  # so that it does not lead
         cluster.wait_until_gone(old)
-        with outbox.relay(store, engine):
-            eventually("the others arrive", lambda: store.queue("mails").count() == 2)
-            eventually("a log line", lambda: "holds back 'index'" in caplog.text)
-        commit(engine, "c")
+        store.put("a leader", "is elected")
         with pytest.raises(WrongVersion, match=r"row 1 .* 'index'.* cluster version 2"):
             outbox.flush(impatient, engine)
-        assert (received(store), received(store, "index")) == (["a", "b", "c"], [])
+        assert received(store) == ["a", "b"]
+        with outbox.relay(store, engine):
+            eventually("a log line", lambda: "holds back 'index'" in caplog.text)
+            commit(engine, "c")
+            assert eventually("a message", lambda: received(store)) == ["c"]
+        assert received(store, "index") == []
 
         def upgrade_and_sleep(seconds):
             if old not in started:

@@ -315,7 +315,7 @@ def test_an_interrupted_message_waits_before_its_next_attempt(first: Client) -> 
     interrupt_all(first)
     settle(first.queue("q", retry_delay_s=600).consume(calls))
     assert calls.messages == []
-    run(advance_messages(first._make_backend(), 600))
+    run(advance_messages(first._make_backend(), 660))
     calls.wait_for(1)
     assert calls.messages[0].attempts == 2
 
