@@ -84,22 +84,19 @@ class Sweeper:
 
     async def sweep(self) -> Sweep:
         """Raises RequestRefused if the store accepts no row at all."""
-        seen, last_queue = Sweep(), None
-        while not self._must_stop() and (page := await self._page_after(last_queue)):
-            batch = _first_batch(self._sendable(page), self._bisection.size)
-            if not batch:
-                last_queue = page[-1].queue
-                continue
-            try:
-                has_won = await self._mover.move({row.token: row.id for row in batch})
-            except BatchRefused as refused:
-                self._bisection.on_refused(batch, refused.error)
-                continue
-            self._bisection.on_accepted()
-            last_queue = batch[-1].queue
-            seen.has_sent |= has_won
-            seen.has_more |= has_won and (batch[-1] != page[-1] or len(page) == BATCH_MAX)
-            seen.was_overtaken |= not has_won
+        seen, page = Sweep(), await self._page_after(None)
+        while page and not self._must_stop():
+            if batch := _first_batch(self._sendable(page), self._bisection.size):
+                try:
+                    has_won = await self._mover.move({row.token: row.id for row in batch})
+                except BatchRefused as refused:
+                    self._bisection.on_refused(batch, refused.error)
+                    continue
+                self._bisection.on_accepted()
+                seen.has_sent |= has_won
+                seen.has_more |= has_won and (batch[-1] != page[-1] or len(page) == BATCH_MAX)
+                seen.was_overtaken |= not has_won
+            page = await self._page_after((batch or page)[-1].queue)
         return seen
 
     async def _page_after(self, queue: str | None) -> list[Head]:
