@@ -1,8 +1,10 @@
 """Reads a stored value as text or as JSON, for keys and messages alike."""
 
+import dataclasses
 import json
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from enum import Enum, auto
 from functools import lru_cache
 from importlib.util import find_spec
 from typing import Any, Never, TypeVar, get_args, get_origin, get_type_hints, overload
@@ -16,6 +18,7 @@ _ADVICE = "use a pydantic model instead"
 # How the types of pydantic's errors begin if a number, a length or a pattern is out of bounds.
 _CONSTRAINTS = ("greater_than", "less_than", "multiple_of", "too_", "string_too_", "string_pattern")
 _CONSTRAINT_MODULES = ("annotated_types", "pydantic.fields", "pydantic.types")
+_VALIDATOR_MODULE = "pydantic.functional_validators"
 
 
 class HasValue:
@@ -86,14 +89,24 @@ def _convert(kind: Any, plain: object, stored: bytes) -> object:
     # Bypass msgspec, so that pydantic's ValidationError reaches the caller.
     if hasattr(kind, "model_validate"):
         return _validate(kind, plain, encode)
-    adapter, only_checks = _adapter_of(_Kind(kind))
-    if adapter is not None and not only_checks:
-        # msgspec would skip pydantic's constraints.
-        return _in_either_mode(adapter.validate_python, adapter.validate_json, plain, encode)
-    converted = _convert_with_msgspec(kind, plain)
-    if adapter is not None:
-        _check_constraints(adapter, stored)
-    return converted
+    reader, adapter = _reader_of(_Kind(kind))
+    if reader in (_Reader.MSGSPEC, _Reader.MSGSPEC_WITH_CONSTRAINTS):
+        converted = _convert_with_msgspec(kind, plain)
+        if reader is _Reader.MSGSPEC_WITH_CONSTRAINTS:
+            _check_constraints(adapter, stored)
+        return converted
+    if reader is _Reader.PYDANTIC_WITH_TYPES:
+        _convert_with_msgspec(kind, json.loads(stored))
+    return _in_either_mode(adapter.validate_python, adapter.validate_json, plain, encode)
+
+
+class _Reader(Enum):
+    """Which library builds the result, and what the other one checks."""
+
+    MSGSPEC = auto()
+    MSGSPEC_WITH_CONSTRAINTS = auto()  # which msgspec would skip
+    PYDANTIC = auto()
+    PYDANTIC_WITH_TYPES = auto()  # for `extra_items`; pydantic alone would accept "5" for an int
 
 
 class _Kind:
@@ -112,24 +125,34 @@ class _Kind:
 
 
 @lru_cache(maxsize=256)  # building an adapter takes longer than a request
-def _adapter_of(key: _Kind) -> tuple[Any, bool]:
-    """Returns pydantic's TypeAdapter or None, and whether it only checks what msgspec has built."""
+def _reader_of(key: _Kind) -> tuple[_Reader, Any]:
+    """Also returns pydantic's TypeAdapter, if the reader needs it."""
     if any(map(_needs_pydantic, key.classes)):
-        return _make_adapter(key.kind), False
+        return _Reader.PYDANTIC, _make_adapter(key.kind)
     parts = key.classes.copy()
     with suppress(NameError, TypeError):  # msgspec reports the fields that it needs
         for _, hint in _fields_in(key.kind, set(), include_extras=True):
             parts += _classes_in(hint)
     if any(map(_has_extra_items, parts)):
+        if any(map(_is_record, parts)):  # pydantic would drop its aliased and `init=False` fields
+            problem = "mixes extra_items with a dataclass or a Struct"
+            raise TypeError(f"{_name_of(key.kind)} {problem}; {_ADVICE}")
         if find_spec("pydantic") is None:
             raise TypeError(f"{_name_of(key.kind)} has extra_items; install pydantic to read it")
-        return _make_adapter(key.kind), False
-    if any(type(one).__module__ in _CONSTRAINT_MODULES for one in parts):
+        return _Reader.PYDANTIC_WITH_TYPES, _make_adapter(key.kind)
+    modules = {type(one).__module__ for one in parts}
+    # After a validator, which msgspec ignores, the constraints would apply to another value.
+    if not modules.isdisjoint(_CONSTRAINT_MODULES) and _VALIDATOR_MODULE not in modules:
         # pydantic may be missing, and it cannot build a Struct or a pattern with a lookahead. Such
         # a type must remain readable, and the errors of these cases have no common base.
         with suppress(Exception):
-            return _make_adapter(key.kind), True
-    return None, False
+            return _Reader.MSGSPEC_WITH_CONSTRAINTS, _make_adapter(key.kind)
+    return _Reader.MSGSPEC, None
+
+
+def _is_record(cls: object) -> bool:
+    is_record = dataclasses.is_dataclass(cls) or hasattr(cls, "__struct_fields__")
+    return isinstance(cls, type) and is_record and not _needs_pydantic(cls)
 
 
 def _make_adapter(kind: Any) -> Any:
@@ -162,6 +185,8 @@ def _check_constraints(adapter: Any, stored: bytes) -> None:
     except ValidationError as error:
         if any(one["type"].startswith(_CONSTRAINTS) for one in error.errors()):
             raise
+    except TypeError:
+        pass  # the constraint does not apply to this member of a union, as `gt` to a str
 
 
 def _convert_with_msgspec(kind: Any, plain: object) -> object:

@@ -238,12 +238,23 @@ def test_a_dataclass_with_a_constraint_is_read_as_it_was_stored() -> None:
 
 
 def test_only_a_constraint_fails_the_second_read_of_a_dataclass() -> None:
-    def refuse(_: object) -> None:
-        raise ValueError("the validator expects another format")
+    kind = dataclasses.make_dataclass("Limits", [("size", pydantic.PositiveInt)])
+    kind.__pydantic_config__ = {"extra": "forbid"}
+    assert read(b'{"size": 1, "unknown": 2}', kind) == kind(1)
 
-    size = Annotated[pydantic.PositiveInt, pydantic.BeforeValidator(refuse)]
-    kind = dataclasses.make_dataclass("Limits", [("size", size)])
-    assert read(b'{"size": 1}', kind) == kind(1)
+
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [
+        (Annotated[list[str], pydantic.BeforeValidator(lambda text: text.split(","))], ["a"]),
+        (Annotated[int, pydantic.AfterValidator(lambda n: n * 100), pydantic.Field(le=999)], 10),
+        (Annotated[int | str, pydantic.Field(gt=0)], "auto"),
+    ],
+    ids=["before", "after", "union"],
+)
+def test_the_check_of_constraints_refuses_no_valid_value(field, value):
+    kind = dataclasses.make_dataclass("Limits", [("size", pydantic.PositiveInt), ("other", field)])
+    assert read(encode_json(kind(1, value)), kind) == kind(1, value)
 
 
 @pytest.mark.parametrize(
@@ -272,6 +283,19 @@ def test_a_typeddict_keeps_the_extra_items_that_it_declares_or_inherits(base: An
 
     for kind in (Limits, Inheriting):
         assert read(b'[{"default": 1, "acme": 2}]', list[kind]) == [{"default": 1, "acme": 2}]
+
+
+@pytest.mark.parametrize("base", TYPED_DICTS)
+def test_extra_items_do_not_change_how_other_fields_are_read(base):
+    class Limits(base, extra_items=int):
+        default: Annotated[int, msgspec.Meta(gt=0)]
+
+    for text in (b'{"default": "5"}', b'{"default": -1}', b'{"default": 1, "acme": "many"}'):
+        with pytest.raises(ValueError):
+            read(text, Limits)
+    for make in (dataclasses.make_dataclass, msgspec.defstruct):
+        with pytest.raises(TypeError, match="mixes extra_items"):
+            read(b'{"limits": {"default": 1}}', make("Tenant", [("limits", Limits)]))
 
 
 @pytest.mark.parametrize("base", TYPED_DICTS)
