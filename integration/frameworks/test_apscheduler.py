@@ -426,6 +426,8 @@ def test_equal_records_are_one_job_although_their_local_state_differs(start: Sta
         host: str = field(compare=False)
 
     class Settings(pydantic.BaseModel, frozen=True):
+        _loaded_at: int = pydantic.PrivateAttr(default_factory=time.monotonic_ns)
+
         @cached_property
         def url(self) -> str:
             return "https://example.com"

@@ -124,5 +124,5 @@ def _to_plain(value: Any) -> object:
     if hasattr(kind, "__pydantic_fields__") and getattr(kind, "model_config", {}).get("frozen"):
         # Not `dict(value)`, which also has the cached properties that this process has read.
         fields = {name: vars(value).get(name) for name in kind.__pydantic_fields__}
-        return [kind.__name__, fields, value.__pydantic_extra__, value.__pydantic_private__]
+        return [kind.__name__, fields, value.__pydantic_extra__]
     raise TypeError("the value is not comparable")
