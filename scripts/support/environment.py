@@ -158,7 +158,8 @@ def base_python() -> str:
     python = sys.executable
     # A shim of pyenv can be inactive, and Debian's Python can lack ensurepip.
     with suppress(OSError, subprocess.CalledProcessError):
-        if (version := _preferred_version()) != "{}.{}".format(*sys.version_info):
+        own_version = "{}.{}".format(*sys.version_info) + sys.abiflags  # "t" without the GIL
+        if (version := _preferred_version()) != own_version:
             program = "import ensurepip, sys, venv; print(sys.executable)"
             command = [f"python{version}", "-I", "-c", program]
             done = subprocess.run(command, capture_output=True, text=True, cwd=ROOT, check=True)
