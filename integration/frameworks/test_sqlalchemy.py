@@ -602,6 +602,8 @@ def test_a_message_that_needs_an_upgrade_holds_back_only_its_queue(engine, clust
     old = 3
     install(cluster, ("--change", "first cluster version"), old)  # which has no groups
     cluster.start()
+    cluster.leader()  # a new cluster needs all its nodes
+    cluster.settle()
     commit(engine, "grouped", queue="index", group="17")
     commit(engine, "behind it", queue="index")
     commit(engine, "a", "b")

@@ -9,7 +9,7 @@ from textwrap import dedent, indent
 
 import pytest
 
-from metastore.client.runs.servers import REIMPORTED_WARNING, SKIPPED_WARNING
+from metastore.client.runs.servers import INHERITED_WARNING, REIMPORTED_WARNING, SKIPPED_WARNING
 from metastore.testing import LocalCluster
 
 pytestmark = pytest.mark.private_hooks
@@ -59,6 +59,7 @@ if __name__ == "__main__":
 {guarded}
 """
 SKIPPED = f"{SKIPPED_WARNING}: name='report'"
+INHERITED = f"{INHERITED_WARNING}: name='report'"
 REIMPORTED = f"{REIMPORTED_WARNING}: name='report'"
 
 Run = Callable[..., list[str]]
@@ -228,7 +229,8 @@ class Server(get_context({method!r}).Process):
 
 
 @pytest.mark.parametrize(
-    ("method", "started", "warnings"), [("spawn", "BOTH", [REIMPORTED]), ("forkserver", "[]", [])]
+    ("method", "started", "warnings"),
+    [("spawn", "BOTH", [REIMPORTED]), ("forkserver", "[]", [INHERITED])],
 )
 def test_another_child_starts_the_jobs_that_it_has_imported_itself(
     run: Run, method: str, started: str, warnings: list[str]
@@ -252,12 +254,18 @@ def test_defer_jobs_keeps_jobs_out_of_a_pool_without_a_warning(run: Run, imports
 
 
 LEASE_IN_CHILD = """
-import atexit, warnings
+import atexit, multiprocessing.util, warnings
 
 warnings.filterwarnings("ignore", ".* use of fork", DeprecationWarning)
 store = metastore.Client(timeout_s=30)
 
+def finalize():
+    with store.lock("totals"):
+        store.put("finalized", "")
+
 def register():
+    if multiprocessing.get_start_method() != "spawn":  # whose `atexit` hooks come first
+        multiprocessing.util.Finalize(None, finalize, exitpriority=-10)
     # The application's hook runs before the client's.
     atexit.register(lambda: store.put("seen", json=bool(store.get("child"))))
     store.put("child", "", lease=store.lease(600))
@@ -271,5 +279,6 @@ def test_a_child_releases_only_its_own_leases_when_it_exits(run: Run, method: st
         (child := get_context({method!r}).Process(target=register)).start()
         child.join()
         assert store.get_json("seen") and store.get("parent") and not store.get("child")
+        assert store.get("finalized") or {method!r} == "spawn"
     """
     assert run(guarded, top=LEASE_IN_CHILD) == []

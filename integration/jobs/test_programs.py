@@ -314,6 +314,7 @@ def test_the_jobs_of_gunicorn_run_in_its_workers_also_after_a_reload(
 
 DIRTY_APP = """
 import os
+import metastore
 from gunicorn.dirty import DirtyApp
 from metastore.client.runs.dispatcher import dispatchers
 
@@ -322,7 +323,12 @@ class Model(DirtyApp):
         from app import store
         store.queue("images").consume(lambda _: store.put("consumer", json=os.getpid()))
         running = [one.name for one in dispatchers() if one.is_running]
-        store.put("dirty worker", json=[os.getpid(), running])
+        metastore.defer_jobs()
+        store.queue("deferred").consume(print)
+        running += [one.name for one in dispatchers() if one.is_running]
+        metastore.start_jobs()
+        running += [one.name for one in dispatchers() if one.is_running]
+        store.put("dirty worker", json=[os.getpid(), sorted(running)])
 """
 
 
@@ -337,7 +343,7 @@ def test_a_dirty_worker_of_gunicorn_runs_the_consumer_that_it_declares(
     # With --preload, the master defers this job, and the dirty worker inherits the deferral.
     start("store.every(0.05, note)" if options else "", *arguments.split(), *dirty.split())
     worker, running = eventually("it starts", lambda: first.get_json("dirty worker"), WAIT_S)
-    assert running == ["images"]
+    assert running == ["deferred", *["images"] * 3]
     assert eventually("the consumer runs", lambda: first.get_json("consumer"), WAIT_S) == worker
 
 

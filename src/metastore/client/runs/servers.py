@@ -30,6 +30,10 @@ REIMPORTED_WARNING = (
     "multiprocessing has imported jobs or consumers again, so they also run in this child process; "
     'declare them in the startup hook of your server, or else under `if __name__ == "__main__":`'
 )
+INHERITED_WARNING = (
+    "jobs and consumers that the fork server has imported do not start in its children; call "
+    'metastore.start_jobs() to run them here, or declare them under `if __name__ == "__main__":`'
+)
 LEFT_TO_CHILD_WARNING = (
     "the reloader stops its jobs, consumers and leaders, and its child does not run those under "
     '`if __name__ == "__main__":`; declare them in the lifespan handler'
@@ -41,6 +45,7 @@ class _Deferred:
 
     def __init__(self) -> None:
         self.waiting: list[Dispatcher] = []
+        self.process_id = os.getpid()
         # Shared memory lets the master process see that a worker has started the jobs.
         self.has_started = mmap.mmap(-1, 1)
         self._watched_by = 0  # PID of the process that will warn about unstarted jobs
@@ -65,10 +70,9 @@ class _Deferred:
 
 
 _deferred: _Deferred | None = None
-_skipped: list[Dispatcher] = []  # the jobs that a child process has imported, but not started
 
 # These hold process IDs, because the children of a fork server inherit them.
-_reimported_by: dict[Dispatcher, int] = {}
+_skipped: dict[Dispatcher, int] = {}  # the jobs that a child process has imported, but not started
 _start_jobs_called_by = 0
 _warned_by: dict[str, int] = {}
 
@@ -82,7 +86,15 @@ def defer_jobs() -> None:
     does not warn.
     """
     global _deferred
+    _drop_masters_deferral()
     _deferred = _deferred or _Deferred()
+
+
+def _drop_masters_deferral() -> None:
+    """A dirty worker of gunicorn inherits the jobs that the master keeps for the other workers."""
+    global _deferred
+    if _deferred and _deferred.process_id != os.getpid() and frameworks.is_dirty_worker():
+        _deferred = None
 
 
 def start_jobs() -> None:
@@ -97,8 +109,9 @@ def start_jobs() -> None:
     """
     global _deferred, _start_jobs_called_by
     _start_jobs_called_by = os.getpid()
-    while _skipped:
-        _skipped.pop(0).start()
+    for dispatcher in list(_skipped):
+        del _skipped[dispatcher]
+        dispatcher.start()
     deferred, _deferred = _deferred, None
     if deferred is not None:
         deferred.has_started[0] = 1
@@ -108,14 +121,12 @@ def start_jobs() -> None:
 
 def start_or_defer(dispatcher: Dispatcher) -> None:
     """Starts a job or a consumer of the threaded client, unless this is the wrong process."""
-    global _deferred
     if frameworks.is_reloader() or (redirection.active and redirection.active.holds(dispatcher)):
         return
     if frameworks.lacks_threads():
         LOG.warning("job cannot run; start uWSGI with --enable-threads: name=%r", dispatcher.name)
     frameworks.call_before_reloading(_stop_without_waiting)
-    if frameworks.is_dirty_worker():
-        _deferred = None  # it was inherited from the master, whose jobs belong to the other workers
+    _drop_masters_deferral()
     if _deferred is None and frameworks.call_in_workers(start_jobs):
         defer_jobs()
 
@@ -125,20 +136,22 @@ def start_or_defer(dispatcher: Dispatcher) -> None:
         dispatcher.start()
     elif frameworks.is_pool_import():
         _warn_once(SKIPPED_WARNING, dispatcher)
-        _skipped.append(dispatcher)
+        _skipped[dispatcher] = os.getpid()
     elif frameworks.is_child_starting():
-        _skipped.append(dispatcher)
-        _reimported_by[dispatcher] = os.getpid()
+        _skipped[dispatcher] = os.getpid()
         frameworks.call_before_own_target(_start_reimported)
     else:
         dispatcher.start()
 
 
 def _start_reimported() -> None:
-    for dispatcher in [one for one in _skipped if _reimported_by.get(one) == os.getpid()]:
-        _warn_once(REIMPORTED_WARNING, dispatcher)
-        _skipped.remove(dispatcher)
-        dispatcher.start()
+    for dispatcher, importer_id in list(_skipped.items()):
+        if importer_id == os.getpid():
+            _warn_once(REIMPORTED_WARNING, dispatcher)
+            del _skipped[dispatcher]
+            dispatcher.start()
+        else:
+            _warn_once(INHERITED_WARNING, dispatcher)
 
 
 def keep_out_of_reloader(leader: Leader) -> None:
@@ -152,7 +165,7 @@ def keep_out_of_reloader(leader: Leader) -> None:
 def declare_again(dispatcher: Dispatcher) -> None:
     """Starts a job that was skipped during an import, if a task now declares it explicitly."""
     if dispatcher in _skipped:
-        _skipped.remove(dispatcher)
+        del _skipped[dispatcher]
         start_or_defer(dispatcher)
 
 

@@ -290,14 +290,18 @@ def register_exit_hook() -> None:
 
 
 def _keep_exit_hook() -> None:
-    """A child that `multiprocessing` forks deletes its exit hooks, and then calls these."""
-    if (util := sys.modules.get("multiprocessing.util")) is not None:
-        _register_once(util.register_after_fork)
+    """A child that `multiprocessing` forks deletes its exit hooks, but runs its finalizers."""
+    if "multiprocessing.util" in sys.modules:
+        _finalize_in_children()
 
 
 @functools.cache  # a child inherits the registration
-def _register_once(register_after_fork: Callable[..., None]) -> None:
-    register_after_fork(_shut_down_at_exit, atexit.register)
+def _finalize_in_children() -> None:
+    from multiprocessing import util
+
+    # The lowest priority, because the application's finalizers may need the client.
+    finalize = functools.partial(util.Finalize, None, exitpriority=-sys.maxsize)
+    util.register_after_fork(_shut_down_at_exit, finalize)
 
 
 def _shut_down_at_exit() -> None:
