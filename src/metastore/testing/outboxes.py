@@ -2,9 +2,9 @@
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
-from typing import TYPE_CHECKING, cast
+from collections.abc import Callable
+from contextlib import nullcontext
+from typing import TYPE_CHECKING, Self, cast
 
 from metastore import Client, ClientMisused, aio
 from metastore.testing.application import POLL_INTERVAL_S, run_in, running_loop_or_none
@@ -55,13 +55,18 @@ class Outboxes:
         finally:
             self._runs_may_begin.set()
 
-    @contextmanager
-    def around_function(self) -> Iterator[None]:
-        self._runs_may_begin.wait()
-        yield
+    # Not generators, whose wrappers in contextlib fail on the exception of a frozen dataclass.
 
-    @asynccontextmanager
-    async def around_coroutine(self) -> AsyncIterator[None]:
+    def around_function(self) -> nullcontext[None]:
+        self._runs_may_begin.wait()
+        return nullcontext()
+
+    def around_coroutine(self) -> Self:
+        return self
+
+    async def __aenter__(self) -> None:
         while not self._runs_may_begin.is_set():  # the flush may need this loop
             await asyncio.sleep(POLL_INTERVAL_S)
-        yield
+
+    async def __aexit__(self, *_: object) -> None:
+        pass

@@ -1,6 +1,7 @@
 """A test moves the time of jobs and queues."""
 
 import asyncio
+import dataclasses
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
@@ -163,6 +164,23 @@ def test_expected_exceptions_pass_and_hide_no_other(metastore_store, clock):
     assert clock.now < START + timedelta(seconds=61)
     with pytest.raises(InvalidRequest, match="exception class"):
         clock.drain(expected=RetryAfter(1))
+
+
+def test_the_exception_of_a_frozen_dataclass_reaches_the_test(metastore_store, clock):
+    @dataclasses.dataclass(frozen=True)
+    class Declined(Exception):
+        pass
+
+    def decline(_):
+        raise Declined
+
+    async def decline_in_loop(_):
+        raise Declined
+
+    for function in (decline, decline_in_loop):
+        (payments := metastore_store.queue(function.__name__)).consume(function)
+        payments.put("")
+    assert len(clock.drain(expected=Declined)) == 2
 
 
 def test_drain_does_not_give_up_after_many_expected_exceptions(metastore_store, clock, monkeypatch):
