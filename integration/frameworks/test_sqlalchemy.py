@@ -431,6 +431,30 @@ def test_a_message_that_is_inserted_again_ends_with_its_savepoint(metastore_stor
     assert received(metastore_store) == ["kept", "last"]
 
 
+@only("postgresql", MARIADB)
+@pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
+def test_transactions_that_change_different_rows_do_not_meet_in_the_outbox(
+    metastore_store, engine, level
+):
+    with Session(engine) as session, session.begin():
+        session.add_all([Customer(), Customer()])
+    with engine.connect() as connection:
+        if engine.name == "mariadb":
+            connection.exec_driver_sql("SET GLOBAL innodb_lock_wait_timeout = 3")
+    engine.dispose()
+    isolated = engine.execution_options(isolation_level=level)
+    with Session(isolated) as first, Session(isolated) as second:
+        for number, session in enumerate((first, second), start=1):
+            session.get(Customer, number).plan = "gold"
+            for letter in "abcde":
+                outbox.put(session, "mails", f"{number}{letter}")
+            session.flush()
+        second.commit()
+        first.commit()
+    outbox.flush(metastore_store, engine)
+    assert received(metastore_store) == [one + letter for one in "12" for letter in "abcde"]
+
+
 @pytest.fixture
 def shop(metastore_store, engine):
     """The relay of a namespace, which marks the messages of `engine`, but sends none."""
@@ -503,9 +527,13 @@ def test_a_relay_marks_only_the_messages_of_its_engine(metastore_store, engine):
 
 @only("sqlite")
 def test_a_relay_of_a_master_starts_no_thread(metastore_store, engine, monkeypatch):
-    monkeypatch.setattr("metastore.integrations.sqlalchemy.outbox.call_in_workers", lambda _: True)
+    in_master = mock.Mock(side_effect=[True, False])
+    monkeypatch.setattr("metastore.integrations.sqlalchemy.outbox.call_in_workers", in_master)
     relay = outbox.relay(metastore_store, engine)
-    assert (relay._thread.ident, relay.stop()) == (None, True)
+    assert relay._thread.ident is None
+    in_master.call_args.args[0]()  # as a worker does
+    eventually("the result stands for the worker's relay", lambda: relay.is_leader)
+    assert relay.stop()
 
 
 def test_two_outboxes_can_share_a_database(metastore_store, engine):

@@ -111,6 +111,13 @@ def test_an_application_under_uwsgi_starts_the_node_of_its_folder(
     assert master.wait(WAIT_S) == 0
 
 
+def test_without_a_master_a_second_application_runs_its_jobs(programs, start):
+    (programs.root / "app.py").rename(programs.root / "second.py")
+    (programs.root / "app.py").write_text("def application(*_): ...")
+    start("--mount=/second=second.py", has_master=False)
+    eventually("the job runs", lambda: "tick" in (programs.root / "notes").read_text(), WAIT_S)
+
+
 RELAY = """
 import threading
 import sqlalchemy as sa

@@ -96,7 +96,12 @@ def _is_before_uwsgi_forks(uwsgi: ModuleType) -> bool:
     """Without a master, the first process forks the others after the import, and only then becomes
     a worker. Until then, it counts as a master: uWSGI does not reset the GIL after a fork, so a
     worker hangs forever if another thread was holding it or waiting for it."""
-    return bool(uwsgi.masterpid() == os.getpid() or uwsgi.masterpid() == uwsgi.worker_id() == 0)
+    if uwsgi.masterpid():
+        return bool(uwsgi.masterpid() == os.getpid())
+    from concurrent import interpreters
+
+    # uWSGI calls no hook in the interpreter of a second application.
+    return uwsgi.worker_id() == 0 and interpreters.get_current() == interpreters.get_main()
 
 
 class _HookedUwsgi(ModuleType):

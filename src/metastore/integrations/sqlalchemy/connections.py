@@ -93,7 +93,7 @@ def _execute(connection: sa.Connection, statement: sa.Executable) -> Rows:
 
 
 class DeleteById(sa.Delete):
-    """Deletes rows by their IDs, and locks no others."""
+    """Deletes rows by their IDs and tokens, and locks no others."""
 
     inherit_cache = True
 

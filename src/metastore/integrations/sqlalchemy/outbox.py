@@ -92,7 +92,7 @@ class Outbox:
         number of processes can run one. Errors are logged, and repeated ones cause the finding
         `leader_failing`. The call returns immediately, and its result can stop the relay. In the
         master of gunicorn or uWSGI, it starts a relay in each worker instead, and gives the engine
-        a new pool there.
+        a new pool there. In a worker, the result then stands for that worker's relay.
 
         Raises:
             InvalidRequest: Only one of `store` and `engine` is made for asyncio.
@@ -116,23 +116,21 @@ class Outbox:
         leader: Leader | aio.Leader
         if isinstance(store, Client):
             campaign = ThreadedCampaign(store, name, work, log_name=LOG_NAME)
-            if isinstance(engine, sa.Engine) and self._leaves_to_workers(store, engine):
+            if isinstance(engine, sa.Engine) and call_in_workers(
+                lambda: self._start_in_worker(store, engine, threaded)
+            ):
                 campaign.stop()
-            keep_out_of_reloader(leader := Leader(campaign))
+            leader = threaded = Leader(campaign)
+            keep_out_of_reloader(threaded)
         else:
             leader = aio.Leader(AsyncCampaign(store, name, work_in_loop, log_name=LOG_NAME))
         self._marks.add(leader, mark)
         return leader
 
-    def _leaves_to_workers(self, store: Client, engine: sa.Engine) -> bool:
-        """If this process is the master of a server, lets each worker start a relay."""
-
-        def start_in_worker() -> None:
-            # Processes that share a pooled connection read each other's replies.
-            engine.dispose(close=False)
-            self.relay(store, engine)
-
-        return call_in_workers(start_in_worker)
+    def _start_in_worker(self, store: Client, engine: sa.Engine, inherited: Leader) -> None:
+        # Processes that share a pooled connection read each other's replies.
+        engine.dispose(close=False)
+        inherited._stand_for(self.relay(store, engine))
 
     @overload
     def flush(self, store: Client, engine: sa.Engine | sa.Connection) -> None: ...

@@ -3,7 +3,6 @@
 The columns, and the names in the column `options`, are stored data.
 """
 
-import itertools
 import json
 import time
 import uuid
@@ -19,14 +18,13 @@ from sqlalchemy.dialects import mysql
 from metastore import ops
 from metastore.client.arguments import to_name
 from metastore.client.errors import InvalidRequest
-from metastore.integrations.sqlalchemy.connections import MYSQL, DeleteById
+from metastore.integrations.sqlalchemy.connections import MYSQL
 
 if TYPE_CHECKING:  # this import needs greenlet
     from sqlalchemy.ext.asyncio import AsyncSession
 
 VALUE_BYTES_MAX = 1536 * 1024  # what a node accepts by default
 QUEUE_LENGTH_MAX = 255
-REINSERTED_MAX = 64  # rows per statement, to stay below each driver's limit on parameters
 
 # Returns the token that a row gets if it is inserted through this connection.
 type Stamp = Callable[[str, sa.Connection], str]
@@ -135,8 +133,7 @@ class Inserter:
             row.token = self._stamp(row.token, connection)
 
         def note_insertion(_: object, connection: sa.Connection, row: _MappedRow) -> None:
-            if connection.dialect.name != "sqlite":  # it has only one writer
-                row.inserted_by = connection, self._table
+            row.inserted_by = connection, self._table
 
         orm.registry().map_imperatively(OutboxRow, self._table)
         sa.event.listen(OutboxRow, "before_insert", stamp)
@@ -169,7 +166,17 @@ def _move_behind_changes(session: orm.Session, _: object) -> None:
             inserted.setdefault(row.inserted_by, []).append(row)
     if inserted and (session.dirty or session.deleted):  # `is_modified` misses SQL expressions
         for (connection, table), rows in inserted.items():
-            for batch in itertools.batched(rows, REINSERTED_MAX, strict=False):
-                connection.execute(DeleteById(table).where(table.c.id.in_(one.id for one in batch)))
-                copies = [{name: getattr(one, name) for name in Row._fields} for one in batch]
+            if _can_be_overtaken(connection):
+                # One at a time, because MariaDB may lock the whole table for a list of IDs.
+                deletion = table.delete().where(table.c.id == sa.bindparam("row_id"))
+                connection.execute(deletion, [{"row_id": one.id} for one in rows])
+                copies = [{name: getattr(one, name) for name in Row._fields} for one in rows]
                 connection.execute(table.insert(), copies)
+
+
+def _can_be_overtaken(connection: sa.Connection) -> bool:
+    """Returns whether a transaction can still change a row after a concurrent one has done so."""
+    if connection.dialect.name == "postgresql":
+        # These levels abort it instead. Under SERIALIZABLE, a DELETE would abort unrelated ones.
+        return connection.get_isolation_level() not in ("REPEATABLE READ", "SERIALIZABLE")
+    return connection.dialect.name != "sqlite"  # it has only one writer
