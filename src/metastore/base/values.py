@@ -133,7 +133,7 @@ def _reader_of(key: _Kind) -> tuple[_Reader, Any]:
     with suppress(NameError, TypeError):  # msgspec reports the fields that it needs
         for _, hint in _fields_in(key.kind, set(), include_extras=True):
             parts += _classes_in(hint)
-    if any(map(_has_extra_items, parts)):
+    if any(map(_extra_items_of, parts)):
         if any(map(_is_record, parts)):  # pydantic would drop its aliased and `init=False` fields
             problem = "mixes extra_items with a dataclass or a Struct"
             raise TypeError(f"{_name_of(key.kind)} {problem}; {_ADVICE}")
@@ -165,14 +165,14 @@ def _make_adapter(kind: Any) -> Any:
         raise TypeError(f"{_name_of(kind)} {problem}; {_ADVICE}") from error
 
 
-def _has_extra_items(cls: object) -> bool:
-    """Returns whether a TypedDict declares or inherits other keys (PEP 728), which msgspec would
-    drop."""
+def _extra_items_of(cls: object) -> list[object]:
+    """Returns the type of the other keys that a TypedDict declares or inherits (PEP 728), if any.
+    msgspec would drop these keys."""
     extra = getattr(cls, "__extra_items__", Never)
     if repr(extra).endswith("NoExtraItems"):  # `typing` and `typing_extensions` each have one
         bases = getattr(cls, "__orig_bases__", ())
-        return any(_has_extra_items(get_origin(base) or base) for base in bases)
-    return extra is not Never
+        return [one for base in bases for one in _extra_items_of(get_origin(base) or base)]
+    return [] if extra is Never else [extra]
 
 
 def _check_constraints(adapter: Any, stored: bytes) -> None:
@@ -221,7 +221,8 @@ def _fields_in(
     for cls in _classes_in(kind):
         if isinstance(cls, type) and cls not in seen and not _needs_pydantic(cls):
             seen.add(cls)
-            for name, hint in get_type_hints(cls, include_extras=include_extras).items():
+            hints = get_type_hints(cls, include_extras=include_extras)
+            for name, hint in [*hints.items(), *(("*", one) for one in _extra_items_of(cls))]:
                 yield from _fields_in(hint, seen, include_extras=include_extras)
                 yield f"{cls.__name__}.{name}", hint
 

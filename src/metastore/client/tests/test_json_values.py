@@ -296,6 +296,8 @@ def test_extra_items_do_not_change_how_other_fields_are_read(base):
     for make in (dataclasses.make_dataclass, msgspec.defstruct):
         with pytest.raises(TypeError, match="mixes extra_items"):
             read(b'{"limits": {"default": 1}}', make("Tenant", [("limits", Limits)]))
+        with pytest.raises(TypeError, match="mixes extra_items"):
+            read(b"{}", base("Tenants", {}, extra_items=list[make("Tenant", [])]))
 
 
 @pytest.mark.parametrize("base", TYPED_DICTS)
