@@ -441,6 +441,9 @@ def test_transactions_that_change_different_rows_do_not_meet_in_the_outbox(
     with engine.connect() as connection:
         if engine.name == "mariadb":
             connection.exec_driver_sql("SET GLOBAL innodb_lock_wait_timeout = 3")
+        else:  # PostgreSQL scans a table that it knows to be empty
+            connection.exec_driver_sql("ANALYZE metastore_outbox")
+            connection.commit()
     engine.dispose()
     isolated = engine.execution_options(isolation_level=level)
     with Session(isolated) as first, Session(isolated) as second:

@@ -177,6 +177,6 @@ def _move_behind_changes(session: orm.Session, _: object) -> None:
 def _can_be_overtaken(connection: sa.Connection) -> bool:
     """Returns whether a transaction can still change a row after a concurrent one has done so."""
     if connection.dialect.name == "postgresql":
-        # These levels abort it instead. Under SERIALIZABLE, a DELETE would abort unrelated ones.
-        return connection.get_isolation_level() not in ("REPEATABLE READ", "SERIALIZABLE")
+        # SERIALIZABLE aborts it instead, and there a DELETE would abort unrelated ones, too.
+        return connection.get_isolation_level() != "SERIALIZABLE"
     return connection.dialect.name != "sqlite"  # it has only one writer
