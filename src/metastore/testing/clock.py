@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import datetime, timedelta
 from functools import cache, partial
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 from metastore import Client, ClientMisused, InvalidRequest, aio
 from metastore.base import clock, redirection
@@ -23,12 +23,8 @@ from metastore.client.runs.dispatcher import Dispatcher
 from metastore.client.runs.execution import RUN_CONTEXTS
 from metastore.client.runs.idleness import CALL_OBSERVERS
 from metastore.testing.application import POLL_INTERVAL_S, running_loop_or_none
-from metastore.testing.outboxes import Outboxes
+from metastore.testing.outboxes import Outbox, Outboxes
 from metastore.testing.redirection import Redirection
-
-if TYPE_CHECKING:  # SQLAlchemy is optional
-    from metastore.integrations.sqlalchemy import Outbox
-    from metastore.integrations.sqlalchemy.connections import Bind
 
 # If one advance() call spans many scheduled times (ticks) of a job, the clock stops only at the
 # last TICKS_MAX of them.
@@ -103,7 +99,7 @@ class Clock:
         """The time that the jobs see, in UTC."""
         return to_datetime(self._now_ms)
 
-    def add_outbox(self, outbox: Outbox, store: Client | aio.Client, engine: Bind) -> None:
+    def add_outbox(self, outbox: Outbox, store: Client | aio.Client, engine: object) -> None:
         """Lets `advance` and `drain` send an outbox's messages, including those that runs add.
 
         `store` and `engine` are the arguments of `Outbox.flush`, whose errors both calls raise.

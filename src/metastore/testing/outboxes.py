@@ -4,17 +4,16 @@ import asyncio
 import threading
 from collections.abc import Callable
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Self, cast
+from typing import Any, Protocol, Self
 
 from metastore import Client, ClientMisused, aio
 from metastore.testing.application import POLL_INTERVAL_S, run_in, running_loop_or_none
 
-if TYPE_CHECKING:
-    import sqlalchemy as sa
-    from sqlalchemy.ext.asyncio import AsyncEngine
 
-    from metastore.integrations.sqlalchemy import Outbox
-    from metastore.integrations.sqlalchemy.connections import Bind
+class Outbox(Protocol):
+    """The part of `integrations.sqlalchemy.Outbox` that the clock uses. SQLAlchemy is optional."""
+
+    def flush(self, store: Any, engine: Any) -> Any: ...
 
 
 class Outboxes:
@@ -29,9 +28,9 @@ class Outboxes:
     def __bool__(self) -> bool:
         return bool(self._flushes)
 
-    def add(self, outbox: Outbox, store: Client | aio.Client, engine: Bind) -> None:
+    def add(self, outbox: Outbox, store: Client | aio.Client, engine: object) -> None:
         if isinstance(store, Client):
-            self._flushes.append(lambda: outbox.flush(store, cast("sa.Engine", engine)))
+            self._flushes.append(lambda: outbox.flush(store, engine))
             return
         callers_loop = running_loop_or_none()
 
@@ -43,7 +42,7 @@ class Outboxes:
                 )
             # The engine's connections belong to the loop of the application, as the client does.
             loop = (store._origin or store)._bridge._loop or callers_loop
-            run_in(loop, outbox.flush(store, cast("AsyncEngine", engine)))
+            run_in(loop, outbox.flush(store, engine))
 
         self._flushes.append(flush_in_loop)
 
