@@ -71,9 +71,14 @@ def check_names(cluster: GatewayCluster, nodes: list[str]) -> None:
         of_processes = set()
 
     def served(url: str) -> Set[str]:
-        """The free space of the disk is known after the first second."""
-        text = eventually("all are served", lambda: "disk_free" in (text := read(url)) and text)
-        return names(text)
+        """The free space of the disk is known after the first second, and the findings after the
+        first survey, which begins when the node has caught up and its status has been read."""
+
+        def complete() -> str | None:
+            text = read(url)
+            return text if "disk_free" in text and "activity_findings" in text else None
+
+        return names(eventually("all are served", complete))
 
     assert served(f"{nodes[0]}/metrics") - of_queues == of_nodes | of_processes
     gateway = served(f"{cluster.etcd_endpoints[0]}/metrics")
