@@ -32,14 +32,16 @@ def test_the_client_of_a_copy_never_reaches_the_original(programs: Programs) -> 
 
 
 def wait_for_the_last_write(programs: Programs) -> None:
-    """`close` does not wait until the node has written the end of the client's session."""
+    """`close` does not wait until the node has written the end of the client's session. A new
+    node also registers itself, before or after that."""
     (segment,) = programs.folder.rglob("*.segment")
 
     def is_written() -> bool:
         written = records(segment.read_bytes(), sequence=1)
-        *_, last = (record for record in written if record.kind == RecordKind.ENTRY)
-        entry = LogRecord(*decode_entry(last.payload))
-        return "close session" in str(requests_of(entry))
+        payloads = (record.payload for record in written if record.kind == RecordKind.ENTRY)
+        texts = [str(requests_of(LogRecord(*decode_entry(one)))) for one in payloads]
+        of_clients = [text for text in texts if "members: update" not in text]
+        return of_clients != texts and "close session" in of_clients[-1]
 
     eventually("the log ends with the end of the session", is_written)
 
