@@ -28,7 +28,7 @@ class Head(NamedTuple):
 
 @dataclass(slots=True)
 class Sweep:
-    """What one pass has seen."""
+    """The result of one pass over the table."""
 
     has_sent: bool = False
     has_more: bool = False  # a queue that was served may have further rows
