@@ -23,6 +23,7 @@ from metastore.client.errors import (
     TimedOut,
     Unavailable,
 )
+from metastore.client.hooks.events import Attempt
 from metastore.client.jobs.record import Election, StoredRecord, result_of
 from metastore.client.jobs.schedule import to_datetime
 from metastore.client.jobs.tick import make_tick
@@ -157,7 +158,8 @@ class Once(RunOwner):
         if (run := await self._claim(leased)) is None:
             return
         argument = partial(self._make_tick, run, self._stored.revision)
-        call = self._election.call = Call(self._function, argument, leased)
+        attempt = partial(Attempt, kind="once", name=self.name, number=run.attempt)
+        call = self._election.call = Call(self._function, argument, leased, attempt)
         # Check again, because a `close` before the assignment above could not interrupt the call.
         self.renewer.check_open()
         process_id = os.getpid()
@@ -193,7 +195,7 @@ class Once(RunOwner):
             cancellation = error
         if cancellation is not None:
             if result.outcome == FAILED:  # the caller gets only its cancellation
-                LOG.error("job failed: name=%r", self._name, exc_info=failure)
+                call.log(LOG.error, "job failed: name=%r", self._name, exc_info=failure)
             raise cancellation
         if failure is not None and not is_replaced:
             if self._is_stopped and call.stop.is_requested:

@@ -6,6 +6,7 @@ one stopped. Ticks follow the leader's system clock.
 
 import logging
 import math
+import operator
 import os
 from collections.abc import Callable
 from contextlib import suppress
@@ -26,6 +27,7 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.exception_groups import stems_from
+from metastore.client.hooks.events import Attempt
 from metastore.client.jobs.record import Election, StoredRecord, result_of
 from metastore.client.jobs.schedule import Schedule, times_between, to_datetime, to_schedule
 from metastore.client.jobs.tick import make_tick
@@ -279,11 +281,11 @@ class Scheduler(Dispatcher):
                 if outcome is Outcome.NOT_BEGUN:
                     await self._store_end(leased, give_back, None)
                 elif outcome.is_interruption:
-                    await self._store_interruption(leased, result)
+                    await self._store_interruption(leased, result, call)
                 elif failure is not None and await self._may_be_transient(call, outcome, failure):
-                    await self._store_interruption(leased, result, failure)
+                    await self._store_interruption(leased, result, call, failure)
                 else:
-                    await self._store_result(leased, result, failure)
+                    await self._store_result(leased, result, call, failure)
         finally:
             self.is_busy = False
             leased.protects_work = election.call is not None  # a call can outlast `close`
@@ -315,7 +317,8 @@ class Scheduler(Dispatcher):
         covered_ms = min(self._stored.record.covered_ms or run.tick_ms, run.tick_ms - 1)
         times = partial(times_between, self.schedule, covered_ms, run.tick_ms)
         argument = partial(make_tick, time, times, self._stored.revision, run.attempt)
-        election.call = Call(self.function, argument, leased)
+        attempt = partial(Attempt, kind="job", name=self.name, number=run.attempt)
+        election.call = Call(self.function, argument, leased, attempt)
         self.begin(election.call, (run.late_after_ms or 0) / 1000)
         while not (ended := self.ended_calls()):
             await self.wait()
@@ -323,7 +326,7 @@ class Scheduler(Dispatcher):
         return ended[0]
 
     async def _store_result(
-        self, leased: LeasedKey, run: Run, failure: BaseException | None
+        self, leased: LeasedKey, run: Run, call: Call, failure: BaseException | None
     ) -> None:
         def change(record: Record) -> Record | None:
             last = record.last
@@ -338,7 +341,7 @@ class Scheduler(Dispatcher):
             return record
 
         if run.outcome != OK:
-            LOG.error("job failed: name=%r", self.name, exc_info=failure)
+            call.log(LOG.error, "job failed: name=%r", self.name, exc_info=failure)
         if leased.is_lost:
             text = "job lost its lease during a run, so runs may have overlapped: name=%r reason=%s"
             LOG.warning(text, self.name, leased.lost_reason or leased.lease.lost_reason)
@@ -353,8 +356,14 @@ class Scheduler(Dispatcher):
         return ATTEMPTS_MAX
 
     async def _store_interruption(
-        self, leased: LeasedKey, run: Run, error: BaseException | None = None
+        self,
+        leased: LeasedKey,
+        run: Run,
+        call: Call | None = None,
+        error: BaseException | None = None,
     ) -> None:
+        """`call` is None if the run was another leader's."""
+
         def change(record: Record) -> Record | None:
             return record.with_result(run) if run.is_same(record.current) else None
 
@@ -366,10 +375,11 @@ class Scheduler(Dispatcher):
         run = replace(run, outcome=FAILED if is_final else INTERRUPTED, error=text)
         if await self._store_end(leased, change, run):
             where = f"name={self.name!r} process={run.host}:{run.pid}"
+            log = operator.call if call is None else call.log
             if is_final:
-                LOG.error("job failed: %s reason=%s", where, text, exc_info=error)
+                log(LOG.error, "job failed: %s reason=%s", where, text, exc_info=error)
             else:
-                LOG.warning("job run interrupted: %s reason=%s", where, text, exc_info=error)
+                log(LOG.warning, "job run interrupted: %s reason=%s", where, text, exc_info=error)
 
     async def _store_end(
         self, leased: LeasedKey, change: Callable[[Record], Record | None], ended: Run | None

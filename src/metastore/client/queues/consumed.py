@@ -17,6 +17,7 @@ class BaseConsumedMessage[Stop](HasValue):
         # Like `check`, but does not raise just because the consumer is stopping.
         self._verify_claim = call.leased.verify
         self._interrupt = call.interrupt  # unlike `stop.set`, this costs the message no attempt
+        self._note_handled_failure = call.note_handled_failure
         self.id = message.id
         """The message ID, as returned by `put`."""
         self.group = message.group

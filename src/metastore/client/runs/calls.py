@@ -7,7 +7,7 @@ its job only sets `stop`, because a run that finishes does not have to be repeat
                          sets `stop`   cancels a coroutine   ends a thread's wait
     interrupt            yes           no                    no
     cancel_with_caller   yes           yes                   no
-    abandon              yes           yes                   yes
+    abandon, cancel      yes           yes                   yes
 
 Before the function has begun, any of these keeps it from beginning, and so does `withdraw`.
 
@@ -18,6 +18,7 @@ like these exceptions. `Call.outcome` decides what a call counts as, with these 
     outcome             tick of `every`    `once`         message          Django's task
     NOT_BEGUN           no attempt         no attempt     no attempt
     SUCCEEDED           ok                 ok             done             successful
+    CANCELLED                                             deleted          no result
     GAVE_UP             interrupted        interrupted    returns          no result yet
     DISRUPTED           interrupted        interrupted    failed attempt   failed
     FAILED_AFTER_STOP   see periodic.py    failed         failed attempt   no result yet
@@ -30,12 +31,15 @@ import math
 import os
 import threading
 from collections.abc import Callable, Coroutine
+from contextvars import Context
 from enum import Enum, auto
 from typing import Any, Protocol
 
 from metastore.client.cancellation import CALLING, Cancellable, RunState
-from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost, told_to_stop
+from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost, TimedOut, told_to_stop
 from metastore.client.exception_groups import consists_of
+from metastore.client.hooks.events import Attempt
+from metastore.client.hooks.registry import HookStack
 from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.lease_state import LeasedKey, LeaseInDoubt, Validity
 from metastore.client.runs.function import Function
@@ -49,6 +53,7 @@ class Outcome(Enum):
 
     NOT_BEGUN = auto()
     SUCCEEDED = auto()
+    CANCELLED = auto()  # the application has cancelled its message, and it has not succeeded
     GAVE_UP = auto()  # it was told to stop or has lost its lease, and has ended because of that
     DISRUPTED = auto()  # nobody has stopped it, but its lease was in doubt or Python is exiting
     FAILED_AFTER_STOP = auto()  # with an error of its own, which the stop may have caused
@@ -151,19 +156,31 @@ class Call(Cancellable):
         make_argument: Returns the argument of the function. Gets this call and the signal `stop`,
             which is a threading.Event for a regular function, and an AsyncSignal for a coroutine.
         leased: The key that this process must hold during the call.
+        make_attempt: Returns the event for the hooks, if there are any.
     """
 
     # The maximum time that a folder's node protects the lease from expiring during this call.
     time_limit_s = math.inf
     # An idle task in the application's event loop, which is cancelled when that loop ends.
     sentinel: asyncio.Task[Any] | None = None
+    is_cancelled = False
+    is_timed_out = False
+    context: Context | None = None  # the context in which the function runs
+    log_context: Context | None = None  # a copy of it, once the call has failed or timed out
+    hooks: tuple[Context, HookStack[Attempt]] | None = None  # see attempts.py
+    handled_failure: BaseException | None = None
 
     def __init__(
-        self, function: Function, make_argument: Callable[[Call, Any], object], leased: LeasedKey
+        self,
+        function: Function,
+        make_argument: Callable[[Call, Any], object],
+        leased: LeasedKey,
+        make_attempt: Callable[[], Attempt],
     ) -> None:
         super().__init__(leased)
         self.function = function
         self.make_argument = make_argument
+        self.make_attempt = make_attempt
         self.location = Location()
         self.stop = _Stop()
         self.started_at = leased.lease.now()  # reset when the function starts running
@@ -202,6 +219,13 @@ class Call(Cancellable):
         not keep it, because the two would form a cycle with the variables of the function."""
         failure, self._failure = self._failure, None
         self.location.set_coroutine(None)
+        if (failure := self.counted_failure(failure)) is not None:
+            self._keep_log_context()
+        self.context = None  # it refers to this call
+        return failure
+
+    def counted_failure(self, failure: BaseException | None) -> BaseException | None:
+        """Returns the function's exception, or one for a function that returned too early."""
         if failure is None and self.state is RunState.CANCELLED:
             return self.cancellation()  # the function has ignored it, but has not done its work
         if self.has_returned_early and not self.stop.was_seen:
@@ -217,6 +241,8 @@ class Call(Cancellable):
             return Outcome.NOT_BEGUN
         if failure is None:
             return Outcome.SUCCEEDED
+        if self.is_cancelled:
+            return Outcome.CANCELLED
         must_end = self.stop.is_requested or self.leased.is_lost
         if consists_of(failure, LeaseInDoubt) or _is_caused_by_exit(failure):
             return Outcome.GAVE_UP if must_end else Outcome.DISRUPTED
@@ -225,6 +251,19 @@ class Call(Cancellable):
         if self.stop.is_requested and not self._has_failed_before_stop:
             return Outcome.FAILED_AFTER_STOP
         return Outcome.FAILED
+
+    def is_postponed_by(self, failure: BaseException) -> bool:
+        """Returns whether the exception asks for a later attempt, instead of being a failure."""
+        return False
+
+    def log(self, write: Callable[..., object], *args: object, **options: object) -> None:
+        """Calls a logger's method with the context variables of a call that has failed."""
+        (self.log_context or Context()).run(write, *args, **options)
+
+    def _keep_log_context(self) -> None:
+        if (context := self.context) is not None:
+            self.log_context = context.copy()
+            self.log_context.run(CALLING.set, ())  # it would form a cycle with this call
 
     def check(self) -> None:
         """Raises LeaseLost if the function must end or has ended, or LeaseInDoubt."""
@@ -255,6 +294,24 @@ class Call(Cancellable):
         self.stop.request()  # first, so that the function's cleanup code sees it
         super().abandon()
         self.interrupt()
+
+    def cancel(self) -> None:
+        """Abandons a call whose work is no longer wanted."""
+        self.is_cancelled = True
+        self.abandon()
+
+    def time_out(self) -> TimedOut:
+        """Abandons a call that has exceeded its time limit, and returns its failure."""
+        error = self.time_limit_error().with_traceback(self.location.stack())
+        self.is_timed_out = True
+        self._keep_log_context()
+        self.abandon()
+        return error
+
+    def time_limit_error(self) -> TimedOut:
+        return TimedOut(
+            f"the run did not finish within its time_limit_s of {self.time_limit_s:g} s"
+        )
 
     def cancel_with_caller(self) -> None:
         """Asks the function to end, and cancels it only if it is a coroutine."""
@@ -289,13 +346,22 @@ class Call(Cancellable):
         if self._has_failed_before_stop is None:
             self._has_failed_before_stop = not self.stop.is_requested
 
-    def end(self, failure: BaseException | None) -> None:
-        """Marks the call as done, even if the function has not begun."""
+    def note_handled_failure(self, failure: BaseException) -> None:
+        """Makes the hooks see a failure that the function has stored itself, and does not raise."""
+        if self.hooks is not None:
+            self.handled_failure = failure
+
+    def note_end(self, failure: BaseException | None) -> None:
+        """Records that the function has just returned or raised."""
         if failure is None:
             # Decided now, because a thread that the function has left behind can still look.
             self.has_returned_early = self.stop.was_seen or self._was_in_doubt
         else:
             self.note_failure()
+
+    def end(self, failure: BaseException | None) -> None:
+        """Marks the call as done, even if the function has not begun."""
+        self.note_end(failure)
         self._failure, self._on_interrupt = failure, None
         self.location.forget_greenlet()
         if os.getpid() != self.leased.process_id and failure is not None:

@@ -321,13 +321,8 @@ class Dispatcher(RunOwner):
         LOG.error(text, self.kind, self.describe(call), exc_info=late)
 
     def _time_out(self, call: Call) -> TimedOut:
-        error = TimedOut(
-            f"the run did not finish within its time_limit_s of {self.time_limit_s:g} s"
-        )
-        error = error.with_traceback(call.location.stack())
-        call.abandon()
         self._timed_out.append(call)
-        return error
+        return call.time_out()
 
     def _give_way(self, reason: str) -> None:
         if not self._is_blocked:

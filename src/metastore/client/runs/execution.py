@@ -26,6 +26,7 @@ from metastore.client.cancellation import CALLING, RunState
 from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.lease_state import LeaseInDoubt
 from metastore.client.recipes.leader import start_task
+from metastore.client.runs.attempts import finish_hooks, start_hooks
 from metastore.client.runs.calls import AsyncStop, Call
 from metastore.client.runs.frameworks import run_contexts
 from metastore.client.runs.threads import Threads
@@ -54,6 +55,7 @@ def start_call(
 ) -> None:
     """Begins the call in the background. Without `loop`, a coroutine gets a new one. Any thread
     can call `on_end`. Raises RuntimeError if the loop is closed, or no thread can start."""
+    call.context = context
     if loop is not None and call.function.is_coroutine:
         part = partial(_run_in_task, call)
         loop.call_soon_threadsafe(_start_task, call, part, on_end, context=context)
@@ -83,19 +85,32 @@ def _run_in_thread(
             with ExitStack() as contexts:
                 for context in (*run_contexts(is_in_caller=is_in_caller), *RUN_CONTEXTS):
                     contexts.enter_context(context.around_function())
-                if (rest := _run_sync_part(call)) is not None:
-                    if loop is not None:
-                        loop.call_soon_threadsafe(_start_task, call, rest, on_task_end)
-                        return  # the task ends the call
-                    if (failure := _run_in_new_loop(rest)) is not None:
-                        try:
-                            raise failure
-                        finally:
-                            del failure  # its traceback has this frame, which would be a cycle
+                try:
+                    # Inside the contexts, so that a hook uses the function's database connections.
+                    for token in start_hooks(call):
+                        if is_in_caller:
+                            contexts.callback(token.var.reset, token)
+                    if (rest := _run_sync_part(call)) is not None:
+                        if loop is not None:
+                            loop.call_soon_threadsafe(_start_task, call, rest, on_task_end)
+                            return  # the task ends the call
+                        _raise_failure_of(rest)
+                except BaseException as error:
+                    finish_hooks(call, error)
+                    raise
+                finish_hooks(call, None)
     except BaseException as error:
         call.end(error)
     else:
         call.end(None)
+
+
+def _raise_failure_of(part: _AsyncPart) -> None:
+    if (failure := _run_in_new_loop(part)) is not None:
+        try:
+            raise failure
+        finally:
+            del failure  # its traceback has this frame, which would be a cycle
 
 
 def _run_sync_part(call: Call) -> _AsyncPart | None:
@@ -116,8 +131,12 @@ def _invoke(call: Call, stop: object) -> Any:
 def _start_task(call: Call, part: _AsyncPart, on_end: Callable[[], object]) -> None:
     def end(task: asyncio.Task[Any]) -> None:
         is_cancelled = task.cancelled()
-        call.end(asyncio.CancelledError() if is_cancelled else task.exception() or task.result())
-        on_end()
+        failure = asyncio.CancelledError() if is_cancelled else task.exception() or task.result()
+        try:
+            finish_hooks(call, failure)
+        finally:
+            call.end(failure)
+            on_end()
 
     start_task(part()).add_done_callback(end)
 
@@ -126,7 +145,10 @@ async def _run_in_task(call: Call) -> BaseException | None:
     with suppress(LeaseInDoubt):
         await call.leased.outlast_doubt(asyncio.sleep)
     # Begin only now, because other tasks of this turn of the loop may have blocked it.
-    return await _await_function(call) if call.begin() else None
+    if not call.begin():
+        return None
+    start_hooks(call)
+    return await _await_function(call)
 
 
 async def _await_function(call: Call) -> BaseException | None:
@@ -146,6 +168,7 @@ async def _supervise(
     """Awaits the result of `make`, and passes interruptions on to it. Returns its exception."""
     loop = asyncio.get_running_loop()
     call.task = asyncio.current_task()
+    call.context = None if call.task is None else call.task.get_context()
 
     def pass_on() -> None:
         stop.set()

@@ -140,6 +140,10 @@ class RunnerWatch:
     async def __aexit__(self, *_: object) -> None:
         self._reader.drop()
 
+    def end_on_reconnect(self) -> None:
+        """Makes the watch raise Reconnected instead of resuming on a new connection."""
+        self._watch_state.ends_on_reconnect = True
+
     def take(self) -> Event | None:
         """Returns the next event that has arrived. Raises the error that has ended the watch."""
         # Read the error before the events, so that all earlier events are delivered first.
