@@ -7,8 +7,7 @@
     meter                    the budget of a request, and the slices in which it is carried out
     costs                    estimates of the time to replay the log and to load a snapshot
     transactions             transactions and atomic operations
-    queues                   the claims of messages; queue_search.py finds the free ones
-    queue_tags               messages with a group (queue_groups.py) or a name (queue_names.py)
+    queues/                  the operations on the messages of queues
     rate_limits              the counters of rate limits
     expiry_index             finds the counters and the names that have expired
     leases, sessions, auth/  the other parts of the state, with alarms.py and timeline.py

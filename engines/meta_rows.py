@@ -1,9 +1,10 @@
 """The stored form of all state except the records: *meta rows*, each a name and a value in bytes.
 
 auth/...                       auth/tables.py
-cursor/HASH                    queue_search.py
+cursor/HASH                    queues/search.py
 lease/ID                       leases.py
 leased/ID KEY                  leased_keys.py
+properties                     exists once a queue has used an operation of cluster version 3
 scalars                        revisions, sizes, alarms, quarantined replicas and the timeline
 session/ID  reply/ID SEQUENCE  sessions.py
 tags                           exists once a queue has had a group or a unique name
@@ -29,6 +30,7 @@ SORTED_AT_ONCE = 2_000  # items per sort call; a sort holds the GIL and blocks o
 SCALARS_ROW = b"scalars"
 # Release 0.1 would leave groups stuck. It does not know this row, and so refuses to load the state.
 TAGS_ROW = b"tags"
+PROPERTIES_ROW = b"properties"  # the same for release 0.3, which would ignore properties
 
 
 class Scalars(NamedTuple):

@@ -8,8 +8,8 @@ Used by mvcc.py. A transaction is executed in three steps, as in etcd:
 3. Check that every operation on the selected branches can be applied, and that their reads fit
    the budget of the request. A branch that is not selected costs nothing.
 
-After these steps, no write can fail. Messages with a group or a unique name get their further keys
-after the transaction's own revision (queue_tags.py).
+After these steps, no write can fail. Messages with a tag get their further keys after the
+transaction's own revision (queues/arrivals.py).
 
 The *atomic operations* ExtendedPut, Add and Enqueue read and write in one step. Without them, a
 client would have to retry a transaction until no other client writes between its read and its
@@ -25,7 +25,7 @@ from msgspec import structs
 
 from metastore.engines.leases import Leases
 from metastore.engines.meter import OPERATION_PACE, Meter
-from metastore.engines.queue_tags import Arrivals
+from metastore.engines.queues.arrivals import Arrivals, is_indexed_later
 from metastore.engines.reading.local import LocalRecords
 from metastore.engines.reading.metered import MeteredRecords
 from metastore.engines.reading.preview import Preview
@@ -187,11 +187,11 @@ class Resolver:
         arrivals = self.arrivals = self.arrivals or Arrivals(self._keys)
         bodies = operation.queue + BODIES
         if earlier_id := arrivals.is_duplicate_of(operation):
-            arrivals.add(operation, None)
+            arrivals.add(operation, earlier_id, is_duplicate=True)
             return Resolved((), TaggedEnqueueOk(_NO_REVISION, bodies + earlier_id, True))
         key, puts = self._enqueue(operation)
         arrivals.add(operation, key.removeprefix(bodies))
-        if operation.group:  # the group decides whether the message gets an index key
+        if is_indexed_later(operation):
             del puts[1:]
         return Resolved(puts, TaggedEnqueueOk(_NO_REVISION, key, False))
 

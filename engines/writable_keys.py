@@ -20,6 +20,7 @@ class WritableKeys(Protocol):
     now_ms: int
     caller: str | None
     has_tags: bool
+    has_properties: bool
 
     def put_at(self, operation: Put, revision: int) -> PutOk: ...
     def delete_at(self, deleted: list[KeyValue], revision: int) -> Sliced[None]: ...

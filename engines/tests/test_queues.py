@@ -9,8 +9,8 @@ import pytest
 from msgspec import structs
 
 from metastore.base.decoding import unpack
-from metastore.engines import queue_search
 from metastore.engines.contract import LogRecord
+from metastore.engines.queues.search import CURSOR_ROW
 from metastore.engines.records import at_once
 from metastore.engines.state import State
 from metastore.engines.tests.engines_under_test import run
@@ -248,7 +248,7 @@ def test_a_released_message_does_not_make_the_next_claim_skip_all_others(
 def test_the_cursors_are_part_of_a_snapshot(machine: Timed) -> None:
     machine.run(*[add()] * 20, Claim(QUEUE, 20, LEASE, None))
     rows = list(machine.state.meta_rows())
-    assert any(name.startswith(queue_search.CURSOR_ROW) for name, _ in rows)
+    assert any(name.startswith(CURSOR_ROW) for name, _ in rows)
     assert list(State(machine.state.keys.records, rows).meta_rows()) == rows
 
 
@@ -409,7 +409,7 @@ def test_a_peek_predicts_the_next_claim_and_changes_nothing(machine: Timed, seed
             schema.put(QUEUE + PAUSED, b"") if is_paused else schema.delete_range(QUEUE + PAUSED)
         )
         wanted, before = rng.randint(1, 3), list(machine.state.cursors.meta_rows())
-        outlook = at_once(machine.state.queues.peek(QUEUE, limit, machine.now_ms, wanted))
+        outlook = at_once(machine.state.claims.peek(QUEUE, limit, machine.now_ms, wanted))
         assert list(machine.state.cursors.meta_rows()) == before
         _, token, _, due_ms, messages, _, free_slots = machine.one(
             Claim(QUEUE, wanted, LEASE, limit)
@@ -422,7 +422,7 @@ def test_a_peek_predicts_the_next_claim_and_changes_nothing(machine: Timed, seed
 
 def test_a_peek_behind_many_claims_stays_short_and_asks_for_one_claim(machine: Timed) -> None:
     def peek() -> int:
-        outlook = at_once(machine.state.queues.peek(QUEUE, rules.QUEUE_LIMIT_MAX, 0, 1))
+        outlook = at_once(machine.state.claims.peek(QUEUE, rules.QUEUE_LIMIT_MAX, 0, 1))
         assert machine.state.keys.meter.work_left > -rules.PAGE_BYTES
         return outlook.free_count
 

@@ -534,7 +534,7 @@ def test_a_queue_is_paused_and_its_messages_are_found_retried_and_cancelled(
         press("Find")
         api.expect(page.locator("tr.details")).to_contain_text(expected)
 
-    monkeypatch.setattr("metastore.client.queues.message.JITTER_MAX", 0)  # keeps the order
+    monkeypatch.setattr("metastore.client.queues.queue_rules.JITTER_MAX", 0)  # keeps the order
     with one_node.client() as client:
         hooks = client.namespace("calls/").queue(b"hooks\xff", retry_delay_s=900)
         body = "." + "é" * 3000 + SCRIPT  # a list cuts it within a character

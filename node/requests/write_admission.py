@@ -19,6 +19,7 @@ from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.operations import (
     Add,
     Enqueue,
+    ExtendedEnqueue,
     ExtendedPut,
     Flag,
     Header,
@@ -41,7 +42,7 @@ PENDING_REQUESTS_MAX = 32
 COPIED_BYTES_PER_TURN_MAX = 16 << 20
 
 # The operations that store a value.
-_PUTS = frozenset({Put, ExtendedPut, Add, Enqueue, TaggedEnqueue, Hit})
+_PUTS = frozenset({Put, ExtendedPut, Add, Enqueue, TaggedEnqueue, ExtendedEnqueue, Hit})
 
 
 class Decision(Enum):
@@ -236,6 +237,8 @@ class WriteAdmission:
         needed = versions.version_needed(operations)
         # A member that cannot load the state gains nothing from a refusal.
         in_use = TaggedEnqueue.cluster_version if self._store.has_tags else 0
+        if self._store.has_properties:
+            in_use = ExtendedEnqueue.cluster_version
         if needed <= max(self._members.cluster_version, in_use):
             return ""
         node_ids = ", ".join(map(str, self._members.membership.ids_below(needed)))

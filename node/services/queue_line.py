@@ -9,7 +9,7 @@ woken worker does not claim, and a wait can move to another node at any time.
 from itertools import islice
 from typing import Final, TypeVar
 
-from metastore.engines.queues import NO_MESSAGES, Outlook
+from metastore.engines.queues.claiming import NO_MESSAGES, Outlook
 from metastore.engines.store import Store
 from metastore.transport.protocol.envelope import WaitedQueue
 

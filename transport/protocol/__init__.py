@@ -5,6 +5,7 @@ failures                      the reasons for which an operation is refused, and
 auth_ops, member_ops          the operations on users and roles, and on members
 queue_keys                    the keys that the operations on queues read and write
 group_keys                    the further keys of messages with a group or a unique name
+properties                    the key with the headers, the expiry and the group limit of a message
 expiry_summary                the summary of an expiry index
 administration                which operations leave a log line, and what it shows
 schema                        encodes and decodes requests and results, and refuses malformed ones

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from metastore.transport.protocol.operations import Operation, with_nested
 
-CLUSTER_VERSION_MAX = 2  # the highest version that this release supports
+CLUSTER_VERSION_MAX = 3  # the highest version that this release supports
 # How the leader's refusal begins. Its code is that of an outage, so clients recognize it by this.
 REFUSAL = "the request requires cluster version"
 

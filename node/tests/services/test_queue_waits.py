@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from metastore.engines.mvcc import EVENTS_MAX
-from metastore.engines.queues import Outlook
+from metastore.engines.queues.claiming import Outlook
 from metastore.node.services import queue_waits, watch_service
 from metastore.node.services.queue_waits import LOOKS_S_PER_TURN, REST_FACTOR, REST_S_MAX
 from metastore.node.tests.watchers import Bench, commit, install

@@ -2,6 +2,7 @@
 
 jobs           the keys and the record of a job
 queues         the keys of a queue, and the attempt record of a message
+content        the headers and the number of attempts that travel with a message
 names          converts names between bytes and text
 participants   the keys with which processes queue for a lock, an election or a job
 reader         the interface through which the following modules read the store

@@ -14,6 +14,7 @@ from metastore.client.errors import InvalidRequest
 from metastore.client.results import RangeResult, decode_only, raise_if_refused
 from metastore.transport.protocol.group_keys import TAGS
 from metastore.transport.protocol.operations import Operation, Requeue, prefix_end
+from metastore.transport.protocol.properties import PROPERTIES
 from metastore.transport.protocol.queue_keys import (
     BODIES,
     DEAD,
@@ -75,7 +76,9 @@ async def _end(requests: Requests, prefix: bytes, keys: Sequence[bytes], is_requ
     def ending(dead: bytes) -> Operation:
         message_id, priority = letters[dead]
         if not is_requeued:
-            changes = [ops.delete(prefix + kind + message_id) for kind in (BODIES, TAGS)]
+            changes = [
+                ops.delete(prefix + kind + message_id) for kind in (BODIES, PROPERTIES, TAGS)
+            ]
         elif message_id in tags and tags[message_id].group:
             # Only for these, because a cluster with a node of release 0.1 refuses the operation.
             return Requeue(prefix, message_id)

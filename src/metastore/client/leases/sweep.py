@@ -15,7 +15,7 @@ from metastore.client.errors import MetastoreError
 from metastore.client.leases.lease_state import ENDED, NEW_TIMELINE, LeaseState
 from metastore.client.results import BatchResult, TimeToLive, decode_only
 from metastore.transport.protocol.operations import Ending, Operation, Settle
-from metastore.transport.protocol.queue_keys import TAKEN, parse_index_key
+from metastore.transport.protocol.queue_keys import CANCELLED, TAKEN, parse_index_key
 
 PerformUntil: TypeAlias = Callable[[Sequence[Operation], float], Awaitable[list[BatchResult]]]
 
@@ -56,6 +56,8 @@ def reconcile(lease: LeaseState, listed: TimeToLive) -> list[Operation]:
         if 0 < leased.revision <= listed.revision and leased.key not in keys:
             leased.lose()
         strays.discard(leased.key)
+    marks = tuple(queue + CANCELLED for queue in list(lease.queues))  # the store has attached them
+    strays = {key for key in strays if not key.startswith(marks)}
     if not lease.is_shared:  # the application owns this lease, so delete only stray lock keys
         strays = set(filter(re.compile(rb"/%x-[0-9a-f]+(@[^/]*)?\Z" % lease.id).search, strays))
     return [_stray_deletion(lease, key, int(settled)) for key in sorted(strays)]

@@ -5,6 +5,8 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any, Self
 
+from msgspec.structs import replace
+
 from metastore.activity.messages import MessageInfo
 from metastore.client import ops
 from metastore.client.activity.dead_letters import end_dead_letters, to_message_id
@@ -19,11 +21,14 @@ from metastore.client.arguments import (
     to_timeout,
     unescaped,
 )
+from metastore.client.enqueueing import WORKERS_CHOICE, MessageOptions, to_enqueue
 from metastore.client.errors import InvalidRequest
 from metastore.client.process_bound import ProcessBound
+from metastore.client.queues.claimed import Settlement
 from metastore.client.queues.claims import give_back
 from metastore.client.queues.consumer import BaseConsumer, consume
-from metastore.client.queues.message import BaseMessage, DeadLetter, Settlement
+from metastore.client.queues.dead_letter_list import DeadLetter
+from metastore.client.queues.message import BaseMessage
 from metastore.client.queues.options import (
     ATTEMPTS_MAX,
     QUEUE_TTL_S,
@@ -37,7 +42,7 @@ from metastore.client.queues.taking import Receiver
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.results import PutResult, RangeResult, decode_only
 from metastore.transport.protocol.group_keys import BLOCKED
-from metastore.transport.protocol.operations import Ending, Operation
+from metastore.transport.protocol.operations import Ending
 from metastore.transport.protocol.queue_keys import BODIES, INDEX_KINDS, public_id
 
 
@@ -76,7 +81,12 @@ class BaseQueue[AnyMessage: BaseMessage](ProcessBound):
         """The name of the queue without its namespace, as in `message.queue`."""
         return self._rules.name
 
-    async def _put(self, operation: Operation) -> str:
+    async def _put(self, value: bytes, options: MessageOptions) -> str:
+        # No other option of this object travels, so that a worker can still change it for a
+        # backlog. A worker that ignored this one could repeat a payment.
+        if self._rules.max_attempts == 1 and options.max_attempts is WORKERS_CHOICE:
+            options = replace(options, max_attempts=1)
+        operation = to_enqueue(self._name, value, options)
         namespace = self._backend.namespace
         results = await self._backend.perform(namespace.whole_operations([operation]))
         return public_id((decode_only(results, PutResult).key or b"").rpartition(BODIES)[2])

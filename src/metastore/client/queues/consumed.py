@@ -5,7 +5,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from metastore.base.values import HasValue
 from metastore.client.leases.background import Signal
-from metastore.client.queues.message import ClaimedMessage
+from metastore.client.queues.claimed import ClaimedMessage
 from metastore.client.runs.calls import AwaitableSignal, Call
 
 

@@ -1,7 +1,7 @@
 """The options of a Queue object, and the error for a worker that omits one.
 
-The store keeps no options, so only those of the object that takes a message count. A program that
-passes `max_attempts=1` where it sends a payment, and not where it consumes it, repeats the payment.
+The store keeps no options of a queue, so those of the object that takes a message count. Only
+`max_attempts=1` also travels with that object's `put`, but not with `ops.enqueue` or the outbox.
 """
 
 from collections import OrderedDict
@@ -12,7 +12,7 @@ from weakref import WeakKeyDictionary
 from metastore.client.arguments import check_number, to_delay_s, to_ttl
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.queues.consumer import MessageDispatcher
-from metastore.client.queues.message import QueueRules
+from metastore.client.queues.queue_rules import QueueRules
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.runs.dispatcher import LOG, dispatchers
 from metastore.transport.protocol.rules import QUEUE_LIMIT_MAX
@@ -109,10 +109,11 @@ def _report(rules: QueueRules, given: dict[str, object]) -> bool:
     """Logs the options that these rules omit, and returns whether there are any."""
     missing = [f"{name}={value}" for name, value in given.items() if name in rules.omitted]
     if missing:
-        LOG.error(
-            "worker omits options that this client was given for its queue, so they have no "
-            "effect: queue=%r %s; pass them to the queue() whose object consumes the messages",
-            rules.name,
-            " ".join(missing),
+        text = (
+            "worker omits options that this client was given for its queue, so it does not apply "
+            "them: queue=%r %s; pass them to the queue() whose object consumes the messages"
         )
+        if "max_attempts" in given.keys() & rules.omitted:
+            text += ", or pass max_attempts to each put(), ops.enqueue() and Outbox.put()"
+        LOG.error(text, rules.name, " ".join(missing))
     return bool(missing)

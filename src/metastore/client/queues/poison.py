@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterable
 from weakref import WeakSet
 
 from metastore.activity.queues import NO_RESULT, AttemptRecord
-from metastore.client.queues.message import ClaimedMessage, Settlement
+from metastore.client.queues.claimed import ClaimedMessage, Settlement
 from metastore.client.runs.dispatcher import LOG
 from metastore.transport.protocol.operations import Ending
 
@@ -56,13 +56,13 @@ class Isolation:
         self.alone_until = None
         settlements = []
         for message in taken:
-            if not message.attempt_history.failures:
+            if not (message.attempt_history.failures or message.is_expired):
                 continue
             attempts = message.attempt_history.attempts
             if message.was_interrupted:
                 text = "message interrupted: queue=%r id=%s attempt=%d reason=%s"
                 LOG.warning(text, message.queue, message.id, attempts, NO_RESULT)
-            if message.was_interrupted or message.rules.is_last(attempts):
+            if message.was_interrupted or message.rules.is_last(attempts) or message.is_expired:
                 settlements.append(self._after_last_failure(message))
             elif not _is_poison(message):
                 continue

@@ -7,7 +7,7 @@ from metastore.activity.queues import CONSUMER_ROLE, CONSUMERS, ConsumerRecord
 from metastore.client import ops
 from metastore.client.admission import exempt
 from metastore.client.leases.lease_state import LeasedKey, LeaseState
-from metastore.client.queues.message import QueueRules
+from metastore.client.queues.queue_rules import QueueRules
 from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.holder import Holder
 from metastore.client.results import PutResult, decode_only

@@ -12,7 +12,7 @@ from metastore.client import ops
 from metastore.client.admission import admitted_as
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import RequestRefused
-from metastore.client.queues.message import ClaimedMessage
+from metastore.client.queues.claimed import ClaimedMessage
 from metastore.client.queues.taking import Receiver
 from metastore.client.runs.dispatcher import LOG
 from metastore.transport.protocol.operations import Flag

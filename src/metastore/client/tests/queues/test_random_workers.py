@@ -18,8 +18,8 @@ from integration.simulator.simulated import SimulatedCluster
 from integration.simulator.simulation import Violation
 from metastore import LeaseLost, OutcomeUnknown, Unavailable
 from metastore.client.queues.async_queue import AsyncQueue
+from metastore.client.queues.claimed import ClaimedMessage, Settlement
 from metastore.client.queues.claims import give_back
-from metastore.client.queues.message import ClaimedMessage, Settlement
 from metastore.client.queues.queue import receiver_of
 from metastore.client.queues.queue_set import QueueSet
 from metastore.engines.records import KEY

@@ -4,64 +4,93 @@ A name is no lock. Whether its message still waits is read from the message's ow
 deleting a message can leave a name blocked. The key of a name is deleted with its message or at the
 end of its window, whichever is later.
 
+A name refers to its last message. An earlier one that still exists, and one that has lost a claim,
+is *bypassed*: it causes no duplicates, but a replacement or a cancellation by name still finds it.
+
 No method raises, and each change has a revision of its own.
 """
 
 from metastore.engines.expiry_index import ExpiryIndex
-from metastore.engines.queue_groups import Groups
+from metastore.engines.queues.groups import Groups
+from metastore.engines.queues.keys import QueueKeys
 from metastore.engines.records import KEY, VALUE, Sliced
-from metastore.engines.writable_keys import WritableKeys
 from metastore.transport.protocol import rules
-from metastore.transport.protocol.group_keys import NAMES, Name, Tag
-from metastore.transport.protocol.operations import Put
-from metastore.transport.protocol.queue_keys import BODIES, TAKEN, split_value
+from metastore.transport.protocol.group_keys import NAMES, Name, Tag, bypassed_key
+from metastore.transport.protocol.operations import Put, prefix_end
+from metastore.transport.protocol.queue_keys import BODIES, split_value
 
 
 class Names:
     """The unique names of one queue, each given as its digest."""
 
-    def __init__(self, keys: WritableKeys, queue: bytes) -> None:
-        self._keys = keys
+    def __init__(self, queue: QueueKeys) -> None:
         self._queue = queue
-        self._groups = Groups(keys, queue)
+        self._keys = queue.keys
 
     def earlier_id(self, name: bytes) -> bytes | None:
         """Returns the ID of the message of which a new one with this name is a duplicate."""
-        record = self._groups.get(NAMES + name)
-        if record is None or (last := Name.parse(record[VALUE])) is None:
+        if (last := self._last(name)) is None:
             return None
         is_in_window = last.expires_ms > 0 and self._windows().now_ms < last.expires_ms
-        return last.message_id if is_in_window or self._is_waiting(last.message_id, name) else None
+        return last.message_id if is_in_window or self.is_waiting(last.message_id, name) else None
 
-    def _is_waiting(self, message_id: bytes, name: bytes) -> bool:
+    def is_waiting(self, message_id: bytes, name: bytes) -> bool:
         """A message with a lost claim does not count, because its worker can still succeed, and
         would then delete it without having seen the change that the duplicate announces."""
-        groups = self._groups
+        queue, groups = self._queue, Groups(self._queue)
         # After `metastore load`, a new message can have the ID that an old name refers to.
-        if (tag := groups.tag(message_id)) is None or tag.name != name:
+        if (tag := queue.stored_tag(message_id)) is None or tag.name != name:
             return False
-        if groups.blocked_record(tag) is None:
+        if self._keys.has_properties and queue.get(bypassed_key(name, message_id)):
+            return False
+        properties = queue.properties(message_id)
+        if properties is not None and properties.is_expired(self._keys.now_ms):
+            return False
+        if groups.blocked(tag) is None:
             if (record := groups.index_record(tag)) is None:
                 return False
             claims, _ = split_value(record[VALUE])
-            if claims or groups.get(TAKEN + record[KEY].removeprefix(self._queue)):
+            if claims or queue.claim_of(record):
                 return False
-        return groups.get(BODIES + message_id) is not None
+        return queue.get(BODIES + message_id) is not None
+
+    def last_tag(self, name: bytes) -> Tag | None:
+        """Returns the tag of the last message with this name, unless that message has ended."""
+        last = self._last(name)
+        tag = last and self._queue.tag(last.message_id)
+        return tag if tag and tag.name == name else None
+
+    def bypassed_ids(self, name: bytes) -> list[bytes]:
+        """Returns up to BYPASSED_MAX of them, the oldest first."""
+        start = bypassed_key(name, b"")
+        page = self._queue.select(start, prefix_end(start), rules.BYPASSED_MAX)
+        return [self._queue.key_of(record).removeprefix(start) for record in page]
 
     def add(self, name: bytes, message_id: bytes, window_ms: int) -> None:
         keys, expires_ms = self._keys, 0
+        if keys.has_properties and (last := self.last_tag(name)) and last.message_id != message_id:
+            self._queue.put({bypassed_key(name, last.message_id): b""})
         revision = keys.revision + 1
         if window_ms:
             windows = self._windows()
             windows.add(name, keys.now_ms + window_ms)
             windows.save()
             expires_ms = windows.now_ms + window_ms
-        value = Name(message_id, expires_ms).encode()
-        keys.put_at(Put(self._queue + NAMES + name, value, 0, 0), revision)
+        self._queue.put({NAMES + name: Name(message_id, expires_ms).encode()}, revision)
+
+    def bypass(self, tag: Tag) -> Sliced[None]:
+        """Keeps a message from ever counting as waiting again."""
+        if self._keys.has_properties:
+            self._queue.put({bypassed_key(tag.name, tag.message_id): b""})
+        else:  # the rule of cluster version 2, under which the message loses its name
+            self._queue.put_tag(tag._replace(name=b""))
+            yield from self.release(tag)
 
     def release(self, tag: Tag) -> Sliced[None]:
         """Deletes the name of a message, unless a window or a later message needs it."""
-        record = self._groups.get(NAMES + tag.name)
+        if self._keys.has_properties:
+            yield from self._queue.delete(bypassed_key(tag.name, tag.message_id))
+        record = self._queue.get(NAMES + tag.name)
         if record is not None and Name.parse(record[VALUE]) == Name(tag.message_id, expires_ms=0):
             yield from self._keys.delete_at([record], self._keys.revision + 1)
 
@@ -75,8 +104,12 @@ class Names:
         yield from windows.save_or_delete()
         return windows.has_due_keys
 
+    def _last(self, name: bytes) -> Name | None:
+        record = self._queue.get(NAMES + name)
+        return record and Name.parse(record[VALUE])
+
     def _windows(self) -> _Windows:
-        return _Windows(self._keys, self._queue + NAMES, self._keys.revision + 1)
+        return _Windows(self._keys, self._queue.prefix + NAMES, self._keys.revision + 1)
 
 
 class _Windows(ExpiryIndex):
@@ -90,7 +123,7 @@ class _Windows(ExpiryIndex):
             return
         if not 0 < last.expires_ms <= self.now_ms:  # a later message has taken over the name
             return
-        tag = Groups(keys, self._prefix.removesuffix(NAMES)).tag(last.message_id)
+        tag = QueueKeys(keys, self._prefix.removesuffix(NAMES)).stored_tag(last.message_id)
         if tag is not None and tag.name == name:  # the name now ends with its message
             value = last._replace(expires_ms=0).encode()
             keys.put_at(Put(record[KEY], value, 0, 0), self._revision)

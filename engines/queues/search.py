@@ -15,7 +15,7 @@ import msgpack
 from metastore.base.decoding import decode
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.meta_rows import MetaRow
-from metastore.engines.mvcc import KeySpace
+from metastore.engines.queues.keys import QueueKeys
 from metastore.engines.records import (
     KEY,
     VALUE,
@@ -25,6 +25,7 @@ from metastore.engines.records import (
     next_page_keys,
     total_bytes,
 )
+from metastore.engines.writable_keys import WritableKeys
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.operations import prefix_end
 from metastore.transport.protocol.queue_keys import (
@@ -116,7 +117,7 @@ class Search:
         is_unfinished: Whether the request has used up its work before the search found `head`.
     """
 
-    def __init__(self, keys: KeySpace, cursors: Cursors, queue: bytes, kind: bytes) -> None:
+    def __init__(self, keys: WritableKeys, cursors: Cursors, queue: bytes, kind: bytes) -> None:
         self.head: FreeIndexKey | None = None
         self.is_unfinished = False
         self._keys = keys
@@ -239,7 +240,7 @@ class Search:
             yield
 
 
-def count_claims(keys: KeySpace, queue: bytes, limit: int) -> Sliced[int]:
+def count_claims(keys: WritableKeys, queue: bytes, limit: int) -> Sliced[int]:
     """Counts the claims of a queue up to `limit`, or until the request has used up its work."""
     start, end = queue + TAKEN, prefix_end(queue + TAKEN)
     count, page_keys = 0, rules.FIRST_PAGE_KEYS
@@ -254,22 +255,23 @@ def count_claims(keys: KeySpace, queue: bytes, limit: int) -> Sliced[int]:
     return count
 
 
-def find_index_key(keys: KeySpace, queue: bytes, message_id: bytes) -> Sliced[KeyValue | None]:
+def find_index_key(queue: QueueKeys, message_id: bytes) -> Sliced[KeyValue | None]:
     """Returns the index key of a message, or None if it has none. Raises BudgetExceeded."""
-    delay = keys.metered.get_checked(queue + DELAYS + message_id)
+    keys = queue.keys
+    delay = keys.metered.get_checked(queue.prefix + DELAYS + message_id)
     if delay is not None and (timed := parse_index_key(delay[VALUE])):
         for make_key in (timed_key, due_key):
             index_key = make_key(message_id, timed.due_ms, timed.priority)
-            if (record := keys.metered.get(queue + index_key)) is not None:
+            if (record := queue.get(index_key)) is not None:
                 return record
     # The keys of one priority are ordered by ID, and each read skips the unused priorities.
-    priority, end = rules.PRIORITY_MAX, prefix_end(queue + READY)
+    priority, end = rules.PRIORITY_MAX, prefix_end(READY)
     while priority >= rules.PRIORITY_MIN:
         keys.meter.check()
         keys.meter.charge_budget(rules.SEARCH_WORK)
-        if not (page := keys.metered.select(queue + ready_key(message_id, 0, priority), end, 1)):
+        if not (page := queue.select(ready_key(message_id, 0, priority), end, 1)):
             break
-        found = parse_index_key(page[0][KEY].removeprefix(queue))
+        found = parse_index_key(queue.key_of(page[0]))
         if found and found.message_id == message_id:
             return page[0]
         priority = min(priority - 1, found.priority) if found else priority - 1
