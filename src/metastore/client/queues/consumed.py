@@ -24,6 +24,8 @@ class BaseConsumedMessage[Stop](HasValue):
         """The group that was passed to `put`, as a string, or None."""
         self.value = message.value
         """The content of the message."""
+        self.headers = message.headers
+        """The headers that were passed to `put`, or that a hook has added."""
         self.attempts = message.attempts
         """The number of attempts so far, including this one."""
         self.postponements = message.attempt_history.postponements
@@ -34,18 +36,20 @@ class BaseConsumedMessage[Stop](HasValue):
         """A number greater than the token of every earlier attempt at this message or its group."""
         self.stop = stop
         """An event that is set when the consumer is stopped, loses its lease or exceeds its
-        `time_limit_s`. `stop.wait(seconds)` returns whether it is set. A function that finds it set
-        and then returns has given up, as with `check`, so the message returns to the queue, or
-        becomes a dead letter with `max_attempts=1`."""
+        `time_limit_s`, and when the message is cancelled. `stop.wait(seconds)` returns whether it
+        is set. A function that finds it set and then returns has given up, as with `check`. Unless
+        it was cancelled, the message then returns to the queue, or becomes a dead letter with
+        `max_attempts=1`."""
 
     def check(self) -> None:
         """Raises an exception if the work should stop.
 
         Raises:
-            LeaseLost: `stop` is set, or the lease has been lost. The message is then not removed,
-                even if the function catches the error and returns. If the consumer was stopped, the
-                attempt does not count, except that `max_attempts=1` makes a dead letter. If only
-                the function has set `stop`, the exception is an ordinary failure.
+            LeaseLost: `stop` is set, or the lease has been lost. Unless it was cancelled, the
+                message is then not removed, even if the function catches the error and returns. If
+                the consumer was stopped, the attempt does not count, except that `max_attempts=1`
+                makes a dead letter. If only the function has set `stop`, the exception is an
+                ordinary failure.
         """
         self._check()
 
@@ -56,7 +60,7 @@ class BaseConsumedMessage[Stop](HasValue):
 class ConsumedMessage(BaseConsumedMessage[Signal]):
     """The argument passed to a consumer's function.
 
-    Its attributes are `id`, `group`, `value`, `attempts` (1 for the first attempt),
+    Its attributes are `id`, `group`, `value`, `headers`, `attempts` (1 for the first attempt),
     `postponements`, `failures`, `fencing_token` and the event `stop`.
 
     A coroutine function receives an `aio.ConsumedMessage` instead, whose `stop.wait` must be
