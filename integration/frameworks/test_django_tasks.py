@@ -94,6 +94,39 @@ class BackendTests(TestCase):
         assert found == [("FAILED", 1, kind) for kind in kinds]
         assert "KeyError: 'missing'" in "".join(logs.output)
 
+    def test_hooks_see_each_task_once_with_its_name_its_headers_and_its_failure(self):
+        seen = []
+
+        def hook(event):
+            if isinstance(event, metastore.hooks.Send):
+                event.headers["request-id"] = "17"
+            try:
+                yield
+            except KeyError:
+                seen.append("raised")
+            seen.append(event)
+
+        self.addCleanup(metastore.remove_hook, metastore.add_hook(hook))
+        assert run(bad := fail.enqueue("missing")) == []
+        send, raised, attempt = seen
+        assert (send.is_deferred, send.message_id) == (False, attempt.message_id)
+        assert (attempt.kind, attempt.name) == ("task", "shop.tasks.fail")
+        assert (attempt.outcome, raised, bad.status) == ("failed", "raised", "FAILED")
+        assert attempt.headers == {"request-id": "17"}
+        run(add.enqueue(1, second=2))
+        assert [(one.name, one.outcome) for one in seen[4:]] == [("shop.tasks.add", "succeeded")]
+
+    def test_a_cancelled_task_gets_no_result(self):
+        result, queue = fail.enqueue("stopped"), metastore.Client().queue("tasks/default/default")
+        started = pathlib.Path("started")
+        started.unlink(missing_ok=True)
+        self.addCleanup(started.unlink)
+        (worker,) = start_workers()
+        eventually("the task starts", started.exists, 60)
+        assert queue.cancel(str(int(result.id[:20])), running=True)
+        eventually("the task ends", lambda: not queue.count(), 60)
+        self.assertRaises(DoesNotExist, result.refresh)
+
     def test_the_task_with_the_highest_priority_is_taken_first(self):
         results = [fail.using(priority=one).enqueue(one) for one in (0, -100, 100)]
         queue = metastore.Client().queue("tasks/default/default")
@@ -353,7 +386,7 @@ def project(programs: Programs) -> Iterator[Project]:
 
 
 def test_tasks_run_in_the_tests_of_a_project(project: Project) -> None:
-    assert "Ran 22 tests" in project.run("manage.py", "test")
+    assert "Ran 24 tests" in project.run("manage.py", "test")
     assert not (project.root / "shop-store").exists()
 
 

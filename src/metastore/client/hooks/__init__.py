@@ -2,7 +2,7 @@
 
 events    what a hook receives
 registry  the hooks of the process, and how they are started and resumed
-The hooks of an attempt are run by runs/attempts.py.
+sending   runs them around a send; runs/attempts.py runs them around a call
 
 Hooks belong to the process and not to a client, because `ops.enqueue` and the outbox have none.
 """

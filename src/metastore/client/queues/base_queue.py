@@ -23,6 +23,7 @@ from metastore.client.arguments import (
 )
 from metastore.client.enqueueing import WORKERS_CHOICE, MessageOptions, to_enqueue
 from metastore.client.errors import InvalidRequest
+from metastore.client.hooks.sending import Sending
 from metastore.client.process_bound import ProcessBound
 from metastore.client.queues.claimed import Settlement
 from metastore.client.queues.claims import give_back
@@ -86,10 +87,13 @@ class BaseQueue[AnyMessage: BaseMessage](ProcessBound):
         # backlog. A worker that ignored this one could repeat a payment.
         if self._rules.max_attempts == 1 and options.max_attempts is WORKERS_CHOICE:
             options = replace(options, max_attempts=1)
-        operation = to_enqueue(self._name, value, options)
-        namespace = self._backend.namespace
-        results = await self._backend.perform(namespace.whole_operations([operation]))
-        return public_id((decode_only(results, PutResult).key or b"").rpartition(BODIES)[2])
+        with Sending(self._name, options) as sending:
+            operation = to_enqueue(self._name, value, sending.options)
+            namespace = self._backend.namespace
+            results = await self._backend.perform(namespace.whole_operations([operation]))
+            key = decode_only(results, PutResult).key or b""
+            sending.message_id = public_id(key.rpartition(BODIES)[2])
+            return sending.message_id
 
     def _consume(
         self,
