@@ -198,7 +198,7 @@ def test_an_edited_row_holds_back_only_its_queue(metastore_store: Client, engine
 
 def test_put_refuses_what_the_store_would_refuse(metastore_store: Client, engine: Any) -> None:
     largest = "x" * (1536 * 1024)
-    for value, options in [(largest + "x", {}), ("", {"group": "g", "delay_s": 1})]:
+    for value, options in [(largest + "x", {}), ("", {"unique_for_s": 1})]:
         with pytest.raises(InvalidRequest):
             commit(engine, value, **options)
     commit(engine, "a", largest, largest, "b")

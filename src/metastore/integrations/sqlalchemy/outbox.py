@@ -1,7 +1,7 @@
 """The outbox's public class, which checks the arguments and starts the relays."""
 
 import uuid
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Mapping
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, overload
 
@@ -11,7 +11,9 @@ from sqlalchemy import orm
 from metastore import Client, Leader, Leadership, aio
 from metastore.client.arguments import NOT_GIVEN, to_value
 from metastore.client.coroutine_runner import run
+from metastore.client.enqueueing import WORKERS_CHOICE, MessageOptions
 from metastore.client.errors import InvalidRequest
+from metastore.client.hooks.sending import Sending
 from metastore.client.recipes.leader import AsyncCampaign, ThreadedCampaign
 from metastore.client.runs.frameworks import call_in_workers
 from metastore.client.runs.servers import keep_out_of_reloader
@@ -20,7 +22,7 @@ from metastore.integrations.sqlalchemy.connections import Bind, Database
 from metastore.integrations.sqlalchemy.marks import Marks, RelayMark
 from metastore.integrations.sqlalchemy.protocol import Mover
 from metastore.integrations.sqlalchemy.sweep import Sweeper
-from metastore.integrations.sqlalchemy.table import Inserter, Options, Row, declare_table
+from metastore.integrations.sqlalchemy.table import Inserter, Row, declare_table
 
 if TYPE_CHECKING:  # this import needs greenlet
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
@@ -57,27 +59,40 @@ class Outbox:
         at: datetime | None = None,
         priority: int = 0,
         group: str | bytes | None = None,
+        group_limit: int | None = None,
         unique: str | bytes | None = None,
         unique_for_s: float | timedelta | None = None,
+        replace: bool = False,
+        headers: Mapping[str, str] | None = None,
+        expires_s: float | timedelta | None = None,
+        max_attempts: int | None = WORKERS_CHOICE,
     ) -> None:
         """Adds a message to the session's transaction. See `Queue.put` for the other arguments.
 
         Do not await this call. With an AsyncConnection, use `await connection.run_sync(outbox.put,
-        ...)`. `delay_s` counts from now, but `unique` is checked when the relay sends the message.
+        ...)`. `delay_s` and `expires_s` count from now, but `unique` and `replace` take effect when
+        the relay sends the message. The relay deletes an expired message without sending it.
 
         Raises:
             InvalidRequest: An argument is invalid, the queue's name has more than 255 characters,
                 or the message is larger than 1.5 MiB.
         """
-        options = Options(
+        options = MessageOptions(
             delay_s=delay_s,
             at=at,
             priority=priority,
             group=group,
+            group_limit=group_limit,
             unique=unique,
             unique_for_s=unique_for_s,
+            replace=replace,
+            headers=headers,
+            expires_s=expires_s,
+            max_attempts=max_attempts,
         )
-        self._inserter.insert(session, Row.of(queue, to_value(value, json), options))
+        body = to_value(value, json)
+        with Sending(queue, options, is_deferred=True) as sending:
+            self._inserter.insert(session, Row.of(queue, body, sending.options))
 
     @overload
     def relay(self, store: Client, engine: sa.Engine) -> Leader: ...

@@ -5,6 +5,7 @@ Each row has a random token, and a relay takes four steps:
 1. It creates an empty key `_outbox/<token>` for each row, unless that key exists.
 2. It reads the rows again.
 3. If no key has changed, one transaction enqueues the rows with empty keys, and fills those keys.
+   It also fills the key of an expired row, which it does not enqueue.
 4. It deletes the rows, and only then the keys.
 
 A relay that creates a key again after another one's step 4 finds no row in step 2. A relay that is
@@ -23,6 +24,7 @@ from metastore.client.comparisons import Comparison
 from metastore.client.errors import InvalidRequest, MetastoreError, RequestRefused
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import PutResult, decode_only
+from metastore.client.runs.dispatcher import LOG
 from metastore.integrations.sqlalchemy.connections import Database, DeleteById
 from metastore.integrations.sqlalchemy.table import Row
 
@@ -88,13 +90,17 @@ class Mover:
     async def _enqueue(self, rows: Collection[Row], revisions: Mapping[str, int]) -> bool:
         unchanged = [mod_revision(PREFIX + row.token) == revisions[row.token] for row in rows]
         try:
-            steps = []
-            for row in rows:
-                steps += [row.to_operation(), ops.put(PREFIX + row.token, "sent")]
+            sends = [operation for row in rows if (operation := row.to_operation()) is not None]
+            fillings = [ops.put(PREFIX + row.token, "sent") for row in rows]
             with AWAITS_UPGRADE.set(False):  # the other queues would wait, too
-                return bool(await self.transact(steps, unchanged))
+                has_won = bool(await self.transact([*sends, *fillings], unchanged))
         except (InvalidRequest, RequestRefused) as error:
             raise BatchRefused(error) from None
+        if has_won and (expired_count := len(rows) - len(sends)):
+            LOG.warning(
+                "expired messages deleted: table=%r count=%d", self.table.name, expired_count
+            )
+        return has_won
 
     def _is_among(self, ids: Mapping[str, int]) -> sa.ColumnElement[bool]:
         return self.table.c.id.in_(ids.values()) & self.table.c.token.in_(ids)

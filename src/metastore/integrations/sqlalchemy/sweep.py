@@ -103,7 +103,7 @@ class Sweeper:
         """Returns the first rows of the following queues. The IDs have no cursor, because a
         transaction that commits late adds rows with low ones."""
         columns, database = self._mover.table.c, self._mover.database
-        size = sa.func.length(columns.value)
+        size = sa.func.length(columns.value) + sa.func.length(columns.options)
         query = sa.select(columns.id, columns.token, columns.created_s, columns.queue, size)
         if queue is not None:
             query = query.where(columns.queue > queue)

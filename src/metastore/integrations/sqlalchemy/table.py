@@ -9,14 +9,16 @@ import uuid
 from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from enum import Enum
-from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import sqlalchemy as sa
+from msgspec.structs import asdict
 from sqlalchemy import orm
 from sqlalchemy.dialects import mysql
 
 from metastore import ops
 from metastore.client.arguments import to_name
+from metastore.client.enqueueing import WORKERS_CHOICE, MessageOptions, to_enqueue, to_headers
 from metastore.client.errors import InvalidRequest
 from metastore.integrations.sqlalchemy.connections import MYSQL
 
@@ -45,15 +47,13 @@ def declare_table(metadata: sa.MetaData, name: str) -> sa.Table:
     )
 
 
-class Options(TypedDict):
-    """The arguments of `ops.enqueue` that the column `options` holds, as JSON."""
+class _Secret(str):
+    """Keeps headers out of SQLAlchemy's errors and logs, which show the `repr` of parameters."""
 
-    delay_s: float | timedelta | None
-    at: datetime | None
-    priority: int
-    group: str | bytes | None
-    unique: str | bytes | None
-    unique_for_s: float | timedelta | None
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return "<options with headers>"
 
 
 class Row(NamedTuple):
@@ -63,33 +63,45 @@ class Row(NamedTuple):
     created_s: float
     queue: str
     value: bytes
-    options: str
+    options: str  # JSON with those fields of MessageOptions that are not at their default
 
     @classmethod
-    def of(cls, queue: str, value: bytes, options: Options) -> Row:
+    def of(cls, queue: str, value: bytes, options: MessageOptions) -> Row:
         """Raises InvalidRequest for a message that the store or the table would refuse."""
-        ops.enqueue(queue, value, **options)  # checks the arguments
+        to_enqueue(queue, value, options)  # checks the arguments
         queue = to_name(queue, "queue").decode()  # drivers may store an enum by its name
         if len(queue) > QUEUE_LENGTH_MAX:
             raise InvalidRequest(f"queue can have {QUEUE_LENGTH_MAX} characters, not {len(queue)}")
         if len(value) > VALUE_BYTES_MAX:
             raise InvalidRequest(f"a message can have {VALUE_BYTES_MAX} bytes, not {len(value)}")
-        given = {name: option for name, option in options.items() if option}
+        fields = asdict(options) | {"headers": to_headers(options.headers)}
+        max_attempts = fields.pop("max_attempts")
+        given = {name: option for name, option in fields.items() if option}
+        if max_attempts is not WORKERS_CHOICE:  # also None, which means no limit
+            given["max_attempts"] = max_attempts
         text = json.dumps(given, default=_to_plain)
+        text = _Secret(text) if options.headers else text
         return cls(uuid.uuid4().hex, time.time(), queue, value, text)
 
-    def to_operation(self) -> ops.Operation:
-        """Raises InvalidRequest if the row was edited, or written by a later release."""
+    def to_operation(self) -> ops.Operation | None:
+        """Returns None if the message has expired. Raises InvalidRequest if the row was edited, or
+        written by a later release."""
         try:
-            options = json.loads(self.options)
+            options, now_s = json.loads(self.options), max(time.time(), self.created_s)
+            due_s = self.created_s + options.get("delay_s", 0)
             if "at" in options:
                 options["at"] = datetime.fromisoformat(options["at"])
+                due_s = max(due_s, options["at"].timestamp())
             if "delay_s" in options:  # not `at`, which would ignore the Clock of a test
-                age_s = max(0, time.time() - self.created_s)
-                options["delay_s"] = max(0, options["delay_s"] - age_s)
-            return ops.enqueue(self.queue, self.value, **options)
-        except (TypeError, ValueError) as error:
-            raise InvalidRequest(f"invalid options ({error}); correct or delete the row") from error
+                options["delay_s"] = max(0, due_s - now_s)
+            if "expires_s" in options:
+                options["expires_s"] -= max(0, now_s - due_s)
+                if options["expires_s"] <= 0:
+                    return None
+            return to_enqueue(self.queue, self.value, MessageOptions(**options))
+        except (AttributeError, TypeError, ValueError) as error:
+            advice = "upgrade this relay, or correct or delete the row"
+            raise InvalidRequest(f"invalid options ({error}); {advice}") from error
 
 
 def _to_plain(option: bytes | timedelta | datetime | Enum) -> object:
