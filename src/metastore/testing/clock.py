@@ -16,7 +16,7 @@ from metastore.client.coroutine_runner import run
 from metastore.client.exception_groups import consists_of
 from metastore.client.jobs.periodic import Scheduler
 from metastore.client.jobs.schedule import Schedule, to_datetime
-from metastore.client.queues.advancing import advance_messages, advance_names, delayed_messages
+from metastore.client.queues.advancing import advance_messages, advance_values, delayed_messages
 from metastore.client.queues.retries import Failure
 from metastore.client.runs.calls import Call, Outcome
 from metastore.client.runs.dispatcher import Dispatcher
@@ -112,10 +112,10 @@ class Clock:
         """Advances the clock, and returns when jobs and consumers have done all work that became
         due.
 
-        Ticks, delayed messages and retries are processed in chronological order, and the windows of
-        unique names age. A job runs once for each of its last 100 ticks in the interval. Earlier
-        ticks are missed, as in an outage: they cause one run each time the clock stops for another
-        job or a message.
+        Ticks, delayed messages and retries are processed in chronological order. Messages expire,
+        and the windows of unique names age. A job runs once for each of its last 100 ticks in the
+        interval. Earlier ticks are missed, as in an outage: they cause one run each time the clock
+        stops for another job or a message.
 
         Args:
             seconds: How far to advance, in seconds or as a timedelta.
@@ -197,7 +197,7 @@ class Clock:
         real_ms = int(clock.real_time() * 1000)
         delays_ms = [one.due_ms - real_ms for one in messages if one.due_ms > real_ms]
         step_ms = min([next_ms - self._now_ms, *delays_ms])
-        run(advance_names(self._backend, step_ms / 1000))
+        run(advance_values(self._backend, step_ms / 1000))
         self._set(self._now_ms + step_ms)
         run(advance_messages(self._backend, step_ms / 1000, messages))
 

@@ -1,5 +1,6 @@
-"""Ages the delayed messages and the unique names of a store, so that a test does not wait."""
+"""Ages the delays, expiries and unique names of a store, so that a test does not wait."""
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from metastore.activity.queues import split_key
@@ -9,8 +10,9 @@ from metastore.client.paging import read_latest
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import KeyValue
 from metastore.transport.protocol.expiry_summary import Summary
-from metastore.transport.protocol.group_keys import NAMES
+from metastore.transport.protocol.group_keys import BLOCKED, NAMES
 from metastore.transport.protocol.operations import EXPIRY_INDEX
+from metastore.transport.protocol.properties import PROPERTIES, Properties
 from metastore.transport.protocol.queue_keys import DELAYS, TIMED, parse_index_key, timed_key
 
 
@@ -54,17 +56,27 @@ async def advance_messages(
             await backend.txn(is_same, changes)
 
 
-async def advance_names(backend: Backend, seconds: float) -> None:
-    """Ages the windows of all unique names, by advancing the clock of each queue's expiry index.
-    Reads the whole store."""
+async def advance_values(backend: Backend, seconds: float) -> None:
+    """Ages the times that are stored in values: the windows of unique names, the properties of
+    messages, and the delays of blocked ones. Reads the whole store."""
+    step_ms = round(seconds * 1000)
     for item in await read_latest(backend.range, b"\0", b"\0"):
         _, _, rest = split_key(item.key) or (b"", b"", b"")
-        if rest == NAMES + EXPIRY_INDEX:
-            await _advance_index(backend, item.key, round(seconds * 1000))
+        found: Sequence[KeyValue] = [item]
+        while found and (value := _aged_or_none(rest, found[0].value, step_ms)):
+            is_same = mod_revision(item.key) == found[0].mod_revision
+            if await backend.txn(is_same, [ops.put(item.key, value)]):
+                break
+            found = (await backend.range(item.key, b"")).items
 
 
-async def _advance_index(backend: Backend, key: bytes, step_ms: int) -> None:
-    while (found := await backend.range(key, b"")) and (summary := Summary.parse(found[0].value)):
-        value = summary._replace(offset_ms=summary.offset_ms + step_ms).encode()
-        if await backend.txn(mod_revision(key) == found[0].mod_revision, [ops.put(key, value)]):
-            return
+def _aged_or_none(key: bytes, value: bytes, step_ms: int) -> bytes | None:
+    """`key` is given without the prefix of its queue."""
+    if key == NAMES + EXPIRY_INDEX and (summary := Summary.parse(value)):
+        return summary._replace(offset_ms=summary.offset_ms + step_ms).encode()
+    if key.startswith(PROPERTIES) and (old := Properties.parse(value)):
+        expires_ms = old.expires_ms and max(1, old.expires_ms - step_ms)
+        return old._replace(due_ms=max(0, old.due_ms - step_ms), expires_ms=expires_ms).encode()
+    if key.startswith(BLOCKED) and value.startswith(TIMED) and (place := parse_index_key(value)):
+        return timed_key(*place._replace(due_ms=place.due_ms - step_ms))
+    return None

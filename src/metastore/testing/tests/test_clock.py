@@ -263,3 +263,17 @@ def test_the_clock_ages_the_window_of_a_name(metastore_store: Client, clock: Clo
     assert queue.put("", unique="ann") == first
     clock.advance(400)
     assert queue.put("", unique="ann") != first
+
+
+@pytest.mark.extended
+def test_messages_expire_and_the_delays_of_a_group_pass(metastore_store, clock):
+    mails, seen = metastore_store.queue("mails"), []
+    mails.put("first", group="ann", delay_s=3600)
+    mails.put("expired", group="ann", expires_s=1800)
+    mails.put("second", group="ann", delay_s=7200, expires_s=60)
+    mails.put("limited", group="bob", group_limit=2, delay_s=3 * 3600)
+    mails.consume(
+        lambda message: seen.append((message.text, round((clock.now - START) / timedelta(hours=1))))
+    )
+    clock.advance(4 * 3600 + 60)
+    assert (seen, mails.count()) == ([("first", 1), ("second", 2), ("limited", 3)], 0)
