@@ -245,7 +245,8 @@ def refusal_error(code: str, text: str) -> InvalidRequest | RequestRefused:
     """Returns the error for a node's refusal. An unknown code becomes InvalidRequest."""
     if code == ErrorCode.INVALID and "unknown operation" in text:
         # An older node cannot tell a later release's operation from a malformed one.
-        text += "; the nodes run an older release than this client, so upgrade the nodes first"
+        advice = "the nodes run an older release than this client, so upgrade the nodes first"
+        text = f"the request requires a higher cluster version ({text}); {advice}"
     return _REFUSALS.get(code, InvalidRequest)(text)
 
 
