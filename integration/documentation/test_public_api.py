@@ -77,7 +77,7 @@ def fields_of(thing: Any) -> dict[str, object]:
 @cache
 def public_things() -> list[Any]:
     """Returns the exported classes and functions, and the classes of all that they return."""
-    modules = (metastore, aio, metastore.ops, metastore.members, testing)
+    modules = (metastore, aio, metastore.ops, metastore.hooks, metastore.members, testing)
     found = [getattr(module, name) for module in modules for name in module.__all__]
     found = [one for one in dict.fromkeys(found) if inspect.isclass(one) or inspect.isfunction(one)]
     for thing in found:  # grows meanwhile

@@ -48,5 +48,5 @@ def test_lists_have_an_indentation_that_the_site_and_code_hosts_understand() -> 
 def test_the_reference_contains_every_public_name() -> None:
     pages = "\n".join(page.read_text("utf-8") for page in ROOT.glob("docs/python/reference/*.md"))
     described = set(re.findall(r"^::: metastore\.\S*?(\w+)$", pages, re.MULTILINE))
-    modules = {"__version__", "aio", "members", "ops"}
+    modules = {"__version__", "aio", "hooks", "members", "ops"}
     assert {*metastore.__all__, *metastore.testing.__all__} - modules - described == set()

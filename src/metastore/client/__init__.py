@@ -21,6 +21,7 @@
     namespace, paging   adds a prefix to all keys; reads many keys in pages
     ops, comparisons    operations and conditions; members and tokens are for `admin`
     enqueueing          checks the options of a message, and chooses its operation
+    hooks/              lets an application surround each send and each attempt
     admission           marks the writes that a full store still admits
     log                 the loggers
     results, errors     what calls return and raise

@@ -6,6 +6,7 @@ celery_plugin      registers the scheme metastore:// with Celery, also for the c
 last_runs          the part that both schedulers share: the election, and the times of the last runs
 django             a backend for its tasks
 sqlalchemy/        an outbox: a message is sent if an SQL transaction commits
+opentelemetry      traces and metrics of sends and attempts
 limits             storages for rate limits, for Flask-Limiter and slowapi
 counter_budget     how many counters those storages may keep
 expiry             leases that many results share

@@ -27,6 +27,7 @@ def test_a_loop_of_takes_reports_an_omitted_option_once(
     ((name, value),) = given.items()
     (error,) = errors(caplog)
     assert f"queue='payments' {name}={value};" in error
+    assert ("to each put()" in error) == (name == "max_attempts")
 
 
 def test_the_other_queues_of_take_many_are_checked(

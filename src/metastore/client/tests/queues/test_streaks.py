@@ -86,7 +86,7 @@ def test_dead_letters_in_a_row_are_a_finding_at_once_that_expires(
     assert len(failing(client)) == 1
     worker.close()
     simulated.run_for(streaks.GRACE_S + 5)
-    assert [key for key in keys_of(client) if b"dead/" not in key and b"bodies/" not in key] == []
+    assert [key for key in keys_of(client) if b"0000000000" not in key] == []  # no message ID
 
 
 def test_a_report_is_ignored_once_its_worker_is_replaced_or_its_messages_are_gone(
