@@ -25,6 +25,7 @@ RUNNABLE_GUIDES = [
     "client",
     "jobs",
     "queues",
+    "groups-and-names",
     "locks",
     "leader-election",
     "configuration",
