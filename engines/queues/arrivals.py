@@ -77,6 +77,8 @@ class Arrivals:
     def place(self) -> Sliced[None]:
         keys = self._keys
         keys.has_tags = True
+        # The latest expiry among the duplicates of each message, so that it is rewritten only once.
+        expiries: dict[tuple[bytes, bytes, bytes], int] = {}
         for operation, message_id, is_duplicate in self._arrivals:
             queue = QueueKeys(keys, operation.queue)
             name = operation.unique and digest(operation.unique)
@@ -84,7 +86,9 @@ class Arrivals:
             if properties is not None:
                 keys.has_properties = True
             if is_duplicate:
-                _extend_expiry(queue, message_id, name, properties.expires_ms if properties else 0)
+                earlier = operation.queue, message_id, name
+                expires_ms = (properties and properties.expires_ms) or rules.NEVER_MS
+                expiries[earlier] = max(expiries.get(earlier, 0), expires_ms)
             else:
                 tag = Tag(message_id, operation.priority, 0, name, operation.group)
                 yield from _place(queue, operation, tag, properties)
@@ -93,6 +97,10 @@ class Arrivals:
             if name:  # also for a duplicate, so that the index notices a clock that has gone back
                 yield from Names(queue).delete_expired(rules.VISITS_MAX)
             if keys.meter.should_pause(OPERATION_PACE):
+                yield
+        for (prefix, message_id, name), expires_ms in expiries.items():
+            _extend_expiry(QueueKeys(keys, prefix), message_id, name, expires_ms)
+            if keys.meter.should_pause():
                 yield
 
 
@@ -141,9 +149,10 @@ def _entry(tag: Tag, due_ms: int, now_ms: int) -> Blocked:
 def _extend_expiry(queue: QueueKeys, message_id: bytes, name: bytes, expires_ms: int) -> None:
     """A waiting message stands for its duplicate, so it must not expire before the duplicate."""
     properties = queue.properties(message_id)
-    if properties is None or not properties.expires_ms or 0 < expires_ms <= properties.expires_ms:
+    if properties is None or not 0 < properties.expires_ms < expires_ms:
         return
     if Names(queue).is_waiting(message_id, name):
+        expires_ms = 0 if expires_ms == rules.NEVER_MS else expires_ms
         queue.put_properties(message_id, properties._replace(expires_ms=expires_ms))
 
 

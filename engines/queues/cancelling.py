@@ -16,7 +16,7 @@ from metastore.engines.records import LEASE, KeyValue, Sliced
 from metastore.engines.validation import queue_refusal
 from metastore.engines.writable_keys import WritableKeys
 from metastore.transport.protocol import rules
-from metastore.transport.protocol.group_keys import Tag, digest
+from metastore.transport.protocol.group_keys import Tag, bypassed_key, digest
 from metastore.transport.protocol.operations import Cancel, CancelFlag, ExtendedCancel, Put
 from metastore.transport.protocol.queue_keys import BODIES, CANCELLED, DELAYS, dead_key
 from metastore.transport.protocol.results import CancelOk, ExtendedCancelOk, Result
@@ -64,21 +64,24 @@ def cancel_extended(keys: WritableKeys, operation: ExtendedCancel) -> Sliced[Res
 
 
 def cancel_bypassed(queue: QueueKeys, name: bytes, if_taken: IfTaken) -> Sliced[tuple[int, bool]]:
-    """Returns how many of the name's bypassed messages it has cancelled, and whether it may have
-    left some out."""
-    meter, count = queue.keys.meter, 0
-    if meter.is_exhausted:
+    """Returns how many of the name's bypassed messages it has cancelled, and whether the budget has
+    ended the search. Skipping a claimed message is cheap, so that the next request gets further."""
+    keys, count = queue.keys, 0
+    if keys.meter.is_exhausted:
         return 0, True
-    ids = Names(queue).bypassed_ids(name)
-    for message_id in ids:
-        if meter.is_exhausted:
-            return count, True
-        meter.charge_budget(rules.NAME_WORK)
+    for message_id in Names(queue).bypassed_ids(name):
+        revision = keys.revision
         if (tag := queue.tag(message_id)) and tag.name == name:
             count += yield from cancel_tagged(queue, tag, if_taken)
-        if meter.should_pause():
+        else:  # another application has deleted the message
+            yield from queue.delete(bypassed_key(name, message_id))
+        has_changed = keys.revision > revision
+        keys.meter.charge_budget(rules.MESSAGE_WORK if has_changed else rules.SKIP_WORK)
+        if keys.meter.is_exhausted:
+            return count, True
+        if keys.meter.should_pause():
             yield
-    return count, len(ids) == rules.BYPASSED_MAX
+    return count, False
 
 
 def cancel_tagged(queue: QueueKeys, tag: Tag, if_taken: IfTaken) -> Sliced[bool]:

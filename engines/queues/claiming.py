@@ -105,7 +105,9 @@ class _Allowance:
 class Claims:
     """Carries out the claims on the keys of one state."""
 
-    def __init__(self, keys: WritableKeys, leases: Leases, alarms: Alarms, cursors: Cursors) -> None:
+    def __init__(
+        self, keys: WritableKeys, leases: Leases, alarms: Alarms, cursors: Cursors
+    ) -> None:
         self._alarms = alarms
         self._keys = keys
         self._leases = leases

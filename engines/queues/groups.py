@@ -124,7 +124,10 @@ class Groups:
 
     def _fill(self, name: bytes, group: Group, slots: list[bytes]) -> Sliced[Group | None]:
         """Stores the group with these slots, and with the oldest blocked messages as far as their
-        limits allow. Returns None if the group has ended."""
+        limits allow. Returns None if the group has ended.
+
+        The end of one message can free many slots. Once half of the budget is used, only one is
+        filled, and the end of the next message fills the others."""
         keys, revision = self._keys, self._keys.revision + 1
         own: dict[bytes, bytes] = {}
         while group.blocked_count and (keys.has_properties or not slots):
@@ -133,6 +136,10 @@ class Groups:
             record, waiting = found
             if slots and len(slots) >= self._queue.group_limit(waiting.place.message_id):
                 break
+            if own:
+                if keys.meter.work_left < rules.WORK_MAX // 2:
+                    break
+                keys.meter.charge_budget(rules.MESSAGE_WORK)
             slots.append(self._first_index_key(waiting))
             own |= new_index(waiting.place.message_id, slots[-1], waiting.index_value)
             group = self._without(name, group, group.next_position)

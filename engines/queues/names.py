@@ -10,6 +10,8 @@ is *bypassed*: it causes no duplicates, but a replacement or a cancellation by n
 No method raises, and each change has a revision of its own.
 """
 
+from collections.abc import Iterator
+
 from metastore.engines.expiry_index import ExpiryIndex
 from metastore.engines.queues.groups import Groups
 from metastore.engines.queues.keys import QueueKeys
@@ -60,11 +62,13 @@ class Names:
         tag = last and self._queue.tag(last.message_id)
         return tag if tag and tag.name == name else None
 
-    def bypassed_ids(self, name: bytes) -> list[bytes]:
-        """Returns up to BYPASSED_MAX of them, the oldest first."""
-        start = bypassed_key(name, b"")
-        page = self._queue.select(start, prefix_end(start), rules.BYPASSED_MAX)
-        return [self._queue.key_of(record).removeprefix(start) for record in page]
+    def bypassed_ids(self, name: bytes) -> Iterator[bytes]:
+        """Yields the oldest first. Reads one key at a time, because a forged value can be large."""
+        start = prefix = bypassed_key(name, b"")
+        while page := self._queue.select(start, prefix_end(prefix), 1):
+            key = self._queue.key_of(page[0])
+            yield key.removeprefix(prefix)
+            start = key + b"\0"
 
     def add(self, name: bytes, message_id: bytes, window_ms: int) -> None:
         keys, expires_ms = self._keys, 0

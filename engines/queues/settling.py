@@ -12,6 +12,7 @@ from metastore.transport.protocol.operations import Ending, Put, Settle
 from metastore.transport.protocol.properties import Properties
 from metastore.transport.protocol.queue_keys import (
     BODIES,
+    CANCELLED,
     DELAYS,
     TAKEN,
     IndexKey,
@@ -45,7 +46,7 @@ def settle(keys: WritableKeys, operation: Settle) -> Sliced[Result]:
     ending = operation.ending
     if has_expired:
         ending = Ending.DONE if is_unattempted(0, operation.note) else Ending.DEAD
-    if _should_check_body(keys, ending) and queue.get(BODIES + message_id) is None:
+    if operation.ending != Ending.DONE and _has_lost_body(queue, message_id, ending):
         ending, has_expired = Ending.DONE, False
 
     if ending == Ending.DONE:
@@ -68,14 +69,15 @@ def settle(keys: WritableKeys, operation: Settle) -> Sliced[Result]:
     return SettleOk(revision, True)
 
 
-def _should_check_body(keys: WritableKeys, ending: Ending) -> bool:
+def _has_lost_body(queue: QueueKeys, message_id: bytes, ending: Ending) -> bool:
     """A message without a body is cancelled, replaced or done, so it must not return.
 
     Large bodies must not use up the work of a request that only returns messages. The next claim
-    then checks the body instead, but a dead letter has no next claim."""
-    if ending == Ending.DONE:
-        return False
-    return ending == Ending.DEAD or keys.meter.work_left > rules.WORK_MAX // 2
+    then checks the body instead, but a dead letter has no next claim, and the mark of a cancelled
+    message must end with this one."""
+    if ending == Ending.DEAD or queue.keys.meter.work_left > rules.WORK_MAX // 2:
+        return queue.get(BODIES + message_id) is None
+    return queue.keys.has_properties and queue.get(CANCELLED + message_id) is not None
 
 
 def _retry(

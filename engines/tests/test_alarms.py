@@ -19,6 +19,7 @@ from metastore.transport.protocol.operations import (
     ComputeDigest,
     DeleteRange,
     Ending,
+    ExtendedCancel,
     ExtendedPut,
     FilteredRange,
     Flag,
@@ -203,7 +204,7 @@ def test_an_operation_that_an_alarm_allows_is_listed_here() -> None:
         NewTimeline, SessionTrim, *get_args(AuthOperation),
     }  # fmt: skip
     freeing_space = {DeleteRange, Compact, LeaseRevoke, LeaseExpire, LeaseEvict}
-    freeing_space |= {Cancel, Claim, Settle, SharedLeaseGrant, LeaseResume}
+    freeing_space |= {Cancel, ExtendedCancel, Claim, Settle, SharedLeaseGrant, LeaseResume}
     kinds = {*get_args(StoreOperation), *get_args(InternalOperation)}
     during_alarm = allowed(dict.fromkeys(kinds, repr), Alarms([Alarm.CORRUPT]))
     assert {kind for kind in kinds if during_alarm[kind] is repr} == harmless
