@@ -61,6 +61,8 @@ from metastore.transport.protocol.operations import (
     DeleteRange,
     Ending,
     Enqueue,
+    ExtendedCancel,
+    ExtendedEnqueue,
     ExtendedPut,
     Flag,
     Hash,
@@ -151,6 +153,11 @@ DENIED_TO_U: dict[str, Operation] = {
     "tagged enqueue where only reading is allowed": TaggedEnqueue(
         b"a", b"", 0, 0, 0, 0, b"g", b"", 0
     ),
+    "extended enqueue where only reading is allowed": ExtendedEnqueue(
+        b"a", b"", 0, 0, 0, 0, b"", b"n", 0, 0, 0, 1, b""
+    ),
+    "extended cancel where only reading is allowed": ExtendedCancel(b"a", b"", b"n", 1),
+    "extended cancel beyond a single key": ExtendedCancel(b"w", b"", b"", 0),
     "requeue where only reading is allowed": Requeue(b"a", b"0" * 20),
     "cancel where only reading is allowed": Cancel(b"a", b"0" * 20),
     "claim other keys": Claim(b"z", 1, 0, None),

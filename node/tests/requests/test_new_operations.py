@@ -3,10 +3,11 @@
 import pytest
 
 from metastore.engines.store import Store
+from metastore.engines.tests.extended_messages import message
 from metastore.node.tests.driven_node import Runtime, ask, errors, put, results
 from metastore.transport.protocol import schema, versions
 from metastore.transport.protocol.envelope import ErrorCode
-from metastore.transport.protocol.operations import DeleteRange, Operation, Txn
+from metastore.transport.protocol.operations import DeleteRange, ExtendedCancel, Operation, Txn
 
 DELETE = schema.delete_range(b"k1")
 
@@ -53,3 +54,21 @@ def test_a_store_that_has_tags_admits_their_version_and_no_later_one(
     ask(alone, 1, schema.encode_request([DELETE]))
     alone.settle()
     assert (alone.core.last_index == last_index) == is_refused
+
+
+@pytest.mark.parametrize("has_properties", [False, True])
+@pytest.mark.parametrize(
+    "operation", [message(), transaction(otherwise=message()), ExtendedCancel(b"q/", b"", b"", 0)]
+)
+def test_properties_need_cluster_version_3_unless_the_store_has_some(
+    alone, monkeypatch, operation, has_properties
+):
+    monkeypatch.setattr(Store, "has_tags", True)
+    if has_properties:  # as if an earlier leader had admitted them
+        alone.store._state.keys.has_properties = True
+    ask(alone, 1, schema.encode_request([operation]))
+    alone.settle()
+    if has_properties:
+        assert results(alone) == [1]
+    else:
+        assert errors(alone)[0].message.startswith(f"{versions.REFUSAL} 3,")
