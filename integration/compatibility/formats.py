@@ -111,9 +111,14 @@ def _operations(_: Path) -> Examples:
         | member_ops.MemberChange
         | operations.InternalOperation
     )
+    # The fields that other fields exclude
+    excluded: dict[type, dict[str, Any]] = {
+        operations.TaggedEnqueue: {"delay_ms": 0, "at_ms": 0},
+        operations.ExtendedEnqueue: {"unique_ms": 0},
+        operations.ExtendedCancel: {"message_id": b""},
+    }
     for kind in kinds:
-        is_tagged = kind is operations.TaggedEnqueue  # a message with a group has no delay
-        yield _of_class(kind, delay_ms=0, at_ms=0) if is_tagged else _of_class(kind)
+        yield _of_class(kind, **excluded.get(kind, {}))
     for kind in (results.Failure, DetailedFailure, *_subclasses(results.Ok)):
         yield _of_class(kind)._replace(read_reply=_result_reader(kind))
     flags = {name: value for name, value in vars(operations.Flag).items() if name.isupper()}

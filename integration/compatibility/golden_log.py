@@ -265,6 +265,94 @@ def _unique_names() -> Entries:
     yield _request(txn([], send(2, 0)), after_ms=9000)
 
 
+def _extended(
+    group: bytes = b"",
+    name: bytes = b"",
+    *,
+    delay_ms: int = 0,
+    window_ms: int = 0,
+    expires_ms: int = 0,
+    limit: int = 0,
+    flags: int = 0,
+) -> op.Operation:
+    tagged = _QUEUE, b"m", delay_ms, 0, 0, 0, group, name, window_ms
+    return op.ExtendedEnqueue(*tagged, expires_ms, limit, flags, b"content")
+
+
+def _id(number: int) -> bytes:
+    """Returns the ID of a message that the first transaction of a part has added."""
+    return b"%020d" % (20_000 + number)
+
+
+def _end(number: int, ending: op.Ending, delay_ms: int = 0, attempts: int = 1) -> op.Operation:
+    """Settles such a message, if it has not moved since."""
+    index_key = queue_keys.ready_key(_id(number), history.NOW_MS)
+    return op.Settle(
+        _QUEUE, index_key, 1, 1 << 40, ending, delay_ms, b'{"attempts":%d,}' % attempts
+    )
+
+
+def _claim(count: int = 250) -> op.Operation:
+    return op.Claim(_QUEUE, count, 1, None)
+
+
+def _expiry() -> Entries:
+    retry, brief = op.Ending.RETRY, _extended(expires_ms=100)
+    named = [_extended(name=name, expires_ms=100) for name in (b"a", b"b", b"c")]
+    window = _extended(name=b"d", window_ms=9000, expires_ms=100)
+    backlog = [*[_extended(b"g", expires_ms=100)] * 260, _tagged(b"g"), *[brief] * 260]
+    yield _request(op.LeaseGrant(1, 60), txn([], [*[brief] * 7, *named, window]), _claim(7))
+    yield _request(_end(0, retry, 9000), _end(1, retry, 9000, 0), _end(2, op.Ending.DEAD), *backlog)
+    longer = [_extended(name=b"a", expires_ms=expires_ms) for expires_ms in (900, 500)]
+    yield _request(txn([], longer), _tagged(b"", b"b"), _extended(delay_ms=50, expires_ms=51))
+    late = _end(3, retry), _end(4, retry, 5, 0), _end(5, op.Ending.RELEASE)
+    yield _request(*late, *named, window, op.LeaseRevoke(1), op.LeaseGrant(1, 60), after_ms=100)
+    yield _request(*[_claim(1)] * 3, *[_claim()] * 4, after_ms=100)
+
+
+def _group_limits() -> Entries:
+    retry, done = op.Ending.RETRY, op.Ending.DONE
+    first = [_extended(b"a", limit=limit) for limit in (4, 4, 4, 4, 3, 0, 9, 9)]
+    delayed = [_extended(b"b"), *[_extended(group, delay_ms=500) for group in (b"b", b"c")]]
+    yield _request(op.LeaseGrant(1, 60), txn([], [*first, *delayed]), _claim())
+    yield _request(_end(0, retry, 100), _end(1, retry), _end(2, op.Ending.DEAD), _end(8, done))
+    yield _request(_claim(), op.Requeue(_QUEUE, _id(2)), _claim(), after_ms=100)
+    yield _request(op.Cancel(_QUEUE, _id(5)), _claim(), _end(3, retry, 9000), after_ms=200)
+    late = [_extended(b"d", delay_ms=100, limit=100)] * 260
+    yield _request(op.Cancel(_QUEUE, _id(3)), *late, after_ms=300)
+    yield _request(*[_claim(1)] * 3, _claim(), after_ms=500)
+
+
+def _replacements() -> Entries:
+    def replace(group: bytes, name: bytes, delay_ms: int = 0, limit: int = 0) -> op.Operation:
+        return _extended(group, name, delay_ms=delay_ms, limit=limit, flags=op.MessageFlag.REPLACE)
+
+    terms = (b"", b"a"), (b"", b"b"), (b"g", b"c"), (b"g", b"d"), (b"h", b"e"), (b"", b"f")
+    old, new = [_extended(*one) for one in terms], [replace(*one) for one in terms]
+    yield _request(op.LeaseGrant(1, 60), txn([], [*old, _tagged(b"g")]), _claim(2))
+    yield _request(_end(1, op.Ending.RETRY, 9000), txn([], [*new, *new, old[0]]), after_ms=10)
+    yield _request(_end(0, op.Ending.DEAD), replace(b"h", b"e", limit=2), after_ms=20)
+    yield _request(replace(b"g", b"d", 500), replace(b"g", b"d"), _claim(), after_ms=30)
+    yield _request(op.LeaseRevoke(1), op.LeaseGrant(1, 60), _claim(), *old, *new, after_ms=40)
+
+
+def _cancellations() -> Entries:
+    def cancel(message_id: bytes = b"", name: bytes = b"", flags: int = 1) -> op.Operation:
+        return op.ExtendedCancel(_QUEUE, message_id, name, flags)
+
+    named = _tagged(b"", b"name")
+    messages = [*[_enqueue()] * 3, _tagged(b"g"), named, _tagged(b"g")]
+    yield _request(op.LeaseGrant(1, 60), txn([], messages), _claim(), cancel())
+    yield _request(cancel(_id(0), flags=0), *(cancel(_id(number)) for number in (0, 0, 1, 2, 3)))
+    yield _request(_end(0, op.Ending.RETRY, 50), _end(1, op.Ending.DEAD), _claim())
+    yield _request(
+        _end(3, op.Ending.RELEASE), named, _claim(), named, cancel(name=b"name", flags=0)
+    )
+    yield _leader(op.LeaderAlarm(op.Alarm.NOSPACE, True))
+    yield _request(_extended(), cancel(name=b"name"), range_(_QUEUE, b"r"), op.LeaseRevoke(1))
+    yield _request(op.Claim(_QUEUE, 9, 0, None))
+
+
 def _rate_limits() -> Entries:
     def hit(name: bytes, amount: int = 1, limit: int | None = None) -> op.Operation:
         return op.Hit(b"r/", name, amount, 1000, limit, 25, 0)
@@ -356,6 +444,27 @@ def _claims() -> Entries:
     yield _request(op.Claim(_QUEUE, 10, 1, None))
 
 
+def _expired_messages() -> Entries:
+    yield _request(op.LeaseGrant(1, 60))
+    for group in (b"", b"g"):
+        yield _request(*[_extended(group, expires_ms=1)] * 2700)
+    yield _request(*[_claim(1)] * 23, after_ms=1)
+
+
+def _freed_slots() -> Entries:
+    groups = [b"%d" % number for number in range(27)]
+    firsts = [_extended(group, limit=1) for group in groups * 2]
+    yield _request(op.LeaseGrant(1, 60), txn([], firsts), _claim())
+    yield _request(*(_extended(group, limit=100) for group in groups * 99))
+    yield _request(*(_end(number, op.Ending.DONE) for number in range(len(groups))))
+
+
+def _bypassed_messages() -> Entries:
+    for number in range(5200):  # each has expired when the next one is sent
+        yield _request(_extended(name=b"name", expires_ms=1), after_ms=number)
+    yield _request(*[op.ExtendedCancel(_QUEUE, b"", b"name", 0)] * 2)
+
+
 # The parts whose store starts as a restore leaves it
 _RESTORED = {
     "restored backup": Timeline(7, is_pending=True),
@@ -376,6 +485,10 @@ ORDINARY: _Parts = {
     **dict.fromkeys(_RESTORED, _new_timeline),
     "groups": _groups,
     "unique names": _unique_names,
+    "expiry": _expiry,
+    "group limits": _group_limits,
+    "replacements": _replacements,
+    "cancellations": _cancellations,
 }
 EXHAUSTING: _Parts = {
     "too many returned bytes": _returned_bytes,
@@ -383,6 +496,9 @@ EXHAUSTING: _Parts = {
     "too many comparisons": _comparisons,
     "too many counts": _counts,
     "too many claims": _claims,
+    "too many expired messages": _expired_messages,
+    "too many freed slots": _freed_slots,
+    "too many bypassed messages": _bypassed_messages,
 }
 PARTS = ORDINARY | EXHAUSTING
 

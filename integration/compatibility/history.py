@@ -118,6 +118,20 @@ STEPS = {
     "claim of a group": _clients(op.Claim(b"groups/", 2, 0, None)),
     "requeue": _clients(op.Requeue(b"groups/", b"0" * 20)),
     "read the groups": _clients(schema.range_(b"groups/", b"groups0")),
+    # Cluster version 3
+    "enqueue with properties": _clients(
+        op.ExtendedEnqueue(b"more/", b"old", 0, 0, 0, 0, b"g", b"name", 0, 9000, 2, 0, b"headers"),
+        op.ExtendedEnqueue(b"more/", b"new", 0, 0, 0, 0, b"g", b"name", 0, 0, 2, 1, b"headers"),
+        op.ExtendedEnqueue(b"more/", b"second slot", 0, 0, 0, 0, b"g", b"", 0, 9000, 2, 0, b""),
+        op.ExtendedEnqueue(b"more/", b"no slot", 500, 0, 0, 0, b"g", b"", 0, 0, 2, 0, b""),
+        op.ExtendedEnqueue(b"more/", b"blocked", 500, 0, 0, 0, b"g", b"", 0, 0, 0, 0, b""),
+    ),
+    "claim with properties": _clients(op.Claim(b"more/", 2, _LEASE, None)),
+    "cancel a run": _clients(
+        op.TaggedEnqueue(b"more/", b"same name", 0, 0, 0, 0, b"", b"name", 0),
+        op.ExtendedCancel(b"more/", b"", b"name", op.CancelFlag.RUNNING),
+    ),
+    "read the properties": _clients(schema.range_(b"more/", b"more0")),
 }
 
 
