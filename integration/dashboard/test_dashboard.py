@@ -342,6 +342,25 @@ def test_messages_are_read_and_changed_with_the_permissions_of_the_user(sender: 
             assert queue.count() == (of_action != 200)
 
 
+def test_no_reply_has_the_value_of_a_header_unless_its_key_is_opened(cluster: LocalCluster) -> None:
+    with cluster.client() as client:
+        queue, prefix = client.namespace("secret/").queue("a"), queue_prefix(b"secret/", b"a")
+        message_id = queue.put("", headers={"auth": "s3cret"})
+        body = {"namespace": b64encode(b"secret/").decode(), "name": "YQ==", "id": message_id}
+        with queue.take():
+            replies = [
+                current_jobs(cluster, prefix=b"secret/", opened=prefix),
+                ask(cluster.etcd_endpoints[0], "/dashboard/api/message", body),
+                ask(
+                    cluster.etcd_endpoints[0], "/dashboard/api/messages", body | {"state": "taken"}
+                ),
+            ]
+            (row,) = read(cluster, "folder", prefix=prefix + b"attached/")["rows"]
+    for text in map(json.dumps, replies):
+        assert ('["auth"]' in text, "s3cret" in text) == (True, False)
+    assert row["value"] == ""
+
+
 def test_a_page_of_another_origin_can_neither_read_nor_write(cluster: LocalCluster) -> None:
     url = cluster.etcd_endpoints[0]
     for path in ("/dashboard/api/overview", "/dashboard/api/transfer", "/v3/kv/txn", "/v3/watch"):

@@ -7,13 +7,13 @@ does not have to be accurate.
 
 import asyncio
 from collections.abc import Sequence
-from dataclasses import fields, is_dataclass
+from dataclasses import is_dataclass
 from datetime import UTC, datetime
 from typing import Any, TypeVar
 
 from metastore.activity.findings import judge_lock
 from metastore.activity.job_listing import FOLDER_OF, JobInfo, with_recent_runs
-from metastore.activity.messages import AttemptInfo
+from metastore.activity.messages import AttemptInfo, shown_fields
 from metastore.activity.names import encode_name
 from metastore.activity.queue_listing import QueueInfo, prefix_of_queue, with_messages
 from metastore.activity.reader import Reader
@@ -137,7 +137,7 @@ async def read_message(
     calls: UserCalls, prefix: bytes, message_id: str, group: bytes
 ) -> dict[str, Any]:
     """Returns a message of the queue with this prefix, with its whole body, or None. With a
-    `group`, that is the first message of the group."""
+    `group`, that is the message `GroupInfo.first_id`."""
     lookup = QueueLookup(calls, prefix)
     if group:
         message = next(iter(await lookup.first_of(group)), None)
@@ -188,7 +188,7 @@ async def read_locks(calls: UserCalls, prefix: bytes) -> dict[str, Any]:
 def _to_json(value: Any, name: str = "") -> Any:
     """Returns a record, or its field with this name, in a form that JSON can encode."""
     if is_dataclass(value):
-        return {one.name: _to_json(getattr(value, one.name), one.name) for one in fields(value)}
+        return {field: _to_json(one, field) for field, one in shown_fields(value).items()}
     if isinstance(value, list | tuple):
         if value and isinstance(value[0], AttemptInfo):
             value = value[::-1]  # newest first, like a job's runs

@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import fields, is_dataclass
+from dataclasses import is_dataclass
 from datetime import UTC, datetime
 from typing import Any
 
@@ -10,7 +10,7 @@ import click
 
 from metastore.activity.findings import ActivityFinding, Subject
 from metastore.activity.job_listing import JobInfo
-from metastore.activity.messages import ClaimInfo, MessageInfo
+from metastore.activity.messages import ClaimInfo, MessageInfo, shown_fields
 from metastore.activity.names import shown_name
 from metastore.activity.participants import Participant
 from metastore.activity.queue_listing import QueueInfo
@@ -94,9 +94,7 @@ def write_section(title: str, text: str = "") -> None:
 def to_json(value: Any, name: str = "") -> Any:
     """Returns a record, or its field with this name, in a form that `write_document` takes."""
     if is_dataclass(value):
-        record = {
-            field.name: to_json(getattr(value, field.name), field.name) for field in fields(value)
-        }
+        record = {field: to_json(one, field) for field, one in shown_fields(value).items()}
         if isinstance(value, MessageInfo) and not value.is_truncated:
             record |= encode_field("body", record.pop("body"))
         return record

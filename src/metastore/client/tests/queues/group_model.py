@@ -18,6 +18,7 @@ class Message:
     has_body: bool = True  # False after a late success
     blocks_name: bool = True  # False once a claim was lost, and after the message's death
     keeps_name: bool = False  # a put has found it "purged", and has deleted only its tag
+    has_name_tag: bool = False  # without a group, its death deletes the tag
     window_ms: int = 0
     sent_ms: int = 0
     sent_elapsed_ms: int = 0
@@ -53,11 +54,11 @@ class Model:
         message.sent_ms, message.sent_elapsed_ms = self.now_ms, self.elapsed_ms
         self.messages[message.id] = message
         if name is not None:
-            self.names[name] = message
+            self.names[name], message.has_name_tag = message, True
         self._join(message)
 
     def end(self, message: Message, state: str = "gone") -> None:
-        message.state, message.blocks_name = state, False
+        message.state, message.blocks_name, message.has_name_tag = state, False, False
         if message.group is not None:
             group = self.groups[message.group]
             group.remove(message)
@@ -85,6 +86,8 @@ class Model:
             self.end(bodiless[0])
 
     def shown_state(self, message: Message) -> str | None:
+        if message.state == "taken" and (message.group is not None or message.has_name_tag):
+            return "taken"  # without a body, it looks like a replaced message that still runs
         if not message.has_body or message.state in ("gone", "purged"):
             return None
         is_due = message.state == "delayed" and message.due_ms <= self.now_ms
