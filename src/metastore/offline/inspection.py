@@ -10,6 +10,8 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import asdict, astuple, replace
 
+from metastore.activity.content import Content
+from metastore.activity.queues import NAME_END
 from metastore.engines.contract import LogRecord, RecoveredLog, SnapshotMeta
 from metastore.engines.records import KeyValue
 from metastore.engines.sessions import SESSION_ROW
@@ -42,6 +44,7 @@ from metastore.transport.protocol.operations import (
     Alarm,
     AlarmChange,
     Cancel,
+    CancelFlag,
     Claim,
     Compact,
     Compare,
@@ -49,6 +52,8 @@ from metastore.transport.protocol.operations import (
     CompareTarget,
     DeleteRange,
     Enqueue,
+    ExtendedCancel,
+    ExtendedEnqueue,
     ExtendedPut,
     Flag,
     Hash,
@@ -69,6 +74,7 @@ from metastore.transport.protocol.operations import (
     Txn,
     Unquarantine,
 )
+from metastore.transport.protocol.properties import PROPERTIES, Properties
 from metastore.transport.protocol.schema import (
     decode_batch,
     decode_internal_or_none,
@@ -77,6 +83,7 @@ from metastore.transport.protocol.schema import (
 )
 
 BYTES_SHOWN_MAX = 64
+_PROPERTIES_KEY = re.compile(rb"%s%s[0-9]{20}\Z" % (NAME_END, PROPERTIES))
 
 Formatter = Callable[[bytes], str]  # formats a key or a value
 
@@ -255,7 +262,7 @@ def _live_keys(state: State) -> Iterator[KeyValue]:
 
 def _key(record: KeyValue, shown: Formatter) -> dict[str, Any]:
     key, value, create, mod, version, lease = record
-    fields: dict[str, Any] = {"key": shown(key), "value": shown(value)}
+    fields: dict[str, Any] = {"key": shown(key), "value": _value(key, value, shown)}
     fields |= {"create_revision": create, "mod_revision": mod, "version": version}
     return fields | ({"lease": f"{lease:x}"} if lease else {})
 
@@ -368,6 +375,10 @@ def _of_keys(operation: Operation, shown: Formatter) -> str:
                 tags = {"group": operation.group, "unique": operation.unique}
                 options |= {name: shown(tag) for name, tag in tags.items() if tag}
                 options["unique_ms"] = operation.unique_ms
+            if isinstance(operation, ExtendedEnqueue):
+                terms = operation.expires_ms, operation.group_limit, operation.content
+                options |= _properties(Properties(0, *terms), shown)
+                options["replace"] = operation.replaces
             given = "".join(f", {name}={number}" for name, number in options.items() if number)
             return f"add the message {shown(value)} to {shown(queue)}{given}"
         case Claim(queue=queue, count=count, lease=lease, limit=limit):
@@ -375,6 +386,8 @@ def _of_keys(operation: Operation, shown: Formatter) -> str:
             return f"claim at most {count} messages of {shown(queue)} under lease {lease:x}{bound}"
         case Cancel(queue=queue, message_id=message_id):
             return f"cancel the message {shown(message_id)} of {shown(queue)}"
+        case ExtendedCancel():
+            return _extended_cancel(operation, shown)
         case Requeue(queue=queue, message_id=message_id):
             return f"requeue the dead letter {shown(message_id)} of {shown(queue)}"
         case Settle(queue=queue, index_key=index_key, ending=ending):
@@ -386,6 +399,32 @@ def _of_keys(operation: Operation, shown: Formatter) -> str:
         case Hash(revision=revision):
             return f"hash at revision {revision}"
     return ""
+
+
+def _extended_cancel(cancel: ExtendedCancel, shown: Formatter) -> str:
+    if not cancel.message_id and not cancel.unique:
+        return f"enable the properties of messages, for {shown(cancel.queue)}"
+    what = "the messages with the name" if cancel.unique else "the message"
+    running = ", also if running" if cancel.flags & CancelFlag.RUNNING else ""
+    target = shown(cancel.unique or cancel.message_id)
+    return f"cancel {what} {target} of {shown(cancel.queue)}{running}"
+
+
+def _properties(properties: Properties, shown: Formatter) -> dict[str, object]:
+    """Returns the fields with the names of the headers, whose values can hold secrets."""
+    content = Content.of(properties)
+    names = " ".join(shown(name.encode()) for name in content.headers)
+    attempts = "unlimited" if content.max_attempts is None else content.max_attempts
+    numbers = {name: getattr(properties, name) for name in ("due_ms", "expires_ms", "group_limit")}
+    return numbers | {"max_attempts": attempts, "header_names": names and f"[{names}]"}
+
+
+def _value(key: bytes, value: bytes, shown: Formatter) -> str:
+    """Formats the value of a key, but not the headers in the properties of a message."""
+    if not _PROPERTIES_KEY.search(key):
+        return shown(value)
+    fields = _properties(parsed, shown) if (parsed := Properties.parse(value)) else {}
+    return "<properties" + "".join(f" {name}={one}" for name, one in fields.items() if one) + ">"
 
 
 def _of_leases(operation: Operation) -> str:
@@ -433,7 +472,9 @@ def _name_of(operation: Operation) -> str:
 
 
 def _put(put: Put, shown: Formatter) -> str:
-    stored = "its current value" if put.flags & Flag.IGNORE_VALUE else shown(put.value)
+    stored = (
+        "its current value" if put.flags & Flag.IGNORE_VALUE else _value(put.key, put.value, shown)
+    )
     lease_text = f" under lease {put.lease:x}" if put.lease else ""
     lease_text = " under its current lease" if put.flags & Flag.IGNORE_LEASE else lease_text
     return f"put {shown(put.key)} = {stored}{lease_text}"
@@ -463,7 +504,7 @@ def _steps(operations: Iterable[Operation], shown: Formatter) -> str:
 
 def _compare(compare: Compare, shown: Formatter) -> str:
     operand = compare.operand
-    value = shown(operand) if isinstance(operand, bytes) else str(operand)
+    value = _value(compare.key, operand, shown) if isinstance(operand, bytes) else str(operand)
     keys = keys_shown(compare.key, compare.range_end, shown)
     return (
         f"{CompareTarget(compare.target).name.lower()} of {keys} {_SIGNS[compare.result]} {value}"

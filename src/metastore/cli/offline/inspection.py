@@ -58,7 +58,8 @@ def inspect(
     metastore inspect --verify /var/lib/metastore
     metastore inspect --verify monday.backup
 
-    Long keys and values are abbreviated, except with `-o json`.
+    Long keys and values are abbreviated, except with `-o json`. The values of a message's headers
+    are never shown.
 
     With --verify, the command checks the log, the snapshots and the state. For each part, it
     reports the first damage that it finds, by file and byte offset or by index. It never writes or

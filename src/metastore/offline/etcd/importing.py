@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from metastore.activity.queues import tagged_queue
+from metastore.activity.queues import extended_queue, tagged_queue
 from metastore.base.external_sort import ExternalSorter
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
 from metastore.engines.files import Files
@@ -141,8 +141,12 @@ class _EtcdContent:
             is_live = is_newest and not is_tombstone(record)
             if is_live:
                 self.state.keys.live_bytes += record_bytes(record)
-                # etcd's format has no place for TAGS_ROW, without which groups stay stuck.
-                self.state.keys.has_tags |= bool(tagged_queue(record[KEY], record[VALUE]))
+                # etcd's format has no place for TAGS_ROW and PROPERTIES_ROW, without which groups
+                # stay stuck, and properties are ignored.
+                keys = self.state.keys
+                keys.has_properties |= bool(extended_queue(record[KEY], record[VALUE]))
+                keys.has_tags |= bool(tagged_queue(record[KEY], record[VALUE]))
+                keys.has_tags |= keys.has_properties
             if not is_live or not record[LEASE] or leases.exists(record[LEASE]):
                 yield record
             else:

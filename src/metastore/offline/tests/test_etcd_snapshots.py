@@ -412,15 +412,23 @@ def test_several_grants_of_one_range_are_combined(tmp_path: Path) -> None:
         assert store._state.auth.roles["r"] == ((auth.Permission.READWRITE, b"a", b"b"),)
 
 
-@pytest.mark.parametrize(("name", "has_tags"), [(b"0" * 20, True), (b"python", False)])
+@pytest.mark.parametrize(
+    ("key", "value", "has_tags", "has_properties"),
+    [
+        (b"attributes/" + b"0" * 20, b"0 0  ann", True, False),
+        (b"attributes/python", b"0 0  ann", False, False),
+        (b"attached/" + b"0" * 20, b"0 0 3 ", True, True),
+        (b"attached/python", b"0 0 3 ", False, False),
+    ],
+)
 def test_a_restored_store_respects_tags_if_the_etcd_snapshot_has_one(
-    tmp_path: Path, name: bytes, has_tags: bool
+    tmp_path: Path, key: bytes, value: bytes, has_tags: bool, has_properties: bool
 ) -> None:
-    tag = record(b"_queues/mails/#attributes/" + name, 2, value=b"0 0  ann")
+    tag = record(b"_queues/mails/#" + key, 2, value=value)
     header = SnapshotHeader(SnapshotMeta(40, 4, Membership().encode()), 3, 0)
     rows = State(MemoryRecords()).meta_rows()
     write_snapshot(tmp_path / "backup", Files(), header, [tag, record(b"later", 3)], [], rows)
     export_snapshot(tmp_path / "backup", tmp_path / "etcd", quiet)
     make(tmp_path / "etcd", tmp_path / "node")
     with opened(tmp_path / "node") as store:
-        assert store.has_tags == has_tags
+        assert (store.has_tags, store._state.keys.has_properties) == (has_tags, has_properties)

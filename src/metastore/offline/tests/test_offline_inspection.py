@@ -47,6 +47,8 @@ from metastore.transport.protocol.operations import (
     Compact,
     ComputeDigest,
     Enqueue,
+    ExtendedCancel,
+    ExtendedEnqueue,
     LeaderAlarm,
     LeaseExpire,
     LeaseGrant,
@@ -61,6 +63,7 @@ from metastore.transport.protocol.operations import (
 )
 
 engines = pytest.mark.parametrize("engine", ENGINES)
+CONTENT = b'{"headers":{"auth":"s3cret"},"max_attempts":2}'
 
 
 def pieces(path: Path, **wanted: Any) -> dict[str, list[dict[str, Any]]]:
@@ -250,6 +253,14 @@ class AppendText(Operation, frozen=True):
             TaggedEnqueue(b"q", b"v", 0, 0, 0, 0, b"g", b"n", 5),
             "add the message 'v' to 'q', group='g', unique='n', unique_ms=5",
         ),
+        (
+            ExtendedEnqueue(b"q", b"v", 0, 0, 0, 0, b"g", b"n", 0, 9, 3, 1, CONTENT),
+            "add the message 'v' to 'q', group='g', unique='n', expires_ms=9, group_limit=3, "
+            "max_attempts=2, header_names=['auth'], replace=True",
+        ),
+        (ExtendedCancel(b"q", b"1", b"", 1), "cancel the message '1' of 'q', also if running"),
+        (ExtendedCancel(b"q", b"", b"n", 0), "cancel the messages with the name 'n' of 'q'"),
+        (ExtendedCancel(b"q", b"", b"", 0), "enable the properties of messages, for 'q'"),
         (Requeue(b"q", b"1"), "requeue the dead letter '1' of 'q'"),
         (AppendText(b"k", 3), "append text key='k' count=3"),
     ],
