@@ -4,6 +4,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from itertools import islice
+from typing import Any
 
 import click
 
@@ -21,7 +22,7 @@ from metastore.cli.activity.listing import (
     to_json,
     when,
 )
-from metastore.cli.activity.queue_tables import show_message, show_queue, show_state
+from metastore.cli.activity.queue_tables import CANCELLED, show_message, show_queue, show_state
 from metastore.cli.exit_codes import ExitCode, fail, warn
 from metastore.cli.streams import echo
 from metastore.cli.terminal.printing import (
@@ -43,11 +44,14 @@ MESSAGES_SHOWN = 20
 class QueueActions:
     """Each method prints its result in the format `output`, and exits with 1 if it has failed."""
 
-    def __init__(self, requests: Requests, namespace: bytes, name: bytes, output: str) -> None:
+    def __init__(
+        self, requests: Requests, namespace: bytes, name: bytes, output: str, *, shows_headers: bool
+    ) -> None:
         self._requests = requests
         self._namespace = namespace
         self._name = name
         self._output = output
+        self._shows_headers = shows_headers
         self._title = f"the queue {display_name(namespace + name)}"
         self._control = QueueControl(requests, queue_prefix(namespace, name))
         self._lookup = QueueLookup(requests, queue_prefix(namespace, name))
@@ -71,18 +75,23 @@ class QueueActions:
 
     def _show(self, message: MessageInfo) -> None:
         if self._output == TABLE:
-            show_message(message)
+            show_message(message, shows_headers=self._shows_headers)
         else:
-            write_document(to_json(message), self._output)
+            write_document(self._to_json(message), self._output)
         if message.state in ("ready", "blocked", "delayed"):
             self._warn_if_paused()
+
+    def _to_json(self, message: MessageInfo) -> Any:
+        return to_json(message) | ({"headers": message.headers} if self._shows_headers else {})
 
     def show_group(self, group: bytes) -> None:
         where = f"in the group {display_name(group)}"
         if first := run(self._lookup.first_of(group)):
             self._show(first[0])
+            if (count := first[0].slot_count) > 1:
+                warn(f"{count} messages {where} have a slot; list them with --state taken or ready")
         elif run(self._lookup.count(group)):
-            fail(f"the first message {where} is gone; list the others with --state blocked")
+            fail(f"a message with a slot {where} is gone; list the others with --state blocked")
         else:
             fail(f"{self._title} has no waiting or taken messages {where}")
 
@@ -96,11 +105,11 @@ class QueueActions:
             return
         if sys.stdout.isatty():  # no progress bar here, because it would overwrite the output
             for message in islice(messages, limit):
-                write_item(to_json(message), self._output)
+                write_item(self._to_json(message), self._output)
         else:
             with progress_bar() as show:
                 for count, message in enumerate(islice(messages, limit), 1):
-                    write_item(to_json(message), self._output)
+                    write_item(self._to_json(message), self._output)
                     show(f"exported {count} messages", count, 0)
         if next(messages, None) is not None:
             warn("there are more messages; omit --limit to export all of them")
@@ -131,11 +140,19 @@ class QueueActions:
         self._warn_if_paused()
         self._fail_for(missed, "is not waiting for a retry")
 
-    def cancel(self, ids: Sequence[str]) -> None:
-        missed = [given for given in ids if not run(self._control.cancel(given))]
+    def cancel(self, ids: Sequence[str], *, running: bool) -> None:
+        missed = [given for given in ids if not run(self._control.cancel(given, running=running))]
         count = len(ids) - len(missed)
         self._report(f"cancelled {_counted(count, 'message')}", {"cancelled": count})
-        self._fail_for(missed, "was not cancelled")
+        self._fail_for(missed, "was not cancelled", if_taken="; pass --running to stop it")
+
+    def cancel_unique(self, name: bytes, *, running: bool) -> None:
+        named = f"with the unique name {display_name(name)}"
+        if not run(self._control.cancel(None, unique=name, running=running)):
+            hint = "" if running else "; pass --running to stop a taken one"
+            fail(f"{self._title} has no message {named} that can be cancelled{hint}")
+        kind = "waiting and running" if running else "waiting"
+        self._report(f"cancelled the {kind} messages {named}", {"is_changed": True})
 
     def purge(self, *, is_confirmed: bool) -> None:
         queue = self._read_info()
@@ -203,22 +220,24 @@ class QueueActions:
         if run(self._control.is_paused()):
             warn(f"{self._title} is paused, so its messages wait for --resume")
 
-    def _fail_for(self, ids: Sequence[str], problem: str) -> None:
+    def _fail_for(self, ids: Sequence[str], problem: str, if_taken: str = "") -> None:
         for message_id in ids:
             message = run(self._lookup.message(message_id))
-            warn(f"message {message_id} {problem}: it is {_condition(message)}")
+            warn(f"message {message_id} {problem}: it is {_condition(message, if_taken)}")
         if ids:
             raise click.exceptions.Exit(ExitCode.FAILED)
 
 
-def _condition(message: MessageInfo | None) -> str:
+def _condition(message: MessageInfo | None, if_taken: str = "") -> str:
     if message is None:
         return "done, cancelled or unknown"
+    if message.is_cancelled:
+        return f"already {CANCELLED}, but its run has not ended"
     return {
         "ready": "ready",
         "blocked": "blocked behind another message of its group",
         "delayed": f"scheduled to run {when(message.due)}",
-        "taken": "taken by a worker",
+        "taken": f"taken by a worker{if_taken}",
         "dead": "a dead letter; use --requeue or --discard",
     }[message.state]
 

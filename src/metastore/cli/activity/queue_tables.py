@@ -1,6 +1,7 @@
 """Prints queues and their messages as tables."""
 
 from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
 
 from metastore.activity.blocked_groups import GROUPS_SHOWN, BlockedGroup
 from metastore.activity.messages import BODY_BYTES_MAX, MESSAGE_STATES, MessageInfo, MessageState
@@ -22,6 +23,7 @@ from metastore.cli.activity.listing import (
 from metastore.cli.streams import echo
 
 CHARACTERS_SHOWN = 60  # tables cut a message body to this length
+CANCELLED = "cancelled or replaced"
 
 
 def show_queues(queues: Sequence[QueueInfo]) -> None:
@@ -50,7 +52,7 @@ def show_queue(queue: QueueInfo, limit: int) -> None:
             "state": _state(queue),
             **dict(zip(MESSAGE_STATES, _counts(queue), strict=True)),
             "oldest ready": when(queue.waiting_since),
-            **({"oldest blocked": when(queue.blocked_since)} if queue.blocked_count else {}),
+            **({"oldest blocked": _since(queue.blocked_since)} if queue.blocked_count else {}),
         }
     )
     if queue.consumers:
@@ -95,14 +97,16 @@ def show_state(state: MessageState, listed: Iterable[MessageInfo], owner: str) -
     write_rows(*_with_groups(columns, rows, messages), f"the {owner} has no {state} messages")
 
 
-def show_message(message: MessageInfo) -> None:
+def show_message(message: MessageInfo, *, shows_headers: bool) -> None:
     facts: dict[str, object] = {
         "id": message.id,
-        "state": message.state,
+        "state": f"{message.state}, but {CANCELLED}" if message.is_cancelled else message.state,
         "attempts": message.attempts,
     }
     if message.group is not None:
         facts["group"] = display_name(encode_name(message.group))
+    if _shares_slots(message):
+        facts |= {"group limit": message.group_limit or "-", "slots in use": message.slot_count}
     if message.blocked_count:
         facts["behind it"] = message.blocked_count
     if message.postponements:
@@ -114,9 +118,17 @@ def show_message(message: MessageInfo) -> None:
     elif message.due:
         label = "next attempt" if message.state == "delayed" else "ready since"
         facts[label] = f"{message.due:%Y-%m-%d %H:%M:%S} UTC ({when(message.due)})"
+    if message.expires:
+        facts["expires"] = f"{message.expires:%Y-%m-%d %H:%M:%S} UTC ({when(message.expires)})"
+    if message.max_attempts:
+        facts["max attempts"] = message.max_attempts
+    if message.headers:
+        facts["headers"] = ", ".join(message.headers)
     if message.task_id:
         facts["task"] = f"{message.task_name} {message.task_id}"
     write_facts(facts)
+    for name, value in message.headers.items() if shows_headers else ():
+        write_section(f"header {name}:", value)
     if message.failures and (first := message.failures[0].attempt) > 1:
         write_section(f"the failures before attempt {first} are no longer stored")
     for failure in message.failures:
@@ -124,35 +136,47 @@ def show_message(message: MessageInfo) -> None:
         process = f" on {failure.host}:{failure.pid}" if failure.host else ""
         title = f"attempt {failure.attempt} failed{time}{process}:"
         write_section(title, failure.traceback or failure.reason)
-    body = message.body.decode(errors="backslashreplace")
-    write_section(f"body ({message.size_bytes} bytes):", body)
+    if not message.is_cancelled:
+        body = message.body.decode(errors="backslashreplace")
+        write_section(f"body ({message.size_bytes} bytes):", body)
 
 
 def _show_groups(queue: QueueInfo) -> None:
     if queue.blocked_groups:
         echo()
+    has_limits = any(one.group_limit for one in queue.blocked_groups)
     rows = [
         (
             display_name(encode_name(one.name)),
             one.blocked_count,
-            when(one.blocked_since),
+            _since(one.blocked_since),
+            *((one.group_limit or "-", one.slot_count) if has_limits else ()),
             one.first_id,
             _first_state(one),
             brief(one.first_reason),
         )
         for one in queue.blocked_groups
     ]
-    write_rows(("group", "blocked", "since", "first message", "state", "reason"), rows)
+    slots = ("limit", "slots in use", "longest in a slot") if has_limits else ("first message",)
+    write_rows(("group", "blocked", "since", *slots, "state", "reason"), rows)
     if count := queue.unlisted_blocked_count:
         # Stuck groups come first, so some can be missing only if they fill the list.
-        is_cut = sum(bool(one.first_reason) for one in queue.blocked_groups) >= GROUPS_SHOWN
+        stuck = [one for one in queue.blocked_groups if one.first_reason or one.is_hung]
+        is_cut = len(stuck) >= GROUPS_SHOWN
         others = "other groups, which can be stuck too" if is_cut else "other groups"
         echo(f"and {count} more blocked in {others}; Queue.groups() lists all groups")
     if queue.are_groups_sampled:
         echo("these groups are from a sample, so another one can be stuck, larger or older")
 
 
+def _since(blocked_since: datetime | None) -> str:
+    is_delayed = blocked_since is not None and blocked_since > datetime.now(UTC)
+    return "not due yet" if is_delayed else when(blocked_since)
+
+
 def _first_state(group: BlockedGroup) -> str:
+    if group.is_hung and group.group_limit:
+        return "all slots hang"
     if group.first_state == "delayed":
         return f"delayed, due {when(group.first_due)}"
     return group.first_state or "unknown"
@@ -189,23 +213,33 @@ def _show_messages(title: str, messages: Sequence[MessageInfo]) -> None:
 def _with_groups(
     columns: Sequence[str], rows: Sequence[Sequence[object]], messages: Sequence[MessageInfo]
 ) -> tuple[Sequence[str], Sequence[Sequence[object]]]:
-    """Adds two columns after the ID, if any of the messages has a group."""
+    """Adds two columns after the ID if any of the messages has a group, and two more for limits."""
     if all(message.group is None for message in messages):
         return columns, rows
-    return (columns[0], "group", "behind it", *columns[1:]), [
-        (row[0], *_group_cells(message), *row[1:])
+    added = ["group", "behind it"]
+    if any(map(_shares_slots, messages)):
+        added += "limit", "slots in use"
+    return (columns[0], *added, *columns[1:]), [
+        (row[0], *_group_cells(message)[: len(added)], *row[1:])
         for row, message in zip(rows, messages, strict=True)
     ]
 
 
-def _group_cells(message: MessageInfo) -> tuple[str, object]:
+def _shares_slots(message: MessageInfo) -> bool:
+    return bool(message.group_limit) or message.slot_count > 1
+
+
+def _group_cells(message: MessageInfo) -> tuple[object, ...]:
     if message.group is None:
-        return "-", "-"
-    is_first = message.state not in ("blocked", "dead")
-    return display_name(encode_name(message.group)), message.blocked_count if is_first else "-"
+        return "-", "-", "-", "-"
+    name = display_name(encode_name(message.group))
+    behind = "-" if message.state in ("blocked", "dead") else message.blocked_count
+    return name, behind, message.group_limit or "-", message.slot_count
 
 
 def _summary(message: MessageInfo) -> str:
+    if message.is_cancelled:
+        return f"({CANCELLED})"
     if message.task_id:  # never truncate the task ID, because `revoke` needs it
         return printable(f"{message.task_name[-CHARACTERS_SHOWN:]} {message.task_id}")
     text = display_name(message.body[:BODY_BYTES_MAX])

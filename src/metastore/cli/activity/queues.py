@@ -51,9 +51,9 @@ def _checked_id(given: str) -> str:
         raise click.BadParameter(str(error)) from None
 
 
-def _checked_group(given: str) -> bytes:
+def _checked_tag(given: str, label: str) -> bytes:
     try:
-        return to_tag(os.fsencode(given), "a group")
+        return to_tag(os.fsencode(given), label)
     except InvalidRequest as error:
         raise click.BadParameter(str(error).partition(";")[0]) from None
 
@@ -103,12 +103,31 @@ def _ids_option(name: str, text: str, *, allows_all: bool = True) -> Callable[[A
 )
 @click.option(
     "--group",
-    type=_checked_group,
+    type=lambda given: _checked_tag(given, "a group"),
     metavar="GROUP",
-    help="Show the first message of this group, or limit --state or --purge to the group.",
+    help="Show the message that has had a slot of this group the longest, which is the first "
+    "message of an ordered group. Or limit --state or --purge to the group.",
+)
+@click.option(
+    "--show-headers",
+    is_flag=True,
+    help="Also print the values of the headers, which can hold secrets. It applies to a single "
+    "message, and to an export with --state and -o json.",
 )
 @_ids_option("--retry-now", "End the wait for a retry of this message, or of `all` messages.")
 @_ids_option("--cancel", "Delete this ready, blocked or delayed message.", allows_all=False)
+@click.option(
+    "--cancel-unique",
+    type=lambda given: _checked_tag(given, "a unique name"),
+    metavar="UNIQUE",
+    help="Delete the ready, blocked and delayed messages that were sent with this unique name.",
+)
+@click.option(
+    "--running",
+    is_flag=True,
+    help="With --cancel or --cancel-unique, also cancel a taken message. Its consumer is told to "
+    "stop, and the message is not retried.",
+)
 @click.option(
     "--purge",
     is_flag=True,
@@ -141,6 +160,8 @@ def queues(
     yes: bool,
     limit: int | None,
     group: bytes | None,
+    running: bool,
+    show_headers: bool,
     output: str,
     **options: Any,
 ) -> None:
@@ -157,6 +178,7 @@ def queues(
     metastore queues mails --message 12070000
     metastore queues mails --group ann --state blocked
     metastore queues mails --retry-now all
+    metastore queues mails --cancel 12070000 --running
     metastore queues mails --state dead -o json > dead.jsonl
     metastore queues mails --requeue all
 
@@ -178,6 +200,11 @@ def queues(
     if limit and (given or group) and not options["state"]:
         other = given[0] if given else "--group alone"
         ctx.fail(f"--limit only shortens listings, and cannot be combined with {other}")
+    if running and not (options["cancel"] or options["cancel_unique"]):
+        ctx.fail("--running needs --cancel or --cancel-unique")
+    is_export = options["state"] and output != TABLE
+    if show_headers and not (options["message"] or is_export or (group and not given)):
+        ctx.fail("--show-headers needs --message, --group alone, or --state with -o json")
     with open_client(ctx, Client) as client:
         requests = client._make_backend()
         if name is None:
@@ -192,9 +219,11 @@ def queues(
                     f"taking '{display_name(found.name)}' as the queue's name; if that is wrong, "
                     "undo this with --resume, and pass the queue's namespace as --namespace"
                 )
-        queue = QueueActions(requests, found.namespace, found.name, output)
+        queue = QueueActions(
+            requests, found.namespace, found.name, output, shows_headers=show_headers
+        )
         if not group:
-            _act(ctx, queue, options, limit, yes=yes)
+            _act(ctx, queue, options, limit, yes=yes, running=running)
         elif options["purge"]:
             queue.purge_group(group, is_confirmed=yes)
         elif options["state"]:
@@ -210,6 +239,7 @@ def _act(
     limit: int | None,
     *,
     yes: bool,
+    running: bool,
 ) -> None:
     if options["pause"]:
         queue.pause()
@@ -222,7 +252,9 @@ def _act(
     elif options["retry_now"]:
         queue.retry_now(options["retry_now"])
     elif options["cancel"]:
-        queue.cancel(options["cancel"])
+        queue.cancel(options["cancel"], running=running)
+    elif options["cancel_unique"]:
+        queue.cancel_unique(options["cancel_unique"], running=running)
     elif options["purge"]:
         queue.purge(is_confirmed=yes)
     elif options["requeue"]:
