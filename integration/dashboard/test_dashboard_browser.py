@@ -461,6 +461,35 @@ def test_a_group_is_shown_with_its_blocked_messages(
         client.delete("groups/", prefix=True)
 
 
+@pytest.mark.parametrize("width", [1280, 390])
+def test_a_limited_group_and_a_cancelled_run_are_shown_with_their_properties(
+    one_node: LocalCluster, open_page: Open, width: int
+) -> None:
+    with one_node.client() as client:
+        files = client.namespace("limits/").queue("files", ttl_s=600)
+        options = {"headers": {SCRIPT: "s3cret"}, "expires_s": 7200, "max_attempts": 4}
+        first_id, *_ = [files.put("a.pdf", group="ann", group_limit=2, **options) for _ in "abcde"]
+        with files.take(), files.take():
+            files.cancel(first_id, running=True)
+            for delay_s in (0, 1000):
+                files.put("", group="bob", delay_s=delay_s)
+            page = open_page(one_node.etcd_endpoints[0], "jobs?prefix=limits/", width)
+            page.get_by_role("link", name="limits/files").click()
+            groups = ["limit 2, 2 slots in use, show", "1 blocked message, not due yet"]
+            api.expect(page.locator(".group")).to_contain_text(groups)
+            cancelled = page.locator(".message").first
+            api.expect(cancelled).to_contain_text("but cancelled or replaced")
+            api.expect(cancelled).to_contain_text(f"at most 4 attempts, headers: {SCRIPT}")
+            assert page.locator("main img, main script").count() == 0
+            assert page.evaluate("document.documentElement.scrollWidth") <= width
+            page.get_by_role("link", name="show its taken messages").click()
+            api.expect(page.locator(".details h3")).to_have_text(["Only the group ann"])
+            api.expect(page.locator(".message .text")).to_have_text(["(no body)", "a.pdf"])
+            page.get_by_role("link", name=f"ID {first_id}").click()
+            api.expect(page.locator(".details h3")).to_have_text([f"Message {first_id}"])
+        client.delete("limits/", prefix=True)
+
+
 def test_a_stuck_group_is_shown_first_and_stays_in_place_while_other_messages_flow(
     one_node: LocalCluster, open_page: Open
 ) -> None:
