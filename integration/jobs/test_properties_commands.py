@@ -123,7 +123,7 @@ def test_a_load_of_version_2_keeps_the_rollback_to_release_0_3(
     for text in "12":
         first.queue("mails").put(text, group="ann", unique=text)
     (tmp_path / "keys").write_text(command(node, "dump").stdout)
-    monkeypatch.delattr("metastore.cli.bulk.ExtendedCancel")
+    monkeypatch.setattr("metastore.cli.bulk.ExtendedCancel", lambda *_: pytest.fail("it was sent"))
     command(node, "load", str(tmp_path / "keys"))
 
 
