@@ -42,6 +42,8 @@ from metastore.transport.protocol.operations import (
     Compact,
     Ending,
     Enqueue,
+    ExtendedCancel,
+    ExtendedEnqueue,
     ExtendedPut,
     Flag,
     Hash,
@@ -265,6 +267,7 @@ def _of_queues_and_counters(rng: random.Random, lease: int) -> Operation:
     queue, message_id, delay_ms = b"q/", b"0" * 20, rng.choice((0, 0, 900))
     index_key = ready_key(message_id, 0)
     planted = [schema.put(queue + key, b"0") for key in (index_key, BODIES + message_id)]
+    extended = rng.choice((0, 600)), rng.randint(0, 2), rng.randint(0, 1)  # expiry, limit, flags
     return rng.choice(
         (
             schema.txn([], planted),
@@ -272,7 +275,9 @@ def _of_queues_and_counters(rng: random.Random, lease: int) -> Operation:
             Claim(queue, rng.randint(1, 12), lease, rng.choice((None, 30))),
             Settle(queue, index_key, lease, 1 << 62, rng.choice(list(Ending)), delay_ms, b""),
             TaggedEnqueue(queue, b"", 0, 0, 0, 0, b"g", rng.choice((b"", b"n")), delay_ms),
+            ExtendedEnqueue(queue, b"", delay_ms, 0, 0, 0, b"g", b"n", 0, *extended, b"{}"),
             Cancel(queue, message_id),
+            ExtendedCancel(queue, *rng.choice(((message_id, b""), (b"", b"n"))), rng.randint(0, 1)),
             Hit(b"l/", b"%d" % rng.randint(0, 3), 1, 9_000, rng.choice((None, 2)), 3, 0),
             Add(b"n", 1, 0),
         )

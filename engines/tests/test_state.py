@@ -109,6 +109,7 @@ def test_rows_are_sorted_by_name() -> None:
         b"cursor",
         b"lease",
         b"leased",
+        b"properties",
         b"reply",
         b"scalars",
         b"session",

@@ -29,6 +29,8 @@ from metastore.transport.protocol.operations import (
     Compact,
     Ending,
     Enqueue,
+    ExtendedCancel,
+    ExtendedEnqueue,
     ExtendedPut,
     Flag,
     Hit,
@@ -39,8 +41,13 @@ from metastore.transport.protocol.operations import (
     Settle,
     TaggedEnqueue,
 )
-from metastore.transport.protocol.queue_keys import BODIES, RANK_DIGITS, TAKEN
-from metastore.transport.protocol.rules import PRIORITY_MAX, PRIORITY_MIN, TIME_MS_MAX
+from metastore.transport.protocol.queue_keys import BODIES, NO_ATTEMPTS, RANK_DIGITS, TAKEN
+from metastore.transport.protocol.rules import (
+    GROUP_LIMIT_MAX,
+    PRIORITY_MAX,
+    PRIORITY_MIN,
+    TIME_MS_MAX,
+)
 
 SEQUENCES, ENTRIES = 3, 60  # of one round, and of one sequence
 LEASE = 7
@@ -50,6 +57,7 @@ PRIORITIES = (0, 0, 1, PRIORITY_MIN, PRIORITY_MAX)
 LIMITS = (b"l/", b"l/", b"l/", b"l/~", b"q/ready/")
 NAMES = (b"a", b"a", b"b", b"n" * 256)
 COUNTERS = {prefix + name: (prefix, name) for prefix in LIMITS for name in NAMES}
+NOTES = (b"", b"note", b"7 7", NO_ATTEMPTS)
 LARGE_BYTES = 1_400_000
 _NUMBER = re.compile(rb"\d{1,30}")
 _PLACE = re.compile(rb"(.*)((?:ready|timed|due)/[\d-]{40})", re.DOTALL)
@@ -61,6 +69,8 @@ class Forger:
     def __init__(self, seed: str) -> None:
         self.rng = random.Random(seed)
         self.now_ms = 1_800_000_000_000
+        # Until the first operation of cluster version 3, the state machine follows other rules.
+        self.extended_share = self.rng.choice((0, 0.02, 0.6, 0.6, 0.6))
 
     def request(self, store: Store) -> list[Operation]:
         rng = self.rng
@@ -120,7 +130,7 @@ class Forger:
 
     def _use(self, store: Store, items: list[tuple[bytes, bytes]]) -> Iterator[Operation]:
         rng = self.rng
-        kind, queue, lease = rng.randrange(24), rng.choice(QUEUES), rng.choice((0, LEASE))
+        kind, queue, lease = rng.randrange(32), rng.choice(QUEUES), rng.choice((0, LEASE))
         duration_ms = rng.choice((1, 1_000, 1_000, 1_000, 10_000, TIME_MS_MAX))
         places = [place for key, _ in items if (place := _PLACE.fullmatch(key))]
         if kind < 9:
@@ -129,18 +139,18 @@ class Forger:
             yield Hit(
                 rng.choice(LIMITS), rng.choice(NAMES), amount, duration_ms, limit, counters_max, 0
             )
-        elif kind < 11:
+        elif kind < 11 or 24 <= kind < 27:
             delay_ms = rng.choice((0, 0, duration_ms))
             for priority in rng.choices(PRIORITIES, k=rng.choice((1, 1, 12))):
                 yield self._enqueue(queue, delay_ms, priority, duration_ms)
-        elif kind < 14:
+        elif kind < 14 or 27 <= kind < 29:
             yield Claim(
                 queue, rng.choice((0, 1, 3, 250)), lease, rng.choice((None, None, 1, 5, 10_000))
             )
-        elif kind < 18 and places:
+        elif (kind < 18 or kind == 29) and places:
             prefix, place = rng.choice(places).groups()
             prefix, ending = prefix.removesuffix(TAKEN), rng.choice(list(Ending))
-            delay_ms, note = rng.choice((0, duration_ms)), rng.choice((b"", b"note", b"7 7"))
+            delay_ms, note = rng.choice((0, duration_ms)), rng.choice(NOTES)
             yield Settle(prefix, place, lease, 1 << 62, ending, delay_ms, note)
         elif kind == 18 and items:
             key = rng.choice(items)[0]
@@ -148,7 +158,7 @@ class Forger:
             yield rng.choice((Add(key, rng.choice((1, -(1 << 63))), 0), sequential))
         elif kind >= 22 and (bodies := [key for key, _ in items if BODIES in key]):
             prefix, _, message_id = rng.choice(bodies).rpartition(BODIES)
-            yield rng.choice((Cancel, Cancel, Requeue))(prefix, message_id[: rules.SEQUENCE_DIGITS])
+            yield self._cancel_or_requeue(prefix, message_id[: rules.SEQUENCE_DIGITS])
         elif kind >= 20:
             revision = rng.choice((0, store.revision, max(1, store.revision - rng.randrange(20))))
             flags = {"count_only": rng.random() < 0.5, "no_count": rng.random() < 0.3}
@@ -163,10 +173,24 @@ class Forger:
     def _enqueue(self, queue: bytes, delay_ms: int, priority: int, window_ms: int) -> Operation:
         rng = self.rng
         group, name = rng.choice((b"", *NAMES)), rng.choice((b"", b"", b"", *NAMES))
-        if rng.random() < 0.4:
+        if rng.random() < 0.25:
             return Enqueue(queue, b"body", delay_ms, 0, priority, 0)
+        if rng.random() < self.extended_share:
+            replaces = int(bool(name) and rng.random() < 0.5)
+            tags = group, name, 0 if replaces else rng.choice((0, window_ms))
+            limit = rng.choice((0, 1, 2, 3, GROUP_LIMIT_MAX)) if group else 0
+            expires_ms, content = rng.choice((0, 0, 1, 2_000, TIME_MS_MAX)), rng.choice(NOTES)
+            fields = queue, b"body", delay_ms, 0, priority, 0, *tags
+            return ExtendedEnqueue(*fields, expires_ms, limit, replaces, content)
         delay_ms, window_ms = 0 if group else delay_ms, rng.choice((0, window_ms))
         return TaggedEnqueue(queue, b"body", delay_ms, 0, priority, 0, group, name, window_ms)
+
+    def _cancel_or_requeue(self, queue: bytes, message_id: bytes) -> Operation:
+        rng = self.rng
+        if rng.random() < self.extended_share:
+            target = rng.choice(((message_id, b""), (b"", rng.choice(NAMES))))
+            return ExtendedCancel(queue, *target, rng.randrange(2))
+        return rng.choice((Cancel, Cancel, Requeue))(queue, message_id)
 
 
 def play_round(seed: str, folder: Path) -> None:
