@@ -40,6 +40,7 @@ CROWDED_RECIPES = ("lock", "semaphore", "rate limit")  # these can have several 
 MIXED_SHARE = 0.5  # the share of runs in which each start of a node has its own settings
 LONG_LEASES_SHARE = 0.1  # the share of runs that last until the time of leases is recorded
 RECIPES_SHARE = 0.25  # the share of runs that draw recipes, which take twice as long
+PROPERTIES_SHARE = 0.4  # the share of runs with recipes that also send messages with properties
 EXCLUSION_SHARE = 0.65  # the share of suitable runs that are made to check mutual exclusion
 CROWDS_SHARE = 0.3  # the share of suitable runs with more callers than the gate has places
 DEPLOYMENTS_SHARE = 0.15
@@ -106,6 +107,8 @@ def draw(seed: int | str, *, engine: str | None = None) -> Options:
     recipes = _recipes(simulation.rng("recipes"))
     if "queue" in recipes and simulation.rng("queue operator").choice((False, True)):
         recipes += ("operator",)
+    if recipes and simulation.rng("properties").random() < PROPERTIES_SHARE:
+        recipes += ("properties",)
     options = Options(
         size=size,
         engine=engine or drawn_engine,

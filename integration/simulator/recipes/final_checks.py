@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+from integration.simulator.recipes import properties
 from integration.simulator.recipes.ledger import Commands, Ledger
 from integration.simulator.recipes.tag_ledger import check_groups, check_names
 from integration.simulator.recipes.user import RecipeUser
@@ -76,6 +77,11 @@ async def check_stored(workload: Workload, ledger: Ledger) -> None:
         ledger.check_messages(messages, ATTEMPTS_MAX)
         check_groups(ledger)
         check_names(ledger)
+        if "properties" in workload.rounds:
+            found = await workload.backend.range(*prefix_range(properties.PREFIX))
+            workload.property_ledger.check_stored(
+                {one.key.removeprefix(properties.PREFIX): one.value for one in found.items}
+            )
         if "replica" in workload.rounds:
             async with AsyncReplicatedMachine(workload.backend, "machine", Commands()) as new:
                 new._follower.save_commands = SAVE_COMMANDS

@@ -7,6 +7,7 @@ from contextlib import suppress
 from integration.simulator.cluster import SimulatedNodes
 from integration.simulator.recipes.final_checks import check_stored, wait_until_tidy
 from integration.simulator.recipes.ledger import Ledger
+from integration.simulator.recipes.properties import PropertyLedger
 from integration.simulator.recipes.user import RecipeUser
 from integration.simulator.recipes.workload import PROCESSES
 from integration.simulator.simulation import Violation
@@ -48,8 +49,9 @@ class Programs:
         self._slot_waits_s = SLOT_WAITS_S_MAX if queue_limit and "queue" in recipes else 0.0
         self._crowd_s = CALLER_S_MAX * (callers - 1)
         self._last_tasks: list[asyncio.Task[None]] = []
+        ledgers = self._ledger, PropertyLedger(self._ledger)
         self._users = [
-            RecipeUser(cluster, n, recipes, ttl_s, queue_limit, callers, self._ledger)
+            RecipeUser(cluster, n, recipes, ttl_s, queue_limit, callers, *ledgers)
             for n in range(PROCESSES)
             if recipes
         ]

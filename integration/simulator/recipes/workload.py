@@ -14,6 +14,7 @@ from random import Random
 from typing import Any
 
 from integration.simulator.options import CROWDED_RECIPES
+from integration.simulator.recipes import properties
 from integration.simulator.recipes.backend import SimulatedBackend
 from integration.simulator.recipes.faults import ProcessFaults
 from integration.simulator.recipes.ledger import Attempt, Commands, Ledger, Sending
@@ -71,6 +72,7 @@ class Workload:
         queue_limit: int | None,
         callers: int,
         ledger: Ledger,
+        property_ledger: properties.PropertyLedger,
         faults: ProcessFaults,
         rng: Random,
     ) -> None:
@@ -78,6 +80,7 @@ class Workload:
         self.ttl_s = ttl_s
         self._queue_limit = queue_limit
         self._ledger = ledger
+        self.property_ledger = property_ledger
         self._faults = faults
         self._rng = rng
         self._ids = count(number, PROCESSES)  # unique in the run
@@ -98,6 +101,9 @@ class Workload:
             max_attempts=ATTEMPTS_MAX,
             retry_delay_s=delay_s,
             limit=self._queue_limit,
+        )
+        self._extended = AsyncQueue(
+            backend, properties.QUEUE, ttl_s=self.ttl_s, retry_delay_s=delay_s / 4
         )
         self._meeting = AsyncBarrier(backend, "barrier", PROCESSES, self.ttl_s)
         self._workers = AsyncRegistry(backend, "registry")
@@ -128,6 +134,7 @@ class Workload:
             "producer": self._producer,
             "queue": self._queue,
             "operator": self._operator,
+            "properties": self._properties,
             "counter": self._counter,
             "barrier": self._barrier,
             "registry": self._registry,
@@ -276,6 +283,10 @@ class Workload:
             self._ledger.pauses.append(range(found[0].create_revision, found.revision + 1))
             await self._messages.resume()
             await self._messages.retry_all_now()
+
+    async def _properties(self) -> None:
+        text = str(next(self._ids))
+        await properties.play_round(self._extended, self.property_ledger, text, self._rng)
 
     async def _counter(self) -> None:
         ledger = self._ledger
