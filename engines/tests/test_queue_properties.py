@@ -460,6 +460,14 @@ def test_other_keys_of_version_3_are_left_alone_without_the_meta_row(machine):
     assert machine.keys() == [QUEUE + key for key in forged]
 
 
+def test_a_name_gets_no_mark_before_the_meta_row_exists(machine):
+    machine.run(named())
+    machine.claim()
+    machine.run(named())
+    machine.lose_claims()
+    assert (len(machine.bodies()), machine.under(BYPASSED)) == (2, [])
+
+
 def test_a_group_with_several_slots_is_malformed_without_the_meta_row(machine):
     machine.run(grouped(b"1"))
     ((key, value, *_),) = machine.under(GROUPS)
