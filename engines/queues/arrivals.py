@@ -127,6 +127,9 @@ def _place(
     """Stores all keys of a new message that the transaction has not, except its name."""
     message_id, now_ms = tag.message_id, queue.keys.now_ms
     own = {PROPERTIES + message_id: properties.encode()} if properties else {}
+    if properties is None and queue.keys.has_properties:
+        # `metastore load` can store properties that have lost their message, under any ID.
+        yield from queue.delete(PROPERTIES + message_id)
     if not is_indexed_later(operation):
         queue.put(own | {TAGS + message_id: tag.encode()})
         return

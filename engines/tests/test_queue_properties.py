@@ -19,7 +19,7 @@ from metastore.engines.tests.extended_messages import (
 )
 from metastore.engines.tests.test_queue_tags import DAY_MS, grouped, named
 from metastore.engines.tests.test_queues import LEASE, QUEUE, add, ending
-from metastore.transport.protocol import schema
+from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.group_keys import (
     BACKOFF,
@@ -62,6 +62,14 @@ def test_a_claim_returns_the_properties_only_if_a_message_has_some(machine):
     machine.run(add(), add(), message(content=b"headers"))
     assert len(machine.claim()) == 7, "the reply is that of release 0.1"
     assert machine.claim(2)[7:] == ((b"", b""), (b"", b"1000000 0 0 headers"), 0)
+
+
+def test_a_message_does_not_inherit_loaded_properties_that_have_its_id(machine):
+    machine.run(ONLY_THE_ROW)
+    next_id = b"%020d" % ((machine.state.keys.revision + 2) * rules.KEYS_PER_REVISION)
+    machine.run(schema.put(QUEUE + PROPERTIES + next_id, b"0 0 0 secret"))
+    assert machine.send_id(grouped(b"")) == next_id
+    assert machine.claim()[7:] == ((b"g",),)
 
 
 @pytest.mark.parametrize("group", [b"", b"g"])
