@@ -83,6 +83,14 @@ def fill(client: Client, part: str) -> list[object]:
         grouped.put(text, group=b"\xff", unique=text, unique_for_s=CENTURY_S)
     grouped.take(timeout_s=30).fail("HTTP 400")
 
+    files = store.queue("files", retry_delay_s=CENTURY_S)
+    limited = {"group": "ann", "group_limit": 2, "headers": {"a": "ü"}, "expires_s": CENTURY_S}
+    files.put("retried", unique="a", **limited)
+    retried = files.take(timeout_s=30)
+    for text in ("first", "second", "blocked"):
+        files.put(text, unique="a" if text == "blocked" else None, max_attempts=1, **limited)
+    retried.fail("HTTP 503")
+
     store.once("migration", lambda: None)
     with store.every("0 0 1 1 *", lambda: None, name="report"):
         job = store.job("report")
@@ -100,6 +108,8 @@ def check(client: Client, part: str, release: str) -> None:
     """Reads and uses everything that `fill` has written in this release."""
     if release != "0.1.0":
         _check_groups(client, part)
+    if release not in ("0.1.0", "0.2.0", "0.3.0"):
+        _check_properties(client, part)
     (token,) = [one for one in client.admin.tokens() if one.user == part.strip("/")]
     assert token.public_key == _token(part).keys.public
     store = client.namespace(part)
@@ -147,6 +157,19 @@ def _check_groups(client: Client, part: str) -> None:
         (message,) = queue.take_many(9, 30)
         assert (message.text, message.group) == (text, "\udcff")
         message.done()
+
+
+def _check_properties(client: Client, part: str) -> None:
+    """Checks what `fill` writes from release 0.4.0 on."""
+    queue = client.namespace(part).queue("files")
+    assert queue.count(group="ann") == 4
+    first, second = queue.take_many(9, 30)
+    assert (first.text, second.text, second.headers) == ("first", "second", {"a": "ü"})
+    assert queue.message(second.id).expires is not None
+    assert queue.cancel(unique="a")
+    first.done()
+    second.fail("its only attempt")
+    assert (queue.count(), len(queue.dead_letters())) == (0, 1)
 
 
 def check_history(client: Client, part: str) -> None:
