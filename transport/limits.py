@@ -135,8 +135,8 @@ class RequestLimits(NamedTuple):
         """Returns the error text for a request of this size."""
         return (
             f"the request has {size_bytes} bytes, but the node accepts at most {self.size_bytes}; "
-            "split a large value across several keys, or raise the request_bytes_max setting on "
-            "all nodes"
+            "send fewer operations at a time, split a large value across several keys, or raise "
+            "the request_bytes_max setting on all nodes"
         )
 
     def too_many_steps(self) -> str:

@@ -94,7 +94,9 @@ def test_a_new_operation_is_refused_until_every_member_supports_it(
     cluster.leader()
     with cluster.client(timeout_s=20) as client:
         cluster.move_leader(client, behind)
-        with pytest.raises(InvalidRequest, match=r"^the request requires a higher.*upgrade the nodes"):
+        with pytest.raises(
+            InvalidRequest, match=r"^the request requires a higher.*upgrade the nodes"
+        ):
             put_as_next_release(client, b"k", b"refused")
         cluster.move_leader(client, 1)
         with pytest.raises(Unavailable, match=r"^\S+ the request requires.*these nodes.*: .*3$"):

@@ -57,7 +57,7 @@ async def fan_out(context):
 """
 
 TESTS = """
-import asyncio, enum, json, os, pathlib, queue
+import asyncio, contextvars, enum, json, os, pathlib, queue
 from datetime import timedelta
 from unittest import mock
 from django.db import transaction
@@ -292,6 +292,20 @@ def waiting():
 class CommitTests(TransactionTestCase):
     databases = {"default", "other"}
 
+    def test_the_hooks_of_a_send_at_the_commit_see_the_variables_of_the_caller(self):
+        seen, request_id = [], contextvars.ContextVar("request_id", default="-")
+
+        def hook(event):
+            seen.append(request_id.get())
+            yield
+
+        self.addCleanup(metastore.remove_hook, metastore.add_hook(hook))
+        with transaction.atomic():
+            with request_id.set("17"):
+                add.enqueue(1, second=2)
+            assert seen == []
+        assert seen == ["17"]
+
     def test_a_task_is_sent_on_commit_with_the_id_that_enqueue_has_returned(self):
         with transaction.atomic():
             result = add.enqueue(1, second=2)
@@ -386,7 +400,7 @@ def project(programs: Programs) -> Iterator[Project]:
 
 
 def test_tasks_run_in_the_tests_of_a_project(project: Project) -> None:
-    assert "Ran 24 tests" in project.run("manage.py", "test")
+    assert "Ran 25 tests" in project.run("manage.py", "test")
     assert not (project.root / "shop-store").exists()
 
 

@@ -11,7 +11,7 @@ import pytest
 from integration.jobs.job_runs import WAIT_S
 from integration.support import hooks
 from integration.support.hooks import Events
-from metastore import Client, aio, ops
+from metastore import Client, TimedOut, aio, ops
 from metastore.client.queues import cancelling
 from metastore.client.queues.streaks import streak_of
 from metastore.client.runs import runner
@@ -48,7 +48,7 @@ def returns(message: Any) -> None:
 
 def raises(message: Any) -> None:
     returns(message)
-    raise ConnectionError
+    message.check()
 
 
 async def sleeps(_: Any) -> None:
@@ -207,3 +207,24 @@ def test_a_stop_does_not_repeat_a_message_with_its_own_single_attempt(first: Cli
     with queue.consume(lambda message: (has_begun.set(), returns(message))):
         assert has_begun.wait(WAIT_S)
     assert (queue.count(), len(queue.dead_letters())) == (0, 1)
+
+
+@pytest.mark.parametrize("error", [KeyError, TimedOut])
+def test_a_cancelled_call_that_fails_or_hangs_leaves_a_warning(first, events, caplog, error):
+    queue, seen = first.queue("q"), []
+
+    def work(message):
+        seen.append(message.is_cancelled)
+        queue.cancel(message.id, running=True)
+        eventually("it is cancelled", lambda: message.is_cancelled)
+        if error is KeyError:
+            raise KeyError
+        eventually("its time limit ends it", lambda: not queue.count())
+
+    queue.put("", group="ann")
+    with queue.consume(work, time_limit_s=3 if error is TimedOut else None):
+        attempt = events.wait_for(1)
+    assert (attempt.outcome, type(attempt.error), attempt.group) == ("cancelled", error, "ann")
+    (record,) = (one for one in caplog.records if one.levelno >= logging.WARNING)
+    assert (record.levelname, type(record.exc_info[1])) == ("WARNING", error)
+    assert (seen, events.sends[0].group, queue.dead_letters()) == ([False], "ann", [])

@@ -5,6 +5,7 @@ import gc
 import logging
 import os
 import threading
+import time
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -352,3 +353,17 @@ def test_a_hook_must_be_a_generator_function_and_is_added_once(first: Client, ho
     first.once("seen", lambda: metastore.remove_hook(recorder))
     first.once("unseen", lambda: None)
     assert [one.name for one in recorder.attempts] == ["seen"]
+
+
+def test_a_slow_hook_does_not_fail_work_that_has_finished(first, hooked):
+    @hooked
+    def slow(event):
+        yield
+        if isinstance(event, Attempt):
+            time.sleep(1.5)
+
+    queue = first.queue("q", max_attempts=1)
+    queue.put("")
+    with queue.consume(lambda _: None, time_limit_s=1):
+        eventually("it has ended", lambda: not queue.count())
+    assert queue.dead_letters() == []

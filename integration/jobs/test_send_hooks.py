@@ -160,7 +160,9 @@ with request_id.set("request-17"):
     queue.put("")
 with queue.consume(lambda message: 1 / 0):
     eventually("it is dead", queue.dead_letters)
-store.once("setup", lambda: None)
+with request_id.set("request-18"):
+    store.once("setup", lambda: print("once has", request_id.get()))
+    print("kept", queue.message(queue.put("", headers={{"request-id": "own"}})).headers)
 print(prometheus_client.generate_latest().decode())
 """
 
@@ -172,6 +174,7 @@ def test_the_recipes_of_the_guide_log_the_request_id_and_count_attempts(programs
     )
     process = programs.start(code + USE_OF_THE_GUIDE.format(folder=str(programs.folder)))
     output = process.communicate(timeout=60)[0]
+    assert "once has request-18\nkept {'request-id': 'own'}" in output
     assert "request-17 ERROR message failed" in output
     assert "request-17 ERROR message moved to dead letters" in output
     assert 'work_seconds_count{kind="message",name="mails",outcome="failed"} 1.0' in output

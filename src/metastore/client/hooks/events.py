@@ -15,6 +15,7 @@ class Send:
 
     Attributes:
         queue: The name of the queue, without the client's namespace.
+        group: The group of the message, or None.
         headers: The headers of the message, which a hook can change before it yields. An invalid or
             oversized addition is dropped with a warning.
         is_deferred: True for `ops.enqueue` and the outbox, which only prepare a message that a
@@ -25,6 +26,7 @@ class Send:
     """
 
     queue: str
+    group: str | None = None
     headers: dict[str, str] = field(default_factory=dict, repr=False)
     is_deferred: bool = False
     message_id: str | None = None
@@ -42,6 +44,7 @@ class Attempt:
         number: The number of the attempt, starting at 1.
         queue: The name of the queue, or None for a job or `once`.
         message_id: The ID of the message, or None for a job or `once`.
+        group: The group of the message, or None.
         headers: The headers of the message. Empty for a job or `once`.
         waited_s: How many seconds the message was due before a worker claimed it for this attempt,
             including the time behind other messages of its group. None if that is unknown, and for
@@ -58,6 +61,7 @@ class Attempt:
     number: int
     queue: str | None = None
     message_id: str | None = None
+    group: str | None = None
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)
     waited_s: float | None = None
     outcome: AttemptOutcome | None = None

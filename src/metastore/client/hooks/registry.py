@@ -27,8 +27,8 @@ def add_hook[Given: Hook](hook: Given) -> Given:
         @metastore.add_hook
         def carry_request_id(event):
             if isinstance(event, metastore.hooks.Send):
-                event.headers["request-id"] = request_id.get()
-            with request_id.set(event.headers.get("request-id", "-")):
+                event.headers.setdefault("request-id", request_id.get())
+            with request_id.set(event.headers.get("request-id", request_id.get())):
                 yield
 
     The hook gets a `metastore.hooks.Send` or `Attempt`, and yields once, or returns without

@@ -4,12 +4,13 @@ from typing import Self
 
 from msgspec.structs import replace
 
-from metastore.client.arguments import to_name, unescaped
+from metastore.client.arguments import to_name, to_tag, unescaped
 from metastore.client.enqueueing import MessageOptions, to_headers
 from metastore.client.errors import InvalidRequest
 from metastore.client.hooks.events import Send
 from metastore.client.hooks.registry import HOOKS, Hook, HookStack
 from metastore.client.log import LOG
+from metastore.transport.protocol.group_keys import public_group
 
 
 class Sending:
@@ -52,7 +53,8 @@ class Sending:
     def _start(self) -> None:
         name = to_name(unescaped(self._queue), "queue").decode(errors="replace")
         accepted = given = to_headers(self.options.headers)
-        send = Send(queue=name, headers=dict(given), is_deferred=self._is_deferred)
+        group = public_group(to_tag(self.options.group, "group"))
+        send = Send(queue=name, group=group, headers=dict(given), is_deferred=self._is_deferred)
 
         def check(hook: Hook) -> None:
             nonlocal accepted

@@ -13,6 +13,7 @@ class BaseConsumedMessage[Stop](HasValue):
     """The common base of the arguments for regular and coroutine functions."""
 
     def __init__(self, message: ClaimedMessage, call: Call, stop: Stop) -> None:
+        self._call = call
         self._check, self._outcome = call.check, call.outcome
         # Like `check`, but does not raise just because the consumer is stopping.
         self._verify_claim = call.leased.verify
@@ -41,6 +42,11 @@ class BaseConsumedMessage[Stop](HasValue):
         it was cancelled, the message then returns to the queue, or becomes a dead letter with
         `max_attempts=1`."""
 
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether `stop` is set because of `cancel(running=True)`, so that no retry follows."""
+        return self._call.is_cancelled
+
     def check(self) -> None:
         """Raises an exception if the work should stop.
 
@@ -61,7 +67,7 @@ class ConsumedMessage(BaseConsumedMessage[Signal]):
     """The argument passed to a consumer's function.
 
     Its attributes are `id`, `group`, `value`, `headers`, `attempts` (1 for the first attempt),
-    `postponements`, `failures`, `fencing_token` and the event `stop`.
+    `postponements`, `failures`, `fencing_token`, `is_cancelled` and the event `stop`.
 
     A coroutine function receives an `aio.ConsumedMessage` instead, whose `stop.wait` must be
     awaited.

@@ -5,12 +5,13 @@ variable can be reset only in the context in which it was set. The call's contex
 their values, which therefore outlast the hooks, for the log of a failure.
 """
 
+import math
 import os
 from contextvars import Token, copy_context
 
 from metastore.client.hooks.events import AttemptOutcome
 from metastore.client.hooks.registry import HOOKS, HookStack
-from metastore.client.runs.calls import Call, Outcome
+from metastore.client.runs.calls import Call, Outcome, time_limit_error
 
 _UNSET = object()
 
@@ -32,6 +33,7 @@ def finish_hooks(call: Call, failure: BaseException | None) -> None:
         return  # if the function has forked, only the parent process reports the result
     (context, stack), handled = call.hooks, call.handled_failure
     call.hooks = call.handled_failure = None  # their tracebacks refer to the call
+    call.time_limit_s = math.inf  # a slow hook must not fail work that has finished
     call.note_end(failure)
     stack.event.outcome, error = _result(call, call.counted_failure(failure), handled)
     context.run(stack.finish, error)
@@ -41,10 +43,10 @@ def _result(
     call: Call, failure: BaseException | None, handled: BaseException | None
 ) -> tuple[AttemptOutcome, BaseException | None]:
     """Returns the outcome that hooks see, and the exception that is raised in them."""
-    if call.is_timed_out and not call.is_cancelled:
-        error = call.time_limit_error()
+    if call.timed_out_s is not None:
+        error = time_limit_error(call.timed_out_s)
         error.__cause__ = handled if failure is None else failure
-        return "timed_out", error
+        return "cancelled" if call.is_cancelled else "timed_out", error
     if handled is not None:
         return "failed", handled
     if failure is None:

@@ -159,12 +159,12 @@ class Call(Cancellable):
         make_attempt: Returns the event for the hooks, if there are any.
     """
 
-    # The maximum time that a folder's node protects the lease from expiring during this call.
+    # The limit of the function, and the longest time that a folder's node protects the lease.
     time_limit_s = math.inf
     # An idle task in the application's event loop, which is cancelled when that loop ends.
     sentinel: asyncio.Task[Any] | None = None
     is_cancelled = False
-    is_timed_out = False
+    timed_out_s: float | None = None  # the time limit, once the call has exceeded it
     context: Context | None = None  # the context in which the function runs
     log_context: Context | None = None  # a copy of it, once the call has failed or timed out
     hooks: tuple[Context, HookStack[Attempt]] | None = None  # see attempts.py
@@ -246,7 +246,7 @@ class Call(Cancellable):
         must_end = self.stop.is_requested or self.leased.is_lost
         if consists_of(failure, LeaseInDoubt) or _is_caused_by_exit(failure):
             return Outcome.GAVE_UP if must_end else Outcome.DISRUPTED
-        if must_end and consists_of(failure, *_REACTIONS):
+        if must_end and is_reaction(failure):
             return Outcome.GAVE_UP
         if self.stop.is_requested and not self._has_failed_before_stop:
             return Outcome.FAILED_AFTER_STOP
@@ -300,18 +300,13 @@ class Call(Cancellable):
         self.is_cancelled = True
         self.abandon()
 
-    def time_out(self) -> TimedOut:
+    def time_out(self, limit_s: float) -> TimedOut:
         """Abandons a call that has exceeded its time limit, and returns its failure."""
-        error = self.time_limit_error().with_traceback(self.location.stack())
-        self.is_timed_out = True
+        error = time_limit_error(limit_s).with_traceback(self.location.stack())
+        self.timed_out_s = limit_s
         self._keep_log_context()
         self.abandon()
         return error
-
-    def time_limit_error(self) -> TimedOut:
-        return TimedOut(
-            f"the run did not finish within its time_limit_s of {self.time_limit_s:g} s"
-        )
 
     def cancel_with_caller(self) -> None:
         """Asks the function to end, and cancels it only if it is a coroutine."""
@@ -367,6 +362,15 @@ class Call(Cancellable):
         if os.getpid() != self.leased.process_id and failure is not None:
             raise failure  # the function forked; only the parent process records the result
         self.duration_s = self.leased.lease.now() - self.started_at
+
+
+def time_limit_error(limit_s: float) -> TimedOut:
+    return TimedOut(f"the run did not finish within its time_limit_s of {limit_s:g} s")
+
+
+def is_reaction(failure: BaseException) -> bool:
+    """Returns whether this is how a function ends that is told to, and not an error of its own."""
+    return consists_of(failure, *_REACTIONS)
 
 
 def _is_caused_by_exit(failure: BaseException | None) -> bool:

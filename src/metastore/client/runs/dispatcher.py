@@ -209,7 +209,7 @@ class Dispatcher(RunOwner):
         self.renewer.check_open()
         for call, late_at in self._calls.items():
             if call.has_begun:
-                deadline = min(deadline, late_at, call.started_at + self.time_limit_s)
+                deadline = min(deadline, late_at, call.started_at + call.time_limit_s)
             else:
                 begun_by = call.started_at + self.ttl_s
                 deadline = min(deadline, late_at, begun_by, self.renewer.now() + self.time_limit_s)
@@ -287,7 +287,7 @@ class Dispatcher(RunOwner):
                 ended.append((call, call.take_failure()))
             elif self._maybe_withdraw(call, now):
                 ended.append((call, None))
-            elif call.has_begun and now - call.started_at >= self.time_limit_s:
+            elif call.has_begun and now - call.started_at >= call.time_limit_s:
                 ended.append((call, self._time_out(call)))
             elif now >= late_at:
                 self._report_late(call, now)
@@ -322,7 +322,7 @@ class Dispatcher(RunOwner):
 
     def _time_out(self, call: Call) -> TimedOut:
         self._timed_out.append(call)
-        return call.time_out()
+        return call.time_out(self.time_limit_s)
 
     def _give_way(self, reason: str) -> None:
         if not self._is_blocked:
