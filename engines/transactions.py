@@ -48,6 +48,7 @@ from metastore.engines.validation import (
 )
 from metastore.engines.writable_keys import WritableKeys
 from metastore.transport.protocol import rules
+from metastore.transport.protocol.group_keys import TAGS
 from metastore.transport.protocol.operations import (
     Add,
     AtomicOperation,
@@ -174,6 +175,13 @@ class Resolver:
         """Returns the key of the body, and the puts, of which the first stores the body."""
         queue, now_ms = operation.queue, self._keys.now_ms
         key = self._next_key(queue + BODIES)
+        # `metastore load` can store a cancelled or replaced run, which has a tag but no body.
+        while self._keys.has_properties and self._records.get(
+            queue + TAGS + key[-rules.SEQUENCE_DIGITS :]
+        ):
+            self._records.meter.charge_budget(rules.TAKEN_NAME_WORK)
+            self._records.meter.check()
+            key = self._next_key(queue + BODIES)
         message_id = key.removeprefix(queue + BODIES)
         due_ms = max(now_ms + operation.delay_ms, operation.at_ms)
         make_key = timed_key if due_ms > now_ms else ready_key

@@ -72,7 +72,8 @@ class Groups:
             queue.put(own)
             return
         group = self._group(tag.group)
-        if group is not None and self._has_lost_first(group):
+        # A retry can join during `metastore load`, before the index key of a slot is stored.
+        if group is not None and not limit and self._has_lost_first(group):
             yield from queue.delete(*queue.tag_keys(group.first.message_id))
             group = yield from self._fill(tag.group, group, list(group.other_keys))
         if group is None:

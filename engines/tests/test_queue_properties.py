@@ -26,6 +26,7 @@ from metastore.transport.protocol.group_keys import (
     BLOCKED,
     BYPASSED,
     GROUPS,
+    TAGS,
     bypassed_key,
     digest,
 )
@@ -70,6 +71,22 @@ def test_a_message_does_not_inherit_loaded_properties_that_have_its_id(machine):
     machine.run(schema.put(QUEUE + PROPERTIES + next_id, b"0 0 0 secret"))
     assert machine.send_id(grouped(b"")) == next_id
     assert machine.claim()[7:] == ((b"g",),)
+
+
+def test_a_message_does_not_get_the_id_of_a_loaded_run_without_a_body(machine):
+    machine.run(ONLY_THE_ROW)
+    next_id = (machine.state.keys.revision + 2) * rules.KEYS_PER_REVISION
+    machine.run(schema.put(QUEUE + TAGS + b"%020d" % next_id, b"0 0  g"))
+    assert int(machine.one(add())[3][-20:]) == next_id + 1
+
+
+def test_a_retry_that_joins_during_a_load_leaves_the_other_slots_alone(machine):
+    first = machine.send_id(limited(content=b"headers"))
+    machine.run(limited(delay_ms=10))
+    machine.run(schema.delete_range(machine.under(b"ready/")[0][0]))  # as if it were not loaded yet
+    machine.now_ms += 10
+    machine.claim()
+    assert len(machine.under(PROPERTIES + first)) == 1
 
 
 @pytest.mark.parametrize("group", [b"", b"g"])
