@@ -367,3 +367,20 @@ def test_a_slow_hook_does_not_fail_work_that_has_finished(first, hooked):
     with queue.consume(lambda _: None, time_limit_s=1):
         eventually("it has ended", lambda: not queue.count())
     assert queue.dead_letters() == []
+
+
+def test_a_hook_that_hangs_does_not_stall_a_consumer_with_a_time_limit(first, hooked, monkeypatch):
+    monkeypatch.setattr("metastore.client.runs.attempts.HOOKS_GRACE_S", 0.1)
+    released = threading.Event()
+
+    @hooked
+    def hangs(event):
+        yield
+        if isinstance(event, Attempt):
+            released.wait(WAIT_S)
+
+    queue = first.queue("q", max_attempts=1)
+    queue.put("")
+    with queue.consume(lambda _: None, time_limit_s=0.2):
+        eventually("it has timed out", queue.dead_letters, 10)
+        released.set()

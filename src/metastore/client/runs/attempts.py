@@ -5,7 +5,6 @@ variable can be reset only in the context in which it was set. The call's contex
 their values, which therefore outlast the hooks, for the log of a failure.
 """
 
-import math
 import os
 from contextvars import Token, copy_context
 
@@ -13,6 +12,8 @@ from metastore.client.hooks.events import AttemptOutcome
 from metastore.client.hooks.registry import HOOKS, HookStack
 from metastore.client.runs.calls import Call, Outcome, time_limit_error
 
+# A slow hook must not fail work that has finished, but one that hangs must not stall its worker.
+HOOKS_GRACE_S = 10.0
 _UNSET = object()
 
 
@@ -33,7 +34,7 @@ def finish_hooks(call: Call, failure: BaseException | None) -> None:
         return  # if the function has forked, only the parent process reports the result
     (context, stack), handled = call.hooks, call.handled_failure
     call.hooks = call.handled_failure = None  # their tracebacks refer to the call
-    call.time_limit_s = math.inf  # a slow hook must not fail work that has finished
+    call.grace_s = HOOKS_GRACE_S
     call.note_end(failure)
     stack.event.outcome, error = _result(call, call.counted_failure(failure), handled)
     context.run(stack.finish, error)

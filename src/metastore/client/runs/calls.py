@@ -159,8 +159,9 @@ class Call(Cancellable):
         make_attempt: Returns the event for the hooks, if there are any.
     """
 
-    # The limit of the function, and the longest time that a folder's node protects the lease.
+    # The maximum time that a folder's node protects the lease from expiring during this call.
     time_limit_s = math.inf
+    grace_s = 0.0  # how long its hooks may exceed the time limit, once the function has ended
     # An idle task in the application's event loop, which is cancelled when that loop ends.
     sentinel: asyncio.Task[Any] | None = None
     is_cancelled = False

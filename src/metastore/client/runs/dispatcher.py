@@ -209,7 +209,8 @@ class Dispatcher(RunOwner):
         self.renewer.check_open()
         for call, late_at in self._calls.items():
             if call.has_begun:
-                deadline = min(deadline, late_at, call.started_at + call.time_limit_s)
+                ends_at = call.started_at + self.time_limit_s + call.grace_s
+                deadline = min(deadline, late_at, ends_at)
             else:
                 begun_by = call.started_at + self.ttl_s
                 deadline = min(deadline, late_at, begun_by, self.renewer.now() + self.time_limit_s)
@@ -287,7 +288,7 @@ class Dispatcher(RunOwner):
                 ended.append((call, call.take_failure()))
             elif self._maybe_withdraw(call, now):
                 ended.append((call, None))
-            elif call.has_begun and now - call.started_at >= call.time_limit_s:
+            elif call.has_begun and now - call.started_at >= self.time_limit_s + call.grace_s:
                 ended.append((call, self._time_out(call)))
             elif now >= late_at:
                 self._report_late(call, now)
