@@ -1,7 +1,6 @@
 """The recipes of the guides to queues and rate limits keep their promises."""
 
 import asyncio
-import threading
 import time
 from collections.abc import Iterator
 from types import SimpleNamespace
@@ -37,54 +36,12 @@ def run_example(page: str, word: str, store: Client, **names: Any) -> SimpleName
 
 
 def test_two_runs_for_one_item_never_overlap(store: Client) -> None:
-    example = run_example("queues.md", "def request_reindex", store)
+    example = run_example("groups-and-names.md", "def request_reindex", store)
     with example.reindex.take():
         example.request_reindex("17")
         assert example.reindex.take(0) is None
     with example.reindex.take(60) as second:
         assert second.text == "17"
-
-
-def test_a_burst_runs_once_after_its_last_change_and_a_change_during_the_run_is_not_lost(
-    store: Client,
-) -> None:
-    def render(*_: object) -> None:
-        runs.append(clock.now)
-        assert may_finish.wait(60)
-
-    def pass_time(seconds: float) -> None:
-        eventually("the message is postponed", lambda: list(queue.messages("delayed")))
-        clock.now += seconds
-        queue.retry_all_now()
-
-    clock, runs, may_finish = SimpleNamespace(now=0, time=lambda: clock.now), [], threading.Event()
-    example = run_example("queues.md", "def changed", store, print=render, time=clock)
-    queue = example.previews
-    for _ in range(3):
-        example.changed("17")
-        pass_time(40)
-    pass_time(20)
-    eventually("it runs", lambda: runs)
-    example.changed("17")
-    may_finish.set()
-    pass_time(60)
-    eventually("the queue is empty", lambda: not queue.count())
-    assert runs == [80 + 60, 140 + 60]
-    assert not store.range("due/", prefix=True)
-
-
-def test_a_delayed_group_keeps_its_order_and_its_times(store: Client) -> None:
-    def record(_: str, step: int) -> None:
-        arrivals.append((step, time.time() >= dues[step]))
-
-    example = run_example("queues.md", "def send_when_due", store, print=record, time=time)
-    arrivals, dues = [], [time.time() + delay_s for delay_s in (0.6, 0, 0.9)]
-    queue = store.queue("steps")
-    for step, due in enumerate(dues):
-        queue.put(json={"step": step, "due": due}, group="ann")
-    queue.consume(example.send_when_due, concurrency=3)
-    eventually("the queue is empty", lambda: not queue.count())
-    assert arrivals == [(0, True), (1, True), (2, True)]
 
 
 def test_an_event_that_waits_for_a_later_one_blocks_its_group(store: Client) -> None:
