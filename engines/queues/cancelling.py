@@ -23,7 +23,7 @@ from metastore.transport.protocol.results import CancelOk, ExtendedCancelOk, Res
 
 
 class IfTaken(Enum):
-    """What a cancellation does with a message that has a claim."""
+    """The effect of a cancellation on a message that has a claim."""
 
     KEEP = auto()  # nothing
     FINISH = auto()  # its run finishes, but is its last

@@ -60,7 +60,7 @@ NO_MESSAGES = Outlook()
 
 
 class _Fate(Enum):
-    """What a claim does with an index key. In all cases but the first, it deletes the key."""
+    """The effect of a claim on an index key. In all cases but the first, the key is deleted."""
 
     TAKEN = auto()
     ENDED = auto()  # the message has no body

@@ -16,7 +16,7 @@ _NUMBERS = re.compile(rb"([0-9]{1,20}) ([0-9]{1,20}) ([0-9]{1,3}) ")
 
 
 class Properties(NamedTuple):
-    """What a message carries beside its body. Times are Unix times by the leader's clock."""
+    """The stored options of a message. Times are Unix times by the leader's clock."""
 
     # When the message was due, or has last joined its group. Its index key loses this time while
     # the message is blocked.

@@ -10,7 +10,7 @@ from metastore.transport.protocol.properties import Properties
 
 
 class Content(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What the sender has passed to `put`. Fields of a later release are ignored."""
+    """The sender's headers and `max_attempts`. Fields of a later release are ignored."""
 
     headers: dict[str, str] = {}
     max_attempts: int | UnsetType | None = UNSET
