@@ -180,9 +180,7 @@ def _keys_from(keys: KeyList, start: bytes, limit: int) -> list[bytes]:
 
 def _find(keys: KeyList, key: bytes) -> tuple[int, bool]:
     """Returns the position of `key` in `keys`, and whether the key is there."""
-    position: int = (
-        keys.bisect_left(key) if isinstance(keys, SortedList) else bisect_left(keys, key)
-    )
+    position: int = bisect_left(keys, key) if isinstance(keys, list) else keys.bisect_left(key)
     return position, position < len(keys) and keys[position] == key
 
 
@@ -191,7 +189,7 @@ def _with_key(keys: KeyList, key: bytes) -> KeyList:
     position, is_there = _find(keys, key)
     if is_there:
         return keys
-    if isinstance(keys, SortedList):
+    if not isinstance(keys, list):
         keys.add(key)
         return keys
     keys.insert(position, key)

@@ -6,7 +6,6 @@ are written once, on top of this protocol. So an engine only has to store record
 """
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from operator import itemgetter
 from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from metastore.transport.protocol import rules
@@ -77,9 +76,11 @@ def record_bytes(record: KeyValue) -> int:
 
 
 def total_bytes(records: Sequence[KeyValue]) -> int:
-    """Returns the sum of `record_bytes`, without a call of Python code for each record."""
-    keys, values = map(itemgetter(KEY), records), map(itemgetter(VALUE), records)
-    return sum(map(len, keys)) + sum(map(len, values)) + len(records) * rules.RECORD_OVERHEAD_BYTES
+    """Returns the sum of `record_bytes`, without a call for each record."""
+    size_bytes = len(records) * rules.RECORD_OVERHEAD_BYTES
+    for record in records:
+        size_bytes += len(record[KEY]) + len(record[VALUE])
+    return size_bytes
 
 
 def mark_newest(versions: Iterable[KeyValue]) -> Iterator[tuple[KeyValue, bool]]:

@@ -63,7 +63,7 @@ class KeyOrder:
         """Removes keys. `keys` must be in ascending order, and must contain at least one key. All
         keys must be in the set: a missing key raises ValueError only in some cases."""
         self._sort()
-        if len(keys) > 1:
+        if len(keys) > 3:  # the check costs as much as removing two keys
             low, high = self._sorted.bisect_left(keys[0]), self._sorted.bisect_right(keys[-1])
             if high - low == len(keys):  # the keys are adjacent, so delete them as one slice
                 del self._sorted[low:high]
@@ -210,14 +210,15 @@ class MemoryRecords:
 
     def delete(self, deleted: Sequence[KeyValue], revision: int) -> Sequence[KeyValue]:
         live, past = self._live, self._past
-        keys = [record[KEY] for record in deleted]
-        tombstones = list(map(tombstone, keys, repeat(revision)))
-        for key, *versions in zip(keys, deleted, tombstones, strict=True):
+        keys, tombstones = [], []
+        for record in deleted:
+            keys.append(key := record[KEY])
+            tombstones.append(last := tombstone(key, revision))
             # `_past` must change before `_live`, for the same reason as in `put`.
             if key in past:
-                past[key] += versions
+                past[key] += (record, last)
             else:
-                past[key] = versions
+                past[key] = [record, last]
             del live[key]
         self._keys.remove(keys)
         self._gone.add(*keys)
