@@ -140,6 +140,18 @@ def test_a_listing_of_many_waiting_messages_of_a_group_omits_those_sent_later(
     assert listed == ids
 
 
+@pytest.mark.parametrize(("state", "listed_count"), [("delayed", 1500), ("ready", 0)])
+def test_the_pages_of_a_limited_group_grow(
+    simulated: SimulatedCluster, state: Any, listed_count: int
+) -> None:
+    client = simulated.client()
+    client.batch([ops.enqueue("calls", "", group="ann", group_limit=3, delay_s=600)] * 1500)
+    requests: list[object] = []
+    after_each_request(client, lambda operations, _: requests.append(operations))
+    assert len(list(client.queue("calls").messages(state, group="ann"))) == listed_count
+    assert len(requests) < 150
+
+
 @pytest.mark.parametrize("page_keys", [1, 2, 5, 500])
 def test_groups_yields_each_group_once_also_if_it_has_no_slot_in_use(
     simulated: SimulatedCluster, monkeypatch: pytest.MonkeyPatch, page_keys: int
