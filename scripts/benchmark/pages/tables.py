@@ -86,7 +86,7 @@ its worst round beats the best one of the others, and its median leads by more t
   smaller lead is not bold.
 * A silent leader is stopped with SIGSTOP. The default timeout for this is 1 s in MetaStore and in
   etcd, and 10 s in ZooKeeper.
-{rivals}{calls}{queues}{groups}{crowds}{age}
+{rivals}{calls}{queues}{groups}{properties}{crowds}{age}
 ## Failover
 
 {failover_context}
@@ -207,6 +207,27 @@ size. The ratios are medians of the rounds.
 {table}
 """
 
+PROPERTIES = """
+## Options of a message
+
+{context}
+
+Each row runs at the size in its name, and at a tenth of that size. If the ratio of the two is 1,
+ten times the size costs ten times as much. CPU time is that of the client and the folder's node
+together. The range of all rounds is in brackets.
+
+{table}
+
+* Messages are empty. They are sent in batches, and consumed by an empty function with
+  `concurrency=16`. The outbox uses SQLite, the ORM and the threaded client.
+* Rows with groups have 20 of them, and the `group_limit` is 3.
+* Tracing uses the SDK of OpenTelemetry with spans and metrics, but exports nothing.
+* Rows with expired messages and with retries omit the sending. The retries become due at once
+  through `retry_all_now`, and another tenant's message is sent behind them.
+* The long calls all run at once in one consumer, until `cancel(running=True)` stops each of them.
+* The node's CPU time has a resolution of 10 ms, so the idle figures are rough.
+"""
+
 CROWDS = """
 ## Crowds
 
@@ -260,6 +281,7 @@ def write(results: Results, root: Path) -> None:
         calls=_calls(results["calls"]) if "calls" in results else "",
         queues=_queues(results["queues"]) if "queues" in results else "",
         groups=_groups(results["groups"]) if "groups" in results else "",
+        properties=_properties(results["properties"]) if "properties" in results else "",
         crowds=_crowds(results["crowds"]) if "crowds" in results else "",
         age=_age(results["age"]) if "age" in results else "",
         timeout_ms=ELECTION_TIMEOUT_MS,
@@ -282,6 +304,15 @@ def write(results: Results, root: Path) -> None:
 def number(value: float) -> str:
     """Returns a number with three significant digits at most."""
     return f"{float(f'{value:.3g}'):,.0f}" if value >= 100 else f"{value:.3g}"
+
+
+def property_cells(samples: Samples) -> list[str]:
+    """Returns the small and the large figure of a row of `properties`, and their ratio."""
+    sizes = samples["small"], samples["large"]
+    figures = [(statistics.median(one), min(one), max(one)) for one in sizes]
+    cells = ["{} ({} to {})".format(*map(number, one)) for one in figures]
+    small, large = map(statistics.median, sizes)
+    return [*cells, f"{large / small:.2f}" if small else ""]
 
 
 def _context(part: str, measured: Results) -> str:
@@ -436,6 +467,18 @@ def _queues(measured: Results) -> str:
 def _groups(measured: Results) -> str:
     table = _medians(measured["systems"], TITLES)
     return GROUPS.format(context=_context("groups", measured), table=table)
+
+
+def _properties(measured: Results) -> str:
+    systems = measured["systems"]
+    titles = (
+        title for one in systems for title in (f"{TITLES[one]}, a tenth", TITLES[one], "ratio")
+    )
+    lines = (
+        [row, *(cell for rows in systems.values() for cell in property_cells(rows[row]))]
+        for row in next(iter(systems.values()))
+    )
+    return PROPERTIES.format(context=_context("properties", measured), table=_table(titles, lines))
 
 
 def _crowds(measured: Results) -> str:
