@@ -8,6 +8,7 @@ import asyncio
 import inspect
 import itertools
 import logging
+import os
 import statistics
 import tempfile
 import threading
@@ -272,6 +273,7 @@ CASES = {
 
 def measure(engines: Sequence[str], rounds: int, only: str) -> dict[str, dict[str, Samples]]:
     """Prints the rows of each engine, and returns their "small" and "large" samples."""
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or else each start would compile the node
     logging.getLogger("metastore").setLevel(logging.ERROR)  # expiry and retries are logged
     found: dict[str, dict[str, Samples]] = {}
     for engine in engines:
