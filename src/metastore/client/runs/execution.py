@@ -58,7 +58,10 @@ def start_call(
     call.context = context
     if loop is not None and call.function.is_coroutine:
         part = partial(_run_in_task, call)
-        loop.call_soon_threadsafe(_start_task, call, part, on_end, context=context)
+        if _running_loop_or_none() is loop:  # the end of one task starts the next
+            context.run(_start_task, call, part, on_end)
+        else:
+            loop.call_soon_threadsafe(_start_task, call, part, on_end, context=context)
     else:
         threads.run(partial(context.run, _run_in_thread, call, loop, on_end), on_end)
 
@@ -207,15 +210,18 @@ def _is_loop_ending(call: Call) -> bool:
     return all(task is not None and task.cancelling() for task in (call.sentinel, call.task))
 
 
+def _running_loop_or_none() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
 def _run_in_new_loop(part: _AsyncPart) -> BaseException | None:
     def run() -> BaseException | None:
         return asyncio.run(part())
 
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        pass
-    else:
+    if _running_loop_or_none() is not None:
         # A coroutine has called the threaded client's `once`. This thread already runs a loop, so
         # the new loop needs another thread.
         with futures.ThreadPoolExecutor(1, "metastore-run") as executor:
