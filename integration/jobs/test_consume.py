@@ -31,7 +31,7 @@ from metastore import (
 from metastore.client.coroutine_runner import run
 from metastore.client.leases.lease_state import LeasedKey, LeaseInDoubt
 from metastore.client.queues import consumer as consumers
-from metastore.client.queues import poison
+from metastore.client.queues import poison, slots
 from metastore.client.queues.advancing import advance_messages
 from metastore.client.runs import shutdown
 from metastore.client.runs.runner import RunnerBackend
@@ -119,6 +119,8 @@ def test_a_consumer_claims_what_it_can_begin_and_ends_messages_with_its_next_cla
         return perform(backend, operations, *more)
 
     monkeypatch.setattr(RunnerBackend, "perform", recorded)
+    for name in ("RECENT_S", "WAIT_S_MAX"):  # so that the capacity never shrinks
+        monkeypatch.setattr(slots, name, WAIT_S)
     fill(first, 200)
     with first.queue("q").consume(calls, concurrency=8) as consumer:
         calls.wait_for(8)

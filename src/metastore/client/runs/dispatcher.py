@@ -268,11 +268,20 @@ class Dispatcher(RunOwner):
         # Checked after the call is registered, because `stop` does it in the other order.
         if self.is_stopped:
             call.interrupt()
+        self.admit(call)
+
+    def admit(self, call: Call) -> None:
+        """Decides when the call starts."""
+        self.launch(call, self.wake)
+
+    def launch(self, call: Call, on_end: Callable[[], object]) -> None:
+        """Hands the call to a thread or to the event loop. Any thread can call this method."""
         try:
             if self._runner is not None:
-                start_call(call, self._runner.threads, self.loop, self._context.copy(), self.wake)
+                start_call(call, self._runner.threads, self.loop, self._context.copy(), on_end)
         except RuntimeError as error:
             call.interrupt()
+            self.wake()
             if self.loop is not None and self.loop.is_closed():
                 self.stop()
             else:
