@@ -111,8 +111,8 @@ class Postgres(Servers):
 class Folder(Servers):
     """The folder of `metastore.open`. The programs start its node."""
 
-    def __init__(self) -> None:
-        super().__init__("folder")
+    def __init__(self, name: str = "folder") -> None:
+        super().__init__(name)
 
     def _prepare(self, folder: Path) -> list[list[str]]:
         self.addresses = [str(folder / "data")]

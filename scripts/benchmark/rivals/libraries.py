@@ -78,6 +78,13 @@ class Ours(Library):
         threading.Event().wait()
 
 
+class OursOnRocksDB(Ours):
+    def store(self) -> Any:
+        import metastore
+
+        return metastore.open(self.addresses[0], engine="rocksdb")
+
+
 class OursAsync(Library):
     KEEPS_ORDER = True
 

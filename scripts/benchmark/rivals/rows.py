@@ -49,6 +49,7 @@ class Peer(NamedTuple):
 PEERS = (
     Peer("MetaStore, folder", "metastore", ("folder",), libraries.Ours),
     Peer("the same with asyncio", "metastore", ("folder",), libraries.OursAsync),
+    Peer("the same with RocksDB", "metastore", ("second folder",), libraries.OursOnRocksDB),
     Peer("the same from an outbox", "metastore", ("folder", "Postgres"), libraries.OursWithOutbox),
     Peer("MetaStore, three nodes", "metastore", ("memory",), libraries.Ours, "yes"),
     Peer("procrastinate", "procrastinate", ("Postgres",), libraries.Procrastinate),
@@ -132,7 +133,8 @@ def measure(rounds: int, seconds: float, only: str) -> dict[str, Any]:
 
 
 def _start(stack: ExitStack, peers: Sequence[Peer]) -> tuple[dict[Peer, list[str]], list[str]]:
-    every = (systems.Folder(), MetaStore("memory"), systems.Postgres(), systems.SyncingRedis())
+    folders = systems.Folder(), systems.Folder("second folder")
+    every = (*folders, MetaStore("memory"), systems.Postgres(), systems.SyncingRedis())
     by_name = {one.name: one for one in every}
     running, skipped = {}, []
     for peer in peers:
