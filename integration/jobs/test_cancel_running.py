@@ -154,7 +154,7 @@ def test_a_mark_that_arrives_before_its_claim_keeps_the_call_from_beginning(
     queue.put("long")
     consumer = queue.consume(lambda one: (started.append(one.text), returns(one)), concurrency=2)
     wait_for_watch(first)
-    monkeypatch.setattr(type(consumer._dispatcher), "_set_aside_poison", cancel_before_start)
+    monkeypatch.setattr(type(consumer._dispatcher), "_set_aside", cancel_before_start)
     queue.put("cancelled")
     eventually("it is deleted", lambda: queue.count() == 1)
     assert started == ["long"]

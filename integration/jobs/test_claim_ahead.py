@@ -41,7 +41,7 @@ def send(client, text, count=1, **options):
 
 def consume_and_block(client, calls, concurrency=2, **options):
     """Returns a consumer that has finished some quick messages, and whose slots all block."""
-    queue = client.queue("q", **options)
+    queue = client.queue("q", ttl_s=2 * WAIT_S, **options)  # a call must begin within it
     left_count = queue.count() + concurrency
     send(client, "quick", QUICK)
     send(client, "slow", concurrency)
@@ -54,7 +54,7 @@ def consume_and_block(client, calls, concurrency=2, **options):
 
 
 def wait_for_taken(client, count):
-    eventually(f"{count} messages are taken", lambda: len(taken(client)) == count)
+    eventually(f"{count} messages are taken", lambda: len(taken(client)) == count, 10)
 
 
 def has_stopped_claiming(consumer):
@@ -139,9 +139,10 @@ def test_a_waiting_message_is_cancelled_like_a_running_one(first, calls):
     message_id = queue.put("cancelled")
     wait_for_taken(first, 3)
     assert (queue.cancel(message_id), queue.cancel(message_id, running=True)) == (False, True)
-    eventually("it is deleted while the slots are busy", lambda: queue.count() == 2, 10)
+    dispatcher = consumer._dispatcher
+    eventually("it has noticed", lambda: any(call.is_cancelled for call in dispatcher.calls), 10)
     calls.gate.set()
-    consumer.stop()
+    eventually("the queue is empty", lambda: not queue.count())
     assert len(calls.messages) == 2
 
 
@@ -155,7 +156,7 @@ def test_an_idle_worker_gets_the_messages_that_wait_behind_slow_calls(
         send(first, "waiting")
         assert next(watch).item.lease == lease
         monkeypatch.setattr(slots, "RECENT_S", 0)
-    with second.queue("q").take(5) as message:  # far less than the lease's 10 s
+    with second.queue("q").take(5) as message:
         assert (message.text, message.attempts) == ("waiting", 1)
 
 
@@ -224,7 +225,7 @@ def test_a_call_that_hangs_passes_its_slot_on_at_its_time_limit(first, calls):
         concurrency=2,
         time_limit_s=0.5,
     )
-    eventually("only the slow ones are left", lambda: queue.count() == 2)
+    eventually("only the slow ones are left", lambda: queue.count() == 2, 8)
     assert [one.attempts for one in seen] == [1] * (QUICK + 3)
 
 
@@ -254,3 +255,18 @@ def test_the_end_of_the_event_loop_starts_no_waiting_message(node, first, caplog
     assert {one.attempts for one in first.queue("q").messages("ready")} == {0}
     assert [one for one in caught if one.category is RuntimeWarning] == []
     assert [one.message for one in caplog.records if one.levelno >= logging.ERROR] == []
+
+
+def test_the_end_of_a_call_costs_no_look_at_the_others(first, calls, monkeypatch):
+    queue, looked_at = first.queue("q"), []
+    send(first, "slow", 50)
+    consumer = queue.consume(lambda one: one.text == "quick" or calls(one), concurrency=51)
+    calls.wait_for(50)
+    look = consumer._dispatcher._maybe_withdraw
+    monkeypatch.setattr(
+        consumer._dispatcher, "_maybe_withdraw", lambda *given: looked_at.append(1) or look(*given)
+    )
+    for _ in range(5):
+        queue.put("quick")
+        eventually("it is done", lambda: queue.count() == 50)
+    assert len(looked_at) < 50

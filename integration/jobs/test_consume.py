@@ -474,6 +474,7 @@ def test_a_late_success_deletes_no_message_of_a_new_store() -> None:
         message_id = queue.put("old")
         consumer = queue.consume(handle)
         assert has_begun.wait(WAIT_S)
+        consumer._dispatcher.stop()  # or it could announce itself in the new store before the put
         cluster.kill(1)
         shutil.rmtree(cluster.data_dir(1))
         cluster.start(1)

@@ -161,6 +161,7 @@ def _rewind(dispatcher: Dispatcher) -> None:
     dispatcher.awaited_until = dispatcher.awaited_by_default_until = math.inf
     dispatcher.idleness.mark_not_idle()
     dispatcher._calls.clear()
+    dispatcher._unbegun.clear()
     dispatcher.declare()
 
 

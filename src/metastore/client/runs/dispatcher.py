@@ -10,6 +10,7 @@ import contextvars
 import math
 import os
 from abc import abstractmethod
+from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
@@ -110,6 +111,11 @@ class Dispatcher(RunOwner):
         self._is_blocked = False
         self._backoff_s = BACKOFF_S_MIN
         self._calls: dict[Call, float] = {}  # call -> when to warn that it is still running
+        # So that a turn need not look at thousands of running calls, these two have the calls that
+        # may be over, and the next two are lower bounds of the others' times.
+        self._unbegun: dict[Call, None] = {}
+        self._returned = deque[Call]()
+        self._first_late_at = self._first_start = math.inf
         self._timed_out: list[Call] = []  # past their time limit, but perhaps still running
 
     @abstractmethod
@@ -207,13 +213,9 @@ class Dispatcher(RunOwner):
         """Waits at most until the deadline. Returns earlier after `wake`, after an event of an open
         watch, and whenever `ended_calls` may have work. Raises ClientClosed."""
         self.renewer.check_open()
-        for call, late_at in self._calls.items():
-            if call.has_begun:
-                ends_at = call.started_at + self.time_limit_s + call.grace_s
-                deadline = min(deadline, late_at, ends_at)
-            else:
-                begun_by = call.started_at + self.ttl_s
-                deadline = min(deadline, late_at, begun_by, self.renewer.now() + self.time_limit_s)
+        if self._calls:
+            begun_by = next((call.started_at + self.ttl_s for call in self._unbegun), math.inf)
+            deadline = min(deadline, begun_by, self._next_check_at)
         if not self._is_woken:
             await pause(deadline)
         self._is_woken = False
@@ -262,9 +264,10 @@ class Dispatcher(RunOwner):
         self._backoff_s = BACKOFF_S_MIN
         call.time_limit_s = self.time_limit_s
         call.sentinel = self._sentinel
-        self._calls[call] = (
-            call.started_at + late_after_s if self.time_limit_s == math.inf else math.inf
-        )
+        late_at = call.started_at + late_after_s if self.time_limit_s == math.inf else math.inf
+        self._calls[call], self._unbegun[call] = late_at, None
+        self._first_late_at = min(self._first_late_at, late_at)
+        self._first_start = min(self._first_start, call.started_at)
         # Checked after the call is registered, because `stop` does it in the other order.
         if self.is_stopped:
             call.interrupt()
@@ -272,10 +275,20 @@ class Dispatcher(RunOwner):
 
     def admit(self, call: Call) -> None:
         """Decides when the call starts."""
-        self.launch(call, self.wake)
+        self.launch(call)
 
-    def launch(self, call: Call, on_end: Callable[[], object]) -> None:
+    def on_done(self, call: Call) -> None:
+        """Runs in the thread or the event loop of a call that has just ended. Must not block."""
+        self._returned.append(call)
+        self.wake()
+
+    def launch(self, call: Call) -> None:
         """Hands the call to a thread or to the event loop. Any thread can call this method."""
+
+        def on_end() -> None:
+            if call.is_done:  # otherwise, a task continues it
+                self.on_done(call)
+
         try:
             if self._runner is not None:
                 start_call(call, self._runner.threads, self.loop, self._context.copy(), on_end)
@@ -292,19 +305,37 @@ class Dispatcher(RunOwner):
         time limit has TimedOut, and is not `is_done`. One without `has_begun` is not an attempt."""
         now = self.renewer.now()
         ended: list[tuple[Call, BaseException | None]] = []
-        for call, late_at in self._calls.items():
+        is_check_due = now >= self._next_check_at
+        for call in self._calls_to_check(is_check_due):
             if call.is_done:
                 ended.append((call, call.take_failure()))
             elif self._maybe_withdraw(call, now):
                 ended.append((call, None))
             elif call.has_begun and now - call.started_at >= self.time_limit_s + call.grace_s:
                 ended.append((call, self._time_out(call)))
-            elif now >= late_at:
+            elif now >= self._calls[call]:
                 self._report_late(call, now)
         for call, failure in ended:
             del self._calls[call]
+            self._unbegun.pop(call, None)
             report_end(call, failure)
+        if is_check_due:
+            starts = (one.started_at + one.grace_s if one.has_begun else now for one in self._calls)
+            self._first_start = min(starts, default=math.inf)
+            self._first_late_at = min(self._calls.values(), default=math.inf)
         return ended
+
+    @property
+    def _next_check_at(self) -> float:
+        """No call becomes late or exceeds its time limit before this time."""
+        return min(self._first_late_at, self._first_start + self.time_limit_s)
+
+    def _calls_to_check(self, is_check_due: bool) -> list[Call]:
+        self._unbegun = {call: None for call in self._unbegun if not call.has_begun}
+        found = dict.fromkeys(self._returned.popleft() for _ in range(len(self._returned)))
+        if is_check_due:
+            return list(self._calls)
+        return [call for call in found | self._unbegun if call in self._calls]
 
     def describe(self, call: Call) -> str:
         """Names a running call in the log."""
