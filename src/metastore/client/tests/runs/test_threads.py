@@ -21,7 +21,7 @@ def occupy(pool, count):
     return set(ended)
 
 
-def test_every_task_gets_a_thread_although_only_one_is_woken_at_a_time(monkeypatch):
+def test_every_task_gets_a_thread_and_idle_threads_come_first(monkeypatch):
     monkeypatch.setattr(threads, "LINGER_S", WAIT_S)
     pool = threads.Threads()
     first = occupy(pool, 20)
