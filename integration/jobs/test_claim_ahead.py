@@ -39,11 +39,12 @@ def send(client, text, count=1, **options):
     client.batch([ops.enqueue("q", text, **options)] * count)
 
 
-def consume_and_block(client, calls, concurrency=2, **options):
+def consume_and_block(client, calls, concurrency=2, first_max_attempts=None, **options):
     """Returns a consumer that has finished some quick messages, and whose slots all block."""
     queue = client.queue("q", ttl_s=2 * WAIT_S, **options)  # a call must begin within it
     left_count = queue.count() + concurrency
-    send(client, "quick", QUICK)
+    send(client, "quick", max_attempts=first_max_attempts)
+    send(client, "quick", QUICK - 1)
     send(client, "slow", concurrency)
     consumer = queue.consume(
         lambda message: message.text == "quick" or calls(message), concurrency=concurrency
@@ -84,8 +85,14 @@ def test_waiting_messages_return_in_order_without_using_an_attempt(
 
 
 @pytest.mark.usefixtures("patient")
-@pytest.mark.parametrize("options", [{"concurrency": 1}, {"limit": 20}, {"max_attempts": 1}])
-def test_nothing_is_claimed_ahead_with_one_slot_a_limit_or_one_attempt(first, calls, options):
+@pytest.mark.parametrize(
+    "options", [{"concurrency": 1}, {"limit": 20}, {"max_attempts": 1}, {"first_max_attempts": 1}]
+)
+def test_nothing_is_claimed_ahead_with_one_slot_a_limit_or_one_attempt(
+    first, calls, monkeypatch, options
+):
+    if "max_attempts" in options:  # their successes do not count, even after the pause
+        monkeypatch.setattr(slots, "PAUSE_S", 0)
     consumer = consume_and_block(first, calls, **options)
     send(first, "later", 30)
     eventually("it claims no more", partial(has_stopped_claiming, consumer), 5)

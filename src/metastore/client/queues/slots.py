@@ -47,8 +47,9 @@ class Slots:
         since = now - RECENT_S
         return self._count + sum([start > since for start in self._success_starts])
 
-    def record_success(self, call: Call) -> None:
-        self._success_starts.append(call.started_at)
+    def record_success(self, message: ClaimedMessage, call: Call) -> None:
+        if not _must_not_wait(message):
+            self._success_starts.append(call.started_at)
 
     def release_surplus(self, taken: list[ClaimedMessage], now: float) -> list[Settlement]:
         """Ends the claims of the messages that get no slot now and must not wait for one, and

@@ -279,7 +279,8 @@ class Dispatcher(RunOwner):
 
     def on_done(self, call: Call) -> None:
         """Runs in the thread or the event loop of a call that has just ended. Must not block."""
-        self._returned.append(call)
+        if call in self._calls:  # not after its time limit
+            self._returned.append(call)
         self.wake()
 
     def launch(self, call: Call) -> None:
