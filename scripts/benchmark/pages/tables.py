@@ -164,6 +164,7 @@ are empty unless a row says otherwise, and every system syncs each write.
 * Only MetaStore and procrastinate can keep an order per key, and only the three nodes replicate.
 * dramatiq prefetches two tasks for each thread, so a task can wait behind a slow one while another
   worker is idle. An idle worker polls Redis, as huey's threads poll SQLite.
+* MetaStore [takes messages ahead](../python/queues.md#short-calls) only while its calls are short.
 * huey removes a task before it runs it, so a crash loses that task.
 * The outbox commits each message in a transaction of its own on Postgres, with SQLAlchemy's ORM.
   Its worker also runs the relay, and its backlog begins in the table.
