@@ -10,8 +10,9 @@ import statistics
 import subprocess
 import tempfile
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
+from functools import partial
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
@@ -30,6 +31,7 @@ from metastore.base.system import sync_data
 RESULTS = ROOT / "docs" / "benchmarks" / "results.json"
 ENGINES = ("memory", "rocksdb")
 WORSE = 0.8  # of the earlier speed; below this, the gate fails
+MORE_ROUNDS = 10  # for a row that seems slower, because noise makes one of fifty seem so
 SYNCS = 200
 
 
@@ -50,22 +52,40 @@ def save(part: str, measured: Mapping[str, Any]) -> None:
 def gate(commit: str, only: str, rounds: int, seconds: float) -> int:
     """Returns 1 if a row of `speed` or `calls` is much slower than with this commit. If `commit` is
     empty, compares the ratios to etcd with the stored ones."""
-    rows = comparison.rows_with(only, with_more=False)
     if commit:
         with tempfile.TemporaryDirectory(prefix="metastore-bench-") as name:
             tree = Path(name)
             archive = subprocess.check_output(["git", "-C", ROOT, "archive", commit])
             subprocess.run(["tar", "-x", "-C", tree], input=archive, check=True)
-            found = comparison.measure(_with_earlier(tree), rows, rounds, seconds) if rows else {}
-            found |= _speeds_of_calls(tree, rounds, only)
+            found = _confirmed(partial(_speeds, tree, seconds), only, rounds)
             worse = slower_rows(found)
     else:
+        rows = comparison.rows_with(only, with_more=False)
         found = comparison.measure(comparison.all_contenders(), rows, rounds, seconds)
         worse = worse_ratios(read()["speed"]["rows"], found)
     if not found:
         raise SystemExit(f"no row contains {only!r}; the rows of `calls` need a COMMIT")
     print("\n" + ("\n".join(worse) or f"no row is below {WORSE:g} of its earlier speed"))
     return 1 if worse else 0
+
+
+def _confirmed(
+    speeds: Callable[[str, int], dict[str, Samples]], only: str, rounds: int
+) -> dict[str, Samples]:
+    """Returns the samples of each row, with MORE_ROUNDS added to those that seem slower."""
+    found = speeds(only, rounds)
+    for name, samples in found.items():
+        if seeming := slower_rows({name: samples}):
+            print(f"{'; '.join(seeming)}, so {MORE_ROUNDS} more rounds follow", flush=True)
+            for system, more in speeds(name, MORE_ROUNDS)[name].items():
+                samples[system] += more
+    return found
+
+
+def _speeds(tree: Path, seconds: float, only: str, rounds: int) -> dict[str, Samples]:
+    rows = comparison.rows_with(only, with_more=False)
+    found = comparison.measure(_with_earlier(tree), rows, rounds, seconds) if rows else {}
+    return found | _speeds_of_calls(tree, rounds, only)
 
 
 def _with_earlier(tree: Path) -> list[Contender]:
