@@ -43,7 +43,7 @@ class Row:
 
     @property
     def needs_keys(self) -> bool:
-        return self.kind == "range"
+        return self.kind in ("get", "mixed", "range")
 
 
 class Contender(Servers):
@@ -208,6 +208,8 @@ class Gateways(MetaStore):
         if not row.is_grpc:
             return None
         url = self.urls[self.leader()]
+        if row.needs_keys:
+            h2.fill(url, 1, load.key_of)  # the only key that h2 reads
         return h2.run(url, row.kind, row.clients, row.in_flight, seconds, row.value_bytes)
 
     def fill(self, count: int, key: Callable[[int], bytes] = load.key_of) -> bool:
