@@ -17,7 +17,7 @@ from msgspec import Meta, Struct, ValidationError, convert, defstruct
 from msgspec.msgpack import Decoder
 from msgspec.structs import astuple, fields
 
-from metastore.base.decoding import DECODE_ERRORS, Unsigned, describe, pack
+from metastore.base.decoding import DECODE_ERRORS, Unsigned, compile_now, describe, pack
 from metastore.transport import limits
 from metastore.transport.errors import Malformed
 from metastore.transport.protocol import rules
@@ -340,6 +340,9 @@ def _decoder_of(frame_class: type[Frame]) -> Decoder[Any]:
         forbid_unknown_fields=frame_class in get_args(ClientFrame),
     )
     return Decoder(layout)
+
+
+compile_now(_decoder_of, _NODE_AND_BACKUP_FRAMES.values())
 
 
 def decode_client_frame(data: bytes) -> ClientFrame:

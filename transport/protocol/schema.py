@@ -20,7 +20,7 @@ from msgpack import Unpacker  # noqa: TID251 - `_reader_of` sets limits against 
 from msgspec import Meta, Raw, ValidationError
 from msgspec.msgpack import Decoder
 
-from metastore.base.decoding import DECODE_ERRORS, describe, pack
+from metastore.base.decoding import DECODE_ERRORS, compile_now, describe, pack
 from metastore.transport.limits import REQUEST_BYTES_MAX as REQUEST_BYTES_MAX
 from metastore.transport.limits import SETTING_OPERATIONS_MAX
 from metastore.transport.protocol.auth_ops import (
@@ -433,6 +433,10 @@ class _SplitTxnOk(StoreOk, frozen=True):
 
     succeeded: bool
     results: Annotated[tuple[Raw, ...], Meta(max_length=SETTING_OPERATIONS_MAX)]
+
+
+_RESULT_TYPES = {one.result_type for one in get_args(StoreOperation | MemberOperation)}
+compile_now(_decoder_of, {*_RESULT_TYPES, _SplitTxnOk, Failure, DetailedFailure})
 
 
 def encode_results(results: Sequence[Result]) -> bytes:

@@ -26,6 +26,7 @@ from metastore.base.user_text import LAYOUT, without_controls
 from metastore.cli.exit_codes import ExitCode, exit_code_of, warn, with_short_lines
 from metastore.cli.folder import folder_hint, use_folder
 from metastore.cli.options import GlobalOptions, TrustedPath, given_globals, warn_of_unused_globals
+from metastore.cli.terminal.interrupts import ignore_unstarted_coroutines
 from metastore.client.errors import MetastoreError, Unavailable
 from metastore.transport.encryption.tokens import without_secrets, without_tokens
 
@@ -165,6 +166,7 @@ class LazyGroup(click.Group):
         except BrokenPipeError:
             ctx.exit(ExitCode.BROKEN_PIPE)
         except KeyboardInterrupt:
+            ignore_unstarted_coroutines()
             _complain("interrupted")
             ctx.exit(ExitCode.INTERRUPTED)
         except click.NoSuchOption as error:

@@ -4,8 +4,9 @@ import os
 import select
 import signal
 import threading
+import warnings
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
 from metastore.base.stalled_output import STANDARD_OUTPUT
 
@@ -29,8 +30,16 @@ def interrupted_by_sigterm() -> Iterator[None]:
 @contextmanager
 def until_interrupted() -> Iterator[None]:
     """Lets Ctrl-C and SIGTERM exit the block, after which the command succeeds."""
-    with suppress(KeyboardInterrupt), interrupted_by_sigterm():
-        yield
+    try:
+        with interrupted_by_sigterm():
+            yield
+    except KeyboardInterrupt:
+        ignore_unstarted_coroutines()
+
+
+def ignore_unstarted_coroutines() -> None:
+    """Ctrl-C can arrive between the creation of one of the client's coroutines and its start."""
+    warnings.filterwarnings("ignore", "coroutine .* was never awaited", RuntimeWarning)
 
 
 @contextmanager
