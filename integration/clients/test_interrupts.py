@@ -8,14 +8,23 @@ from metastore.testing import LocalCluster
 # msgspec discards whatever the hash of an annotated type raises, so no call may reach that method.
 PROGRAM = """
 import sys, traceback, typing
+import django.conf
 from metastore import Client
+
+django.conf.settings.configure()
+from metastore.integrations.django.tasks import _name_of
 
 def report(self):
     traceback.print_stack()
     return id(self)
 
 with Client(sys.argv[1]) as client:
+    kind = list[typing.Annotated[int, ""]]
+    client.put("numbers", "[1]")
+    client.range("numbers")[0].json(kind)  # no import can prepare the type of an application
     type(typing.Annotated[int, ""]).__hash__ = report
+    client.range("numbers")[0].json(kind)
+    _name_of(b"{}")
     with client.watch("key") as watch, client.lock("lock"):
         client.put("key", "value")
         watch.get()

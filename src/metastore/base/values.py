@@ -7,13 +7,23 @@ from contextlib import suppress
 from enum import Enum, auto
 from functools import lru_cache
 from importlib.util import find_spec
-from typing import Any, Never, TypeVar, get_args, get_origin, get_type_hints, overload
+from typing import (
+    Any,
+    Never,
+    TypeAliasType,
+    TypeVar,
+    get_args,
+    get_origin,
+    get_type_hints,
+    overload,
+)
 
 import msgspec
 
 Value = TypeVar("Value")
 
 _JSON_TYPES = (dict, list, str, int, float, bool, type(None))
+_FIELD = "stored_value"  # see `_prepare`
 _ADVICE = "use a pydantic model instead"
 # How the types of pydantic's errors begin if a number, a length or a pattern is out of bounds.
 _CONSTRAINTS = ("greater_than", "less_than", "multiple_of", "too_", "string_too_", "string_pattern")
@@ -89,14 +99,14 @@ def _convert(kind: Any, plain: object, stored: bytes) -> object:
     # Bypass msgspec, so that pydantic's ValidationError reaches the caller.
     if hasattr(kind, "model_validate"):
         return _validate(kind, plain, encode)
-    reader, adapter = _reader_of(_Kind(kind))
+    reader, adapter, holder = _prepare(_Kind(kind))
     if reader in (_Reader.MSGSPEC, _Reader.MSGSPEC_WITH_CONSTRAINTS):
-        converted = _convert_with_msgspec(kind, plain)
+        converted = _convert_with_msgspec(kind, holder, plain)
         if reader is _Reader.MSGSPEC_WITH_CONSTRAINTS:
             _check_constraints(adapter, stored)
         return converted
     if reader is _Reader.PYDANTIC_WITH_TYPES:
-        _convert_with_msgspec(kind, json.loads(stored))
+        _convert_with_msgspec(kind, holder, json.loads(stored))
     return _in_either_mode(adapter.validate_python, adapter.validate_json, plain, encode)
 
 
@@ -125,6 +135,14 @@ class _Kind:
 
 
 @lru_cache(maxsize=256)  # building an adapter takes longer than a request
+def _prepare(key: _Kind) -> tuple[_Reader, Any, type[Any]]:
+    """Also returns a Struct with one field of this type. msgspec compiles a Struct only once, but a
+    type such as `list[Literal["a"]]` in each call, and can then lose Ctrl-C (see `compile_now`)."""
+    # The alias keeps a string from being evaluated as an annotation.
+    hidden = TypeAliasType("hidden", key.kind)  # type: ignore[name-defined]
+    return *_reader_of(key), msgspec.defstruct("Holder", [(_FIELD, hidden)])
+
+
 def _reader_of(key: _Kind) -> tuple[_Reader, Any]:
     """Also returns pydantic's TypeAdapter, if the reader needs it."""
     if any(map(_needs_pydantic, key.classes)):
@@ -189,14 +207,17 @@ def _check_constraints(adapter: Any, stored: bytes) -> None:
         pass  # the constraint does not apply to this member of a union, as `gt` to a str
 
 
-def _convert_with_msgspec(kind: Any, plain: object) -> object:
+def _convert_with_msgspec(kind: Any, holder: type[Any], plain: object) -> object:
     binary = (bytes, bytearray)  # for which msgspec would decode a string as Base64
     try:
-        return msgspec.convert(plain, kind, builtin_types=binary, str_keys=True, dec_hook=_build)
+        held = msgspec.convert(
+            {_FIELD: plain}, holder, builtin_types=binary, str_keys=True, dec_hook=_build
+        )
     except msgspec.ValidationError as error:  # its text ends with the path of the field
+        problem = str(error).replace(f"`$.{_FIELD}", "`$").removesuffix(" - at `$`")
         if isinstance(error.__cause__, _UnsupportedClass):
-            raise TypeError(f"cannot read {_name_of(kind)}: {error}; {_ADVICE}") from None
-        raise ValueError(f"the value is not of type {_name_of(kind)}: {error}") from error
+            raise TypeError(f"cannot read {_name_of(kind)}: {problem}; {_ADVICE}") from None
+        raise ValueError(f"the value is not of type {_name_of(kind)}: {problem}") from error
     except (TypeError, RecursionError) as error:
         if _is_supported(kind):
             raise
@@ -204,6 +225,7 @@ def _convert_with_msgspec(kind: Any, plain: object) -> object:
         field = next(fields, "")
         subject = f"the type of the field {field}" if field else f"the type {_name_of(kind)}"
         raise TypeError(f"{subject} is not supported; {_ADVICE}") from error
+    return getattr(held, _FIELD)
 
 
 def _is_supported(kind: Any) -> bool:
