@@ -314,3 +314,16 @@ def test_only_a_typeddict_with_extra_items_needs_pydantic(
     assert read(b'{"default": 1, "acme": 2}', Plain) == {"default": 1}
     with pytest.raises(TypeError, match="install pydantic"):
         read(b'{"default": 1}', Limits)
+
+
+@pytest.mark.parametrize(
+    ("kind", "error", "text"),
+    [
+        (int, ValueError, r"got `array`$"),
+        (list[int], ValueError, r"got `str` - at `\$\[0\]`$"),
+        ("name", TypeError, "the type name is not supported"),
+    ],
+)
+def test_an_error_describes_only_the_type_and_the_value_of_the_caller(kind, error, text):
+    with pytest.raises(error, match=text):
+        read(b'["a"]', kind)
