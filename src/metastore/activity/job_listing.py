@@ -10,6 +10,7 @@ from typing import Literal, TypeAlias
 from msgspec import structs
 
 from metastore.activity.jobs import (
+    ABANDONED,
     EVERY,
     INTERRUPTED,
     ONCE,
@@ -27,7 +28,14 @@ from metastore.activity.participants import (
     participants_by_name,
     utc_time,
 )
-from metastore.activity.reader import Item, Reader, first_keys, read_prefix
+from metastore.activity.reader import (
+    Item,
+    Reader,
+    first_keys,
+    first_with_prefix,
+    read_groups,
+    read_prefix,
+)
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import Range, prefix_end
 
@@ -39,6 +47,7 @@ ONCE_KEYS_MAX = 1000  # maximum keys read per namespace, because finished `once`
 PARTICIPANTS_MAX = 1000  # maximum number of processes that are listed for one job
 HOST_CHARACTERS_MAX = 255
 RECENT_KEYS_MAX = 100
+ABANDONED_MAX = 100  # maximum number of abandoned runs that are listed for one job
 FUNCTIONS_MAX, FUNCTION_BYTES_MAX = 10, 500  # for `JobInfo.declared_functions`
 
 
@@ -86,6 +95,8 @@ class JobInfo:
         consecutive_failures: The number of failed runs since the last success.
         declared_functions: The functions that the job's processes declare under its name, the
             leader's first. If there are several, only the first one runs.
+        abandoned_runs: The runs whose function is still running although it has exceeded its time
+            limit or lost its lease, newest first. Their processes report them every few seconds.
         runs: The last 20 runs of an `every` job, newest first. Set only by `Job.info`.
         failures: The last 5 failed runs, with tracebacks. Set only by `Job.info`.
     """
@@ -110,6 +121,7 @@ class JobInfo:
     runs: tuple[RunInfo, ...] = ()
     failures: tuple[RunInfo, ...] = ()
     declared_functions: tuple[str, ...] = ()
+    abandoned_runs: tuple[RunInfo, ...] = ()
 
 
 async def read_jobs(
@@ -120,10 +132,13 @@ async def read_jobs(
     folder = namespace + FOLDER_OF[kind]
     items, has_more = await read_prefix(reader, folder, keys_max)
     participants: dict[bytes, list[Item]] = defaultdict(list)
+    abandoned: dict[bytes, list[Item]] = defaultdict(list)
     for item in items:
         await reader.checkpoint()
         if name := name_or_none(item.key, item.lease):
             participants[name].append(item)
+        elif item.lease and ABANDONED in item.key:
+            abandoned[item.key.rpartition(ABANDONED)[0]].append(item)
     jobs = []
     for item in items:
         await reader.checkpoint()
@@ -133,7 +148,8 @@ async def read_jobs(
             ordered = sorted(
                 participants.get(item.key, ()), key=lambda participant: participant.create_revision
             )
-            if job := _info_or_none(namespace, kind, item, ordered[:PARTICIPANTS_MAX]):
+            reports = abandoned.get(item.key, [])[:ABANDONED_MAX]
+            if job := _info_or_none(namespace, kind, item, ordered[:PARTICIPANTS_MAX], reports):
                 jobs.append(job)
     if has_more and kind == "once":
         names = await _failed_once(reader, namespace) - {encode_name(job.name) for job in jobs}
@@ -146,15 +162,18 @@ async def read_named_jobs(
 ) -> list[JobInfo]:
     """Returns the jobs with these names that exist."""
     keys = [namespace + FOLDER_OF[kind] + name for name in names]
-    pages = await reader.read(
-        [one for key in keys for one in (schema.range_(key), participants_range(key))]
-    )
+    groups = {
+        key: (schema.range_(key), participants_range(key), _abandoned_range(key)) for key in keys
+    }
     jobs = []
-    for record, participants in zip(pages[::2], pages[1::2], strict=True):
+    for record, participants, abandoned in (await read_groups(reader, groups)).values():
         await reader.checkpoint()
         for item in record.items:
             ordered = participants_by_name(participants.items).get(item.key, ())
-            if job := _info_or_none(namespace, kind, item, ordered):
+            reports = [
+                one for one in abandoned.items if one.key.rpartition(ABANDONED)[0] == item.key
+            ]
+            if job := _info_or_none(namespace, kind, item, ordered, reports):
                 jobs.append(job)
     return jobs
 
@@ -162,6 +181,10 @@ async def read_named_jobs(
 def participants_range(key: bytes) -> Range:
     """Returns the range that contains the participant keys of the job with this key."""
     return first_keys(key + b"/0", key + b"/g", PARTICIPANTS_MAX)
+
+
+def _abandoned_range(key: bytes) -> Range:
+    return first_with_prefix(key + ABANDONED, ABANDONED_MAX)
 
 
 async def with_recent_runs(
@@ -199,18 +222,27 @@ def _runs_of(items: Iterable[Item]) -> tuple[RunInfo, ...]:
 
 
 def _info_or_none(
-    namespace: bytes, kind: JobKind, item: Item, participants: Sequence[Item]
+    namespace: bytes,
+    kind: JobKind,
+    item: Item,
+    participants: Sequence[Item],
+    reports: Sequence[Item],
 ) -> JobInfo | None:
     """Returns None if another application has written the key."""
     name = item.key.removeprefix(namespace + FOLDER_OF[kind])
     try:
-        return _info(namespace, name, kind, Record.decode(item.value), participants)
+        return _info(namespace, name, kind, Record.decode(item.value), participants, reports)
     except ValueError, OverflowError:
         return None
 
 
 def _info(
-    namespace: bytes, name: bytes, kind: JobKind, record: Record, participants: Sequence[Item]
+    namespace: bytes,
+    name: bytes,
+    kind: JobKind,
+    record: Record,
+    participants: Sequence[Item],
+    reports: Sequence[Item],
 ) -> JobInfo:
     current, last, since_ms = record.current, record.last, 0
     if participants and participants[0].create_revision == record.writer:
@@ -218,6 +250,8 @@ def _info(
     elif current is not None:  # the process that started this run is gone
         last = structs.replace(current, outcome=INTERRUPTED)
         current = None
+    # A process can report a run before the record shows that the run was abandoned.
+    abandoned = (run for run in _runs_of(reports) if not current or run.number != current.number)
     return JobInfo(
         namespace=decode_name(namespace),
         name=decode_name(name),
@@ -239,6 +273,7 @@ def _info(
         failures_count=record.failures_count,
         consecutive_failures=record.consecutive_failures,
         declared_functions=_declared_functions(participants),
+        abandoned_runs=tuple(abandoned),
     )
 
 

@@ -3,6 +3,8 @@
     _jobs/every/<name>, _jobs/once/<name>      the Record
     the same key, then /<participant>          one for each process (see participants.py); for
                                                `every`, its value is the process's `Record.function`
+    the same key, then /#abandoned-<n>         the Run <n>, with a TTL, while its function is still
+                                               running after its time limit or a lost lease
     _jobs/recent/every/<name>/#runs/<n>        the recent Runs, without tracebacks
     _jobs/recent/<kind>/<name>/#failures/<n>   the recent failed Runs, with tracebacks
 
@@ -18,6 +20,7 @@ from msgspec.structs import asdict, replace
 
 JOBS = b"_jobs/"
 EVERY, ONCE, RECENT = JOBS + b"every/", JOBS + b"once/", JOBS + b"recent/"
+ABANDONED = b"/#abandoned-"
 RUNS_KEPT = 20
 FAILURES_KEPT = 5
 # A clock that was set in the wrong time zone is off by at most 26 hours. A job waits this long for

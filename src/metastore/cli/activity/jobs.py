@@ -187,6 +187,7 @@ def _show_one(job: JobInfo) -> None:
             "state": _state(job),
             "process": _processes([job.leader] if job.leader else []),
             "waiting": _processes(job.waiters),
+            **({"still running": _abandoned(job)} if job.abandoned_runs else {}),
             "next": _next(job),
             "runs": f"{job.runs_count}, of which {job.failures_count} failed",
         }
@@ -222,7 +223,12 @@ def _run_row(run: RunInfo) -> tuple[object, ...]:
 
 
 def _state(job: JobInfo) -> str:
-    return "running, paused" if job.is_paused and job.state == "running" else job.state
+    state = "running, paused" if job.is_paused and job.state == "running" else job.state
+    return f"{state}, {len(job.abandoned_runs)} abandoned" if job.abandoned_runs else state
+
+
+def _abandoned(job: JobInfo) -> str:
+    return ", ".join(f"run {run.number} on {run.host}:{run.pid}" for run in job.abandoned_runs)
 
 
 def _next(job: JobInfo) -> str:

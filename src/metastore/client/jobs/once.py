@@ -24,6 +24,7 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.hooks.events import Attempt
+from metastore.client.jobs.job_call import JobCall
 from metastore.client.jobs.record import Election, StoredRecord, result_of
 from metastore.client.jobs.schedule import to_datetime
 from metastore.client.jobs.tick import make_tick
@@ -159,7 +160,9 @@ class Once(RunOwner):
             return
         argument = partial(self._make_tick, run, self._stored.revision)
         attempt = partial(Attempt, kind="once", name=self.name, number=run.attempt)
-        call = self._election.call = Call(self._function, argument, leased, attempt)
+        call = self._election.call = JobCall(
+            self._function, argument, leased, attempt, self.renewer, self._stored.key, run
+        )
         # Check again, because a `close` before the assignment above could not interrupt the call.
         self.renewer.check_open()
         process_id = os.getpid()

@@ -28,6 +28,7 @@ from metastore.client.errors import (
 )
 from metastore.client.exception_groups import stems_from
 from metastore.client.hooks.events import Attempt
+from metastore.client.jobs.job_call import JobCall
 from metastore.client.jobs.record import Election, StoredRecord, result_of
 from metastore.client.jobs.schedule import Schedule, times_between, to_datetime, to_schedule
 from metastore.client.jobs.tick import make_tick
@@ -318,7 +319,9 @@ class Scheduler(Dispatcher):
         times = partial(times_between, self.schedule, covered_ms, run.tick_ms)
         argument = partial(make_tick, time, times, self._stored.revision, run.attempt)
         attempt = partial(Attempt, kind="job", name=self.name, number=run.attempt)
-        election.call = Call(self.function, argument, leased, attempt)
+        election.call = JobCall(
+            self.function, argument, leased, attempt, self.renewer, self.key, run
+        )
         self.begin(election.call, (run.late_after_ms or 0) / 1000)
         while not (ended := self.ended_calls()):
             await self.wait()
@@ -380,6 +383,9 @@ class Scheduler(Dispatcher):
                 log(LOG.error, "job failed: %s reason=%s", where, text, exc_info=error)
             else:
                 log(LOG.warning, "job run interrupted: %s reason=%s", where, text, exc_info=error)
+        elif call is not None:  # a new leader has stored this interruption, but not its end
+            run = replace(run, outcome=INTERRUPTED)
+            await self._store_end(leased, partial(_with_late_end, run), run)
 
     async def _store_end(
         self, leased: LeasedKey, change: Callable[[Record], Record | None], ended: Run | None
@@ -389,6 +395,14 @@ class Scheduler(Dispatcher):
                 leased.check()
 
         return await self.retry(partial(self._stored.update, change, ended=ended), check)
+
+
+def _with_late_end(run: Run, record: Record) -> Record | None:
+    last = record.last
+    is_open = last is not None and last.outcome == INTERRUPTED and last.duration_ms is None
+    if not (is_open and run.is_same(last)):
+        return None
+    return replace(record, last=replace(run, traceback=""))
 
 
 def _covered_ms(record: Record, first_ms: int) -> int:

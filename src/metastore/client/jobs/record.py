@@ -31,6 +31,7 @@ from metastore.client.arguments import INT64_MAX, to_name
 from metastore.client.callbacks import noop
 from metastore.client.comparisons import mod_revision
 from metastore.client.errors import MetastoreError, RequestRefused
+from metastore.client.jobs.job_call import JobCall
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.recipes.backend import Backend, HasBackend, wall_ms
 from metastore.client.recipes.contender import Contender
@@ -50,7 +51,7 @@ class Election(Contender):
     _kind = _role = "job"
     _not_held = "this process is not the job's leader"
     _is_loss_logged = False  # do not log lost leadership; the job logs the interrupted run
-    call: Call | None = None  # the current call, which is interrupted if leadership is lost
+    call: JobCall | None = None  # the current call, which is interrupted if leadership is lost
 
     def __init__(self, client: HasBackend, key: bytes, ttl_s: int | timedelta) -> None:
         super().__init__(client, key, b"", ttl_s=ttl_s)
@@ -99,6 +100,7 @@ class Election(Contender):
         if (call := self.call) is not None and call.leased is leased:
             if leased.is_lost:
                 call.abandon()
+                call.report_until_done()
             else:
                 call.interrupt()
         self.on_loss()

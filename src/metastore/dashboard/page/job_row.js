@@ -1,7 +1,7 @@
 // One job: its state, a strip of its recent runs, and the tracebacks of its last failures.
 
 import { el, facts, oneLine, svg } from "./dom.js";
-import { brief, counted, number } from "./format.js";
+import { brief, counted, keyText, number } from "./format.js";
 import { actionButton, age, failure, line, lines, none, note, processOf } from "./rows.js";
 
 export const JOB_HEADINGS = ["Name", "State", "Recent runs", "Last result", ""];
@@ -15,6 +15,7 @@ const BASE = HEIGHT - 6; // the bars' baseline; dots below it mark failures with
 const PROBLEMS = {
   job_hanging: ["hanging", "warn"],
   job_without_process: ["no process", "warn"],
+  job_without_result: ["no result", "warn"],
   job_overdue: ["overdue", "warn"],
   job_waiting_for_clock: ["waiting for clock", "warn"],
   job_failing: ["failing", "bad"],
@@ -23,11 +24,12 @@ const PROBLEMS = {
 
 export function jobRow(job, { title, href, isOpen }) {
   const isPeriodic = job.kind === "every";
+  const isInUse = job.leader || job.abandoned_runs.count > 0;
   const buttons = [
     isPeriodic && actionButton("Run now", "run_now", job, { about: { wait: waitOf(job) } }),
     isPeriodic && !job.is_paused && actionButton("Pause", "pause", job),
     isPeriodic && job.is_paused && actionButton("Resume", "resume", job),
-    !job.leader && actionButton("Remove", "remove", job), // a running job would reappear
+    !isInUse && actionButton("Remove", "remove", job), // a running job would reappear
   ];
   const cells = [
     [title, note(job.schedule)],
@@ -45,22 +47,34 @@ function waitOf({ leader, current_run: run }) {
   return run ? "waits for the current run" : "";
 }
 
+/** Returns whether the finding about a hang is about the current run, and not only earlier ones. */
+function isCurrentHanging({ rules, current_run: run, abandoned_runs: abandoned }) {
+  if (!run || !rules.includes("job_hanging")) return false;
+  return !abandoned.count || run.started > (run.late_after_s ?? Infinity);
+}
+
 function stateOf(job) {
   const { state, rules, leader, current_run: run, next_tick: dueS } = job;
   const rule = Object.keys(PROBLEMS).find((one) => rules.includes(one));
   const [word, tone] = PROBLEMS[rule] ?? [state, state === "running" ? "good" : ""];
   let plan = "";
   if (run)
-    plan = `${word === state || rule === "job_hanging" ? "" : "running "}for ${age(run.started)}`;
+    plan = `${word === state || isCurrentHanging(job) ? "" : "running "}for ${age(run.started)}`;
   else if (leader && dueS !== null)
     plan = dueS < 1 ? `next in ${age(-dueS)}` : `overdue by ${age(dueS)}`;
   const remarks = [
-    leader && processOf(leader),
+    leader && `${job.abandoned_runs.count ? "led by " : ""}${processOf(leader)}`,
     job.is_paused && word !== "paused" && "paused",
     job.is_requested && (waitOf(job) ? `requested run ${waitOf(job)}` : "run requested"),
   ];
   const badge = el("span", { class: `state ${tone}` }, word);
-  return [line(badge, note(plan)), note(remarks.filter(Boolean).join(", "))];
+  const abandoned = (one) =>
+    line(note(`run ${number(one.number)} still on ${processOf(one)}, for ${age(one.started)}`));
+  return [
+    line(badge, note(plan)),
+    job.abandoned_runs.count > 0 && lines(job.abandoned_runs, abandoned),
+    note(remarks.filter(Boolean).join(", ")),
+  ];
 }
 
 function resultOf({ outcome, started, duration_s, error }, href) {
@@ -73,7 +87,8 @@ function resultOf({ outcome, started, duration_s, error }, href) {
 }
 
 /** Returns a bar for each run, the newest on the right. The height shows the duration. */
-function stripOf({ runs: { rows: ended }, current_run: current, rules }) {
+function stripOf(job) {
+  const [ended, current] = [job.runs.rows, job.current_run];
   const runs = current ? [current, ...ended.filter((run) => run.number !== current.number)] : ended;
   const longestS = Math.max(0.001, ...ended.map((run) => run.duration_s ?? 0));
   const slot = (_, at) => {
@@ -84,7 +99,7 @@ function stripOf({ runs: { rows: ended }, current_run: current, rules }) {
     const seconds = run === current ? Math.max(0, run.started) : run.duration_s;
     // A run that hangs would make all other bars flat, so it only rises a little above them.
     const height = Math.min(BASE, Math.max(BAR_HEIGHT_MIN, (BAR_HEIGHT_MAX * seconds) / longestS));
-    const isLate = run === current && rules.includes("job_hanging");
+    const isLate = run === current && isCurrentHanging(job);
     const took = seconds === null ? "" : `, ${brief(seconds)}`;
     const text = `Run ${run.number}: ${run.outcome}${took}, started ${age(run.started)} ago`;
     return svg(
@@ -124,5 +139,14 @@ function detailsOf(job) {
   return [
     el("dl", { class: "facts" }, facts(values)),
     rows.length > 0 && [el("h3", {}, "Recent failures"), el("div", {}, rows.map(failed))],
+    // The tracebacks have a prefix of their own, which a token for one job does not cover.
+    job.failures_count > 0 &&
+      !rows.length &&
+      el(
+        "p",
+        { class: "quiet" },
+        `To see tracebacks here, you need permission to read ${keyText(job.namespace)}_jobs/recent/. `,
+        "They are also in the log of the job's process.",
+      ),
   ];
 }

@@ -117,6 +117,59 @@ def test_a_pause_does_not_hide_an_open_run_without_a_process(simulated: Simulate
     ]
 
 
+LOST = {"last": a_run(5, outcome="interrupted")}
+ENDED = {"last": a_run(5, outcome="interrupted", duration_ms=1)}
+FAILED = {"last": a_run(5, outcome="failed", duration_ms=1), "consecutive_failures": 1}
+DONE = {"last": a_run(5, outcome="ok", duration_ms=1)}
+LATE, EARLY = a_run(5, late_after_ms=MINUTE_MS), a_run(5, late_after_ms=9 * MINUTE_MS)
+NONE = {"has_process": False}
+
+
+@pytest.mark.parametrize(
+    ("fields", "abandoned", "unless_paused", "if_paused"),
+    [
+        ({"current": LATE}, None, "hanging", "hanging"),
+        ({"current": LATE}, LATE, "hanging", "hanging"),
+        ({"current": EARLY}, None, "", ""),
+        # Killed, frozen or cut off
+        ({"current": LATE} | NONE, None, "without_process", "without_process"),
+        (LOST, None, "", "without_result"),
+        (LOST | {"current": EARLY}, None, "", ""),
+        # Alive, but without its lease
+        ({"current": LATE} | NONE, LATE, "hanging without_process", "hanging"),
+        (LOST, LATE, "hanging", "hanging"),
+        (LOST, EARLY, "", ""),
+        (DONE, LATE, "hanging", "hanging"),
+        # After its time limit
+        (FAILED, LATE, "hanging failing", "hanging"),
+        (FAILED | NONE, LATE, "hanging failing without_process", "hanging"),
+        (FAILED, None, "failing", ""),
+        # A deployment
+        (ENDED, None, "", ""),
+        (ENDED | NONE, None, "without_process", ""),
+        (DONE, None, "", ""),
+    ],
+)
+def test_a_hang_is_reported_whatever_has_happened_to_its_job(
+    simulated: SimulatedCluster,
+    fields: dict[str, Any],
+    abandoned: Run | None,
+    unless_paused: str,
+    if_paused: str,
+) -> None:
+    client = simulated.client()
+    for name in ("active", "paused"):
+        put_job(client, f"_jobs/every/{name}", is_paused=name == "paused", **fields)
+        if abandoned:
+            client.put(f"_jobs/every/{name}/#abandoned-1", abandoned.encode(), ttl_s=600)
+    activity = Counting(client).activity()
+    for job, expected in zip(activity.jobs, (unless_paused, if_paused), strict=True):
+        found = [one for one in activity.findings if one.name == job.name]
+        assert [one.rule.removeprefix("job_") for one in found] == expected.split()
+        assert all("web:7" in one.text for one in found if one.rule.endswith(("hanging", "result")))
+        assert client.job(job.name).info().abandoned_runs == job.abandoned_runs
+
+
 def test_a_queue_has_a_backlog_only_if_a_due_message_waits(simulated: SimulatedCluster) -> None:
     client, old_ms = simulated.client(), NOW_MS - 20 * MINUTE_MS
     for name, keys in {
