@@ -10,11 +10,12 @@ import click
 
 from metastore.activity.findings import ActivityFinding, Subject
 from metastore.activity.job_listing import JobInfo
-from metastore.activity.messages import ClaimInfo, MessageInfo, shown_fields
+from metastore.activity.messages import MessageInfo, shown_fields
 from metastore.activity.names import shown_name
 from metastore.activity.participants import Participant
 from metastore.activity.queue_listing import QueueInfo
 from metastore.activity.survey import Activity
+from metastore.activity.workers import ClaimInfo
 from metastore.base.user_text import printable
 from metastore.cli.exit_codes import ExitCode, warn
 from metastore.cli.streams import echo, echo_table

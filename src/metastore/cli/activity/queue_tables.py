@@ -9,6 +9,7 @@ from metastore.activity.names import encode_name
 from metastore.activity.queue_listing import (
     QueueInfo,
 )
+from metastore.activity.workers import ClaimInfo
 from metastore.base.user_text import printable
 from metastore.cli.activity.listing import (
     brief,
@@ -42,6 +43,8 @@ def show_queues(queues: Sequence[QueueInfo]) -> None:
     for queue in queues:
         if reason := printable(brief(queue.retry_reason)):
             echo(f"{name_of(queue)}: a message is waiting for a retry: {reason}")
+        if stuck := next((one for one in queue.blocked_groups if one.is_stuck), None):
+            echo(f"{name_of(queue)}: the group {display_name(encode_name(stuck.name))} is stuck")
 
 
 def show_queue(queue: QueueInfo, limit: int) -> None:
@@ -114,7 +117,7 @@ def show_message(message: MessageInfo, *, shows_headers: bool) -> None:
     if message.reason:
         facts["reason"] = brief(message.reason)
     if message.claim:
-        facts["worker"] = f"{who(message.claim)}, which took it {when(message.claim.since)}"
+        facts["worker"] = f"{who(message.claim)}, which took it {_taken(message.claim)}"
     elif message.due:
         label = "next attempt" if message.state == "delayed" else "ready since"
         facts[label] = f"{message.due:%Y-%m-%d %H:%M:%S} UTC ({when(message.due)})"
@@ -161,7 +164,7 @@ def _show_groups(queue: QueueInfo) -> None:
     write_rows(("group", "blocked", "since", *slots, "state", "reason"), rows)
     if count := queue.unlisted_blocked_count:
         # Stuck groups come first, so some can be missing only if they fill the list.
-        stuck = [one for one in queue.blocked_groups if one.first_reason or one.is_hung]
+        stuck = [one for one in queue.blocked_groups if one.is_stuck]
         is_cut = len(stuck) >= GROUPS_SHOWN
         others = "other groups, which can be stuck too" if is_cut else "other groups"
         echo(f"and {count} more blocked in {others}; Queue.groups() lists all groups")
@@ -175,11 +178,12 @@ def _since(blocked_since: datetime | None) -> str:
 
 
 def _first_state(group: BlockedGroup) -> str:
-    if group.is_hung and group.group_limit:
-        return "all slots hang"
-    if group.first_state == "delayed":
-        return f"delayed, due {when(group.first_due)}"
-    return group.first_state or "unknown"
+    state: str = group.first_state or "unknown"
+    if group.is_hung:
+        state = "all slots hang" if group.group_limit else "its call hangs"
+    elif state == "delayed":
+        state = f"delayed, due {when(group.first_due)}"
+    return f"stuck: {state}" if group.is_stuck else state
 
 
 def _show_omitted(count: int) -> None:
@@ -192,11 +196,14 @@ def _show_taken(messages: Sequence[MessageInfo]) -> None:
         echo()
     claims = [(one, one.claim) for one in messages if one.claim]
     rows = [
-        (one.id, one.attempts, _summary(one), who(claim), when(claim.since))
-        for one, claim in claims
+        (one.id, one.attempts, _summary(one), who(claim), _taken(claim)) for one, claim in claims
     ]
     columns = ("taken message", "attempts", "body", "process", "since")
     write_rows(*_with_groups(columns, rows, [one for one, _ in claims]))
+
+
+def _taken(claim: ClaimInfo) -> str:
+    return when(claim.since) + (" (probably hung)" if claim.is_hung else "")
 
 
 def _show_messages(title: str, messages: Sequence[MessageInfo]) -> None:

@@ -22,6 +22,7 @@ from metastore.client.leases.lease_state import (
     Validity,
 )
 from metastore.client.leases.sweep import list_keys, reconcile
+from metastore.client.leases.takers import TakerKeys
 from metastore.client.log import LOG
 from metastore.client.results import BatchResult, KeepAlive, decode_only
 from metastore.transport.protocol.operations import Operation
@@ -72,6 +73,7 @@ class LeaseTask:
         self._renew_at = math.inf  # when the next keep-alive is due
         self._grace_ends_at = -math.inf  # a lease that is in doubt does not expire before this time
         self._is_sweep_unfinished = False  # whether the last sweep may have left a stray key
+        self._takers = TakerKeys(lease, renewer.environment)
 
     async def run(self) -> None:
         """Renews the lease until it is lost, and then reports the loss."""
@@ -209,7 +211,8 @@ class LeaseTask:
                 await self._sweep(min(until, lease.now() + KEYS_POLL_S))
 
     async def _sweep(self, deadline: float) -> None:
-        """Repeats unconfirmed releases, notes which keys are lost, and deletes stray keys."""
+        """Repeats unconfirmed releases, notes which keys are lost, deletes stray keys, and names
+        the holder of long claims."""
         lease = self._lease
         await self._send_release_ops(deadline)
         if not lease.has_keys:
@@ -231,6 +234,8 @@ class LeaseTask:
         # Neither is a key that `close` has meanwhile left to expire.
         if deletions and not lease.release_ops and not lease.lost_reason:
             await self._background.perform([[deletion] for deletion in deletions], deadline)
+        if listed and not lease.lost_reason and (updates := self._takers.updates(listed.keys)):
+            await self._background.perform([[update] for update in updates], deadline)
 
     async def _send_release_ops(self, deadline: float) -> None:
         """Raises the error of a request that got no reply, which is then repeated later."""

@@ -13,6 +13,7 @@ from metastore.client import ops
 from metastore.client.comparisons import lease_of, mod_revision
 from metastore.client.errors import MetastoreError
 from metastore.client.leases.lease_state import ENDED, NEW_TIMELINE, LeaseState
+from metastore.client.leases.takers import taker_prefix
 from metastore.client.results import BatchResult, TimeToLive, decode_only
 from metastore.transport.protocol.operations import Ending, Operation, Settle
 from metastore.transport.protocol.queue_keys import CANCELLED, TAKEN, parse_index_key
@@ -56,8 +57,10 @@ def reconcile(lease: LeaseState, listed: TimeToLive) -> list[Operation]:
         if 0 < leased.revision <= listed.revision and leased.key not in keys:
             leased.lose()
         strays.discard(leased.key)
-    marks = tuple(queue + CANCELLED for queue in list(lease.queues))  # the store has attached them
-    strays = {key for key in strays if not key.startswith(marks)}
+    queues = list(lease.queues)
+    marks = tuple(queue + CANCELLED for queue in queues)  # the store has attached them
+    takers = tuple(taker_prefix(queue, lease) for queue in queues)
+    strays = {key for key in strays if not key.startswith(marks + takers)}
     if not lease.is_shared:  # the application owns this lease, so delete only stray lock keys
         strays = set(filter(re.compile(rb"/%x-[0-9a-f]+(@[^/]*)?\Z" % lease.id).search, strays))
     return [_stray_deletion(lease, key, int(settled)) for key in sorted(strays)]

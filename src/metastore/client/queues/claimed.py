@@ -16,7 +16,12 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from metastore.activity.content import Content
-from metastore.activity.queues import ATTEMPTS_USUAL, AttemptRecord, FailedAttempt
+from metastore.activity.queues import (
+    ATTEMPTS_USUAL,
+    POSTPONEMENTS_USUAL,
+    AttemptRecord,
+    FailedAttempt,
+)
 from metastore.base.values import HasValue
 from metastore.client import ops
 from metastore.client.admission import exempt
@@ -106,6 +111,7 @@ class ClaimedMessage(Holder, HasValue):
         self.fencing_token = claimed.revision
         self.is_store_full = claimed.is_full
         self.claimed_ms = claimed.now_ms
+        self._taken_at = self._renewer.now()
         self.lease_id = 0
         self._new_timelines = self._renewer.new_timelines
         self.headers: dict[str, str] = {}
@@ -119,7 +125,7 @@ class ClaimedMessage(Holder, HasValue):
             self.rules = self.rules.with_senders_attempts(content.max_attempts)
         if properties.expires_ms:
             left_s = (properties.expires_ms - self.claimed_ms) / 1000
-            self._expires_at = self._renewer.now() + left_s
+            self._expires_at = self._taken_at + left_s
 
     def __str__(self) -> str:
         return f"{self.id} attempts={self.attempts} {self._state_text}"
@@ -300,15 +306,16 @@ class ClaimedMessage(Holder, HasValue):
 
     def _update_streak(self, settle_op: Settle) -> None:
         streak = streak_of(self._renewer, self.rules.prefix)
-        token = self.fencing_token
+        token, past = self.fencing_token, self.attempt_history
         if settle_op.ending == Ending.DONE:
-            streak.succeed(self._renewer, token)
-        elif settle_op.ending == Ending.RELEASE or self.attempt_history.postponed_reason:
-            return  # a released or postponed message is not a failure
-        elif streak.includes(self.id, self.attempts, token):
+            streak.succeed(self._renewer, token, self._renewer.now() - self._taken_at)
+            return
+        is_failure = settle_op.ending != Ending.RELEASE and not past.postponed_reason
+        if is_failure and streak.includes(self.id, self.attempts, token):
             delay_s = None if settle_op.ending == Ending.DEAD else settle_op.delay_ms / 1000
-            streak.fail(self._renewer, self.id, self.attempt_history.reason, delay_s)
-        if settle_op.delay_ms and self.attempt_history.attempts > ATTEMPTS_USUAL:
+            streak.fail(self._renewer, self.id, past.reason, delay_s)
+        is_unusual = past.attempts > ATTEMPTS_USUAL or past.postponements > POSTPONEMENTS_USUAL
+        if settle_op.delay_ms and is_unusual:
             streak.report_retry(self._renewer, self.id, settle_op.delay_ms / 1000)
 
     async def _settle(self, leased: LeasedKey, settle_op: Settle) -> None:

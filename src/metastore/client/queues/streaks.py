@@ -8,7 +8,7 @@ nothing until they amount to a finding.
 import math
 from weakref import WeakKeyDictionary
 
-from metastore.activity.queues import FAILING_KEY, RETRYING_KEY
+from metastore.activity.queues import FAILING_KEY, LATE_FACTOR, LATE_S_MAX, LATE_S_MIN, RETRYING_KEY
 from metastore.activity.reports import FailureReport, first_line
 from metastore.client import ops
 from metastore.client.admission import exempt
@@ -42,6 +42,7 @@ class Streak:
         self._retry_reported_at = -math.inf
         self.yielding = Yielding()
         self._success_token = 0  # the highest fencing token of a message that has succeeded
+        self.late_after_s = math.ceil(LATE_S_MIN)  # a longer claim is probably hung
         self._reported_at = -math.inf
         self._reported_until = -math.inf
         self._reset()
@@ -53,7 +54,9 @@ class Streak:
         self._began_at = -math.inf
         self._lapses_at = -math.inf
 
-    def succeed(self, renewer: LeaseRenewer, fencing_token: int) -> None:
+    def succeed(self, renewer: LeaseRenewer, fencing_token: int, held_s: float) -> None:
+        if LATE_FACTOR * held_s > self.late_after_s:
+            self.late_after_s = math.ceil(min(LATE_FACTOR * held_s, LATE_S_MAX))
         self._success_token = max(self._success_token, fencing_token)
         self.yielding.succeed()
         if self._attempts_count:
@@ -86,7 +89,7 @@ class Streak:
             self._report(renewer, reason, min(math.ceil(delay_s or 0) + GRACE_S, TTL_S_MAX))
 
     def report_retry(self, renewer: LeaseRenewer, message_id: str, delay_s: float) -> None:
-        """Names a message that has failed unusually often. A survey reads only a few delayed
+        """Names a message that returns unusually often. A survey reads only a few delayed
         messages, so scheduled ones could hide it for hours, until it becomes a dead letter."""
         now = renewer.now()
         if now >= self._retry_reported_at + REFRESH_S:

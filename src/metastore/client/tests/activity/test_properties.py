@@ -42,10 +42,10 @@ def info_at(client: Client, now: datetime) -> QueueInfo:
     return run(read_queues(RequestReader(client._make_backend()), b"", [b"calls"], now))[0]
 
 
-def consume(client: Client, count: int) -> None:
-    """Takes messages as a consumer whose calls are probably hung after five minutes."""
+def consume(client: Client, count: int, late_after_s: int = 300) -> None:
+    """Takes messages as a consumer whose calls are probably hung after this time."""
     lease = client.lease(3600).id
-    record = ConsumerRecord(function="send", late_after_s=300).encode()
+    record = ConsumerRecord(function="send", late_after_s=late_after_s).encode()
     client.put(PREFIX + b"consumers/%x-1@consumer,web,9,1" % lease, record, lease=lease)
     client.batch([Claim(PREFIX, count, lease, None)])
 
@@ -269,7 +269,7 @@ def test_a_group_that_waits_for_a_senders_delay_is_no_backlog(
     first, *_ = (queue.put("", group="ann", delay_s=3600 * (n == delayed)) for n in range(3))
     later = queue.message(first).due + timedelta(minutes=20 if delayed else -20)
     if delayed:
-        client.batch([Claim(PREFIX, 1, client.lease(3600).id, None)])
+        consume(client, 1, late_after_s=7200)
     info = info_at(client, later)
     assert (info.blocked_count, judge_queue(info, later)) == (2, [])
     reader = RequestReader(client._make_backend())

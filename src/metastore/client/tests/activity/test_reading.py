@@ -190,6 +190,7 @@ def test_a_queue_has_a_backlog_only_if_a_due_message_waits(simulated: SimulatedC
         ("due", "queue_backlog"),
         ("old", "queue_backlog"),
         ("starved", "queue_backlog"),
+        ("taken", "queue_hanging"),  # its claim has the time 0
     ]
 
 
@@ -228,8 +229,9 @@ def test_a_taken_message_hangs_only_after_the_limit_of_its_consumer(
         record = ConsumerRecord(function="send", late_after_s=late_after_s)
         client.put(prefix + b"consumers/1-1@consumer,web,9,1", record.encode(), lease=consumer)
         client.put(prefix + b"taken/" + place, str(NOW_MS - 10 * MINUTE_MS), lease=holder)
-    (finding,) = Counting(client).activity().findings
+    finding, unnamed = Counting(client).activity().findings
     assert (finding.name, finding.rule) == ("hung", "queue_hanging")
+    assert (unnamed.name, f"with the lease {other.id:x}" in unnamed.text) == ("take", True)
     assert "message 7 running for 10 min" in finding.text
     assert "web:9" in finding.text
 

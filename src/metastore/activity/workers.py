@@ -1,0 +1,123 @@
+"""The processes that work in a queue, their claims, and the rule for a claim that hangs."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from heapq import nsmallest
+from typing import NamedTuple, Self
+
+from metastore.activity.participants import label_or_none, utc_time
+from metastore.activity.queues import LATE_S_MIN, TAKER_ROLE, ConsumerRecord
+from metastore.activity.reader import Item, Reader
+from metastore.transport.protocol.queue_keys import TAKEN, parse_index_key, public_id
+
+WORKERS_MAX = 500  # the number of keys that a reader takes from consumers/
+FUNCTION_CHARACTERS_MAX = 2000
+_TIME_DIGITS_MAX = 14
+
+
+@dataclass(frozen=True, slots=True)
+class ConsumerInfo:
+    """A process that has called `consume`, or a Celery worker. One that calls `take` is none.
+
+    Attributes:
+        late_after_s: The duration in seconds after which a call is probably hung.
+        limit: The `limit` that this process has given the queue, or None.
+    """
+
+    host: str
+    pid: int
+    since: datetime
+    concurrency: int
+    function: str
+    late_after_s: int
+    lease: int
+    limit: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ClaimInfo:
+    """The claim of a worker on the message `id`.
+
+    Attributes:
+        host: The worker's host name. Like `pid`, it is None during the first seconds of a claim
+            that was made with `take`.
+        is_hung: Whether the claim has lasted so long that the call is probably hung.
+    """
+
+    id: str
+    since: datetime
+    host: str | None
+    pid: int | None
+    lease: int
+    is_hung: bool = False
+
+
+class Workers(NamedTuple):
+    """The processes that have announced themselves in one queue."""
+
+    consumers: tuple[ConsumerInfo, ...]
+    processes: Mapping[int, tuple[str, int]]  # the host and the process ID, by lease
+    # The same for all claims, because what is usual for one worker is also right for another one
+    # that has just started.
+    late_after_s: float
+
+    @classmethod
+    async def of(cls, reader: Reader, items: Iterable[Item]) -> Self:
+        """`items` are keys in consumers/."""
+        consumers: list[ConsumerInfo] = []
+        takers: list[ConsumerInfo] = []
+        for item in items:
+            await reader.checkpoint()
+            if announced := _announced(item):
+                role, worker = announced
+                (takers if role == TAKER_ROLE else consumers).append(worker)
+        everyone = consumers + takers
+        return cls(
+            tuple(consumers),
+            {one.lease: (one.host, one.pid) for one in everyone},
+            max((one.late_after_s for one in everyone), default=LATE_S_MIN),
+        )
+
+    def is_hung(self, claim: Item, now: datetime) -> bool:
+        """Every interface judges a claim by this rule, however its worker has taken it."""
+        return _has_time(claim) and now.timestamp() - int(claim.value) / 1000 > self.late_after_s
+
+    def oldest_claims(
+        self, prefix: bytes, claims: Sequence[Item], count: int, now: datetime
+    ) -> dict[bytes, ClaimInfo]:
+        """Returns at most `count` claims by their whole index keys, the oldest first."""
+        found = {}
+        for item in nsmallest(count, filter(_has_time, claims), key=lambda one: int(one.value)):
+            if parsed := parse_index_key(index_key := item.key.removeprefix(prefix + TAKEN)):
+                host, pid = self.processes.get(item.lease, (None, None))
+                since, is_hung = utc_time(int(item.value)), self.is_hung(item, now)
+                found[prefix + index_key] = ClaimInfo(
+                    public_id(parsed.message_id), since, host, pid, item.lease, is_hung
+                )
+        return found
+
+
+def _has_time(claim: Item) -> bool:
+    """Returns False if another application has written the key."""
+    return len(claim.value) <= _TIME_DIGITS_MAX and claim.value.isdigit()
+
+
+def _announced(item: Item) -> tuple[str, ConsumerInfo] | None:
+    """Returns the role and the description of a worker."""
+    if (label := label_or_none(item.key)) is None:
+        return None
+    try:
+        record = ConsumerRecord.decode(item.value)
+    except ValueError:  # another application has written the key
+        return None
+    return label.role, ConsumerInfo(
+        label.host,
+        label.pid,
+        utc_time(label.since_ms),
+        label.capacity,
+        record.function[:FUNCTION_CHARACTERS_MAX],
+        record.late_after_s,
+        item.lease,
+        record.limit,
+    )
