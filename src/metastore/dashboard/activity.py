@@ -20,11 +20,11 @@ from metastore.activity.reader import Reader
 from metastore.activity.search import Namespaces, find_namespaces
 from metastore.activity.survey import survey
 from metastore.base import clock
-from metastore.client.activity.locks import LockListing
+from metastore.client.activity.locks import LockListing, key_prefixes
 from metastore.client.activity.queue_lookup import Cursor, QueueLookup
 from metastore.client.activity.reading import RequestReader
 from metastore.dashboard.contents import UserCalls, range_of, to_base64
-from metastore.dashboard.permitted import PermittedReader
+from metastore.dashboard.permitted import PermittedReader, covers, parts_within
 from metastore.transport.protocol.auth_ops import Need
 from metastore.transport.protocol.operations import prefix_end
 
@@ -169,8 +169,15 @@ async def read_messages(calls: UserCalls, prefix: bytes, start: Cursor) -> dict[
 
 
 async def read_locks(calls: UserCalls, prefix: bytes) -> dict[str, Any]:
-    """Returns the locks, elections and leases with a prefix. The busiest ones come first."""
-    listing = LockListing(calls, prefix, searched_keys_max=SEARCHED_KEYS_MAX)
+    """Returns the locks, elections and leases with a prefix. The busiest ones come first. Whatever
+    the user may not read is left out, and `is_restricted` says so."""
+    readable = await calls.permitted_parts(Need.READ, b"")
+    wanted = list(map(range_of, key_prefixes(prefix)))
+    is_restricted = not all(covers(readable, keys) for keys in wanted)
+    reader = None  # if nothing is readable, the node refuses the reads
+    if is_restricted and any(parts_within(keys, readable) for keys in wanted):
+        reader = PermittedReader(RequestReader(calls), readable)
+    listing = LockListing(calls, prefix, searched_keys_max=SEARCHED_KEYS_MAX, search_reader=reader)
     locks = sorted(await listing.locks(), key=lambda lock: -len(lock.waiters))
     leases = sorted(
         await listing.leases(), key=lambda lease: (lease.host is None, -len(lease.keys))
@@ -182,6 +189,8 @@ async def read_locks(calls: UserCalls, prefix: bytes) -> dict[str, Any]:
         "leaders": _to_json([lock for lock in locks if lock.kind == "election"]),
         "leases": _to_json(leases),
         "searched_keys": SEARCHED_KEYS_MAX if listing.is_partial else None,
+        "is_restricted": is_restricted,
+        "readable": list(map(to_base64, await calls.readable_prefixes())) if reader else [],
     }
 
 

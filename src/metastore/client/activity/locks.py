@@ -15,7 +15,7 @@ from itertools import islice
 from metastore.activity.locks import PREFIX_OF_KIND, LockInfo, is_report, locks_among
 from metastore.activity.participants import label_or_none, name_or_none
 from metastore.activity.queues import CONSUMER_ROLE
-from metastore.activity.reader import first_keys
+from metastore.activity.reader import Reader, first_keys
 from metastore.client import ops
 from metastore.client.activity.reading import RequestReader, Requests
 from metastore.client.arguments import prefix_range
@@ -28,6 +28,9 @@ from metastore.transport.protocol import schema
 PAGE_KEYS = 1000
 NAMESPACE_DEPTH_MAX = 8
 LEASE_LISTINGS_MAX = 3
+# The usual ends of a namespace, and the others, such as in "shop-". Each kind has its own limit, so
+# that the dashes of a UUID do not hide the slash after it.
+_SEPARATORS = re.compile(rb"[/:](?=.)"), re.compile(rb"[^/:A-Za-z0-9](?=.)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,12 +58,20 @@ def read_locks(client: HasBackend, prefix: bytes = b"") -> list[LockInfo]:
 class LockListing:
     """Reads what has a name with `prefix`. Later calls reuse the leases and the keys.
 
-    A search of the keys ends after about `searched_keys_max` keys, and then sets `is_partial`."""
+    A search of the keys ends after about `searched_keys_max` keys, and then sets `is_partial`. A
+    `search_reader` limits the listing to the keys that it returns, even without a prefix."""
 
     def __init__(
-        self, requests: Requests, prefix: bytes = b"", *, searched_keys_max: float = math.inf
+        self,
+        requests: Requests,
+        prefix: bytes = b"",
+        *,
+        searched_keys_max: float = math.inf,
+        search_reader: Reader | None = None,
     ) -> None:
         self._reader = RequestReader(requests)
+        self._search_reader = search_reader or self._reader
+        self._is_search = bool(prefix or search_reader)
         self._prefix = prefix
         self._keys_left = searched_keys_max
         self._leases: list[LeaseInfo] | None = None
@@ -80,10 +91,10 @@ class LockListing:
         return locks_among([item for page in pages for item in page.items])
 
     async def leases(self) -> list[LeaseInfo]:
-        """Returns all leases. With a prefix, returns those that have such keys, and only these
-        keys."""
+        """Returns all leases. After a search, returns those that have keys that it has found, and
+        only these keys."""
         if self._leases is None:
-            if self._prefix:
+            if self._is_search:
                 self._keys_of = await self._search()
                 self._leases = await self._read_leases(sorted(self._keys_of))
             else:
@@ -103,7 +114,7 @@ class LockListing:
         return list(found.values())
 
     async def _read_leases(self, ids: Sequence[int]) -> list[LeaseInfo]:
-        reads = [ops.lease_time_to_live(lease, keys=not self._prefix) for lease in ids]
+        reads = [ops.lease_time_to_live(lease, keys=not self._is_search) for lease in ids]
         try:
             results = await self._reader.perform_all(reads)
         except ResponseTooLarge:
@@ -118,12 +129,15 @@ class LockListing:
         """Returns the keys that belong to the prefix, by their lease. Raises PermissionDenied only
         if the caller may read none of the ranges that can contain them."""
         leases: dict[bytes, int] = {}  # key -> lease ID
-        prefixes, refusals = _key_prefixes(self._prefix), []
+        prefixes, refusals = key_prefixes(self._prefix), []
         for prefix in prefixes:
             try:
                 leases |= await self._leased_keys(prefix)
             except PermissionDenied as error:
-                refusals.append(error)
+                try:  # a token for one lock covers only the folder with its name
+                    leases |= await self._leased_keys(prefix + b"/")
+                except PermissionDenied:
+                    refusals.append(error)
         if len(refusals) == len(prefixes):
             raise refusals[0]
         keys_of = defaultdict(list)
@@ -135,7 +149,8 @@ class LockListing:
         leases: dict[bytes, int] = {}
         start, end = prefix_range(prefix)
         while self._keys_left > 0:
-            (page,) = await self._reader.read([first_keys(start, end, PAGE_KEYS, keys_only=True)])
+            keys = first_keys(start, end, PAGE_KEYS, keys_only=True)
+            (page,) = await self._search_reader.read([keys])
             leases |= {item.key: item.lease for item in page.items if item.lease}
             self._keys_left -= len(page.items)
             if not page.more:
@@ -145,13 +160,14 @@ class LockListing:
         return leases
 
 
-def _key_prefixes(prefix: bytes) -> list[bytes]:
+def key_prefixes(prefix: bytes) -> list[bytes]:
     """Returns the prefixes of the keys of all locks whose namespace and name start with `prefix`.
 
     The namespace can end at any separator in `prefix`. The last result covers the longer
     namespaces and the locks of etcd clients."""
-    separators = islice(re.finditer(rb"[/:](?=.)", prefix), NAMESPACE_DEPTH_MAX)
-    ends = [0, *(separator.end() for separator in separators)]
+    ends = [0]
+    for pattern in _SEPARATORS:
+        ends += (found.end() for found in islice(pattern.finditer(prefix), NAMESPACE_DEPTH_MAX))
     reserved = PREFIX_OF_KIND.values()
     return [*(prefix[:end] + one + prefix[end:] for end in ends for one in reserved), prefix]
 

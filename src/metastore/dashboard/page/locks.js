@@ -4,7 +4,7 @@ import { $, el, oneLine, update } from "./dom.js";
 import { duration, keyBase64, keyText, number } from "./format.js";
 import { denial } from "./keys.js";
 import { Poll } from "./poll.js";
-import { addressOf, addressOfKey, followInput, route } from "./route.js";
+import { addressOf, folderOf, followInput, route } from "./route.js";
 import { adviceOf, age, findingText, line, lines, linkTo, none, note, processOf, section } from "./rows.js";
 
 export class Locks {
@@ -32,15 +32,19 @@ export class Locks {
   }
 }
 
-function listsOf({ findings, locks, leaders, leases, searched_keys }) {
+function listsOf({ findings, locks, leaders, leases, searched_keys, is_restricted, readable }) {
+  const prefixes = readable.map(keyText);
   const limit = `Only the first ${number(searched_keys)} keys were searched, so the lists may be`;
   const partial = searched_keys ? `${limit} incomplete. Enter a prefix to search other keys.` : "";
   return [
     el("p", { class: "notice" }, partial),
+    is_restricted && el("p", { class: "quiet" }, "You see only what you have permission to read."),
     el("div", { id: "locks-findings" }, findings.count > 0 && lines(findings, finding)),
     section("Locks", locks, ["Name", "Held by", "Waiting"], lockRow),
     section("Leaders", leaders, ["Election", "Leader", "Waiting"], lockRow),
-    section("Leases", leases, ["Lease", "Held by", "Keys"], leaseRow, { isCollapsed: true }),
+    section("Leases", leases, ["Lease", "Held by", "Keys"], (one) => leaseRow(one, prefixes), {
+      isCollapsed: true,
+    }),
   ];
 }
 
@@ -62,10 +66,17 @@ function lockRow({ namespace, name, kind, prefix, holders, waiters }) {
   return { key: prefix, cells: [title, lines(holders, participant), lines(waiters, participant)] };
 }
 
-function leaseRow(lease) {
+/** Returns the address that shows a key in its folder, or in the part of it that is `readable`. */
+function addressWithin(readable, key) {
+  const widest = readable.find((prefix) => key.startsWith(prefix)) ?? ""; // they are sorted
+  const folder = folderOf(key);
+  return addressOf({ view: "keys", prefix: widest.length > folder.length ? widest : folder, key });
+}
+
+function leaseRow(lease, readable) {
   // The key of a lock ends with the id of its lease, and with a label that is shown above.
   const keyLink = (key) =>
-    linkTo(addressOfKey(key), key.replace(new RegExp(`/${lease.lease}(-[^/]*)?$`), "/…"));
+    linkTo(addressWithin(readable, key), key.replace(new RegExp(`/${lease.lease}(-[^/]*)?$`), "/…"));
   const left = `${duration(lease.ttl_s)} of ${duration(lease.granted_ttl_s)} left`;
   const cells = [
     [el("span", { class: "name" }, oneLine(lease.lease)), note(left)],
