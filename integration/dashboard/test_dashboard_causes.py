@@ -18,11 +18,11 @@ pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="there is no Chromium")
 api.expect.set_options(timeout=WAIT_MS)
 
 DOWN_S = 6
-# Collects each headline, because a false one can be gone before the test looks.
+# Collects each headline, because a false one can be gone before the test looks, even with its page.
 RECORD_HEADLINES = """() => {
     const headline = document.getElementById("headline");
-    window.headlines = [];
-    new MutationObserver(() => headlines.push(headline.textContent))
+    sessionStorage.headlines = "";
+    new MutationObserver(() => (sessionStorage.headlines += headline.textContent))
         .observe(headline, { childList: true });
 }"""
 
@@ -49,7 +49,7 @@ def watch(page: api.Page) -> api.Page:
 
 
 def never_denied_the_leader(page: api.Page) -> bool:
-    return not any("no leader" in text for text in page.evaluate("headlines"))
+    return "no leader" not in page.evaluate("sessionStorage.headlines")
 
 
 def test_a_revoked_token_is_named_as_the_cause(cluster: LocalCluster, open_page: Open) -> None:

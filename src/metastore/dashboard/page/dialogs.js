@@ -49,9 +49,18 @@ export function confirmed({ title, text, facts: values = {}, action, refusal = "
   ask("confirm", async () => reportChange(await perform()), { isOptional: true });
 }
 
-/** `cause` says why an earlier login has ended. `signIn(user, password)` throws an error if they are
- * wrong. */
-export function askUser(cause, signIn) {
+/** Closes the question, even if its change is pending, because it would cover the login. */
+export function dismissQuestion() {
+  $("confirm").onclose = null;
+  $("confirm").close();
+}
+
+/** `cause` says why an earlier login has ended. With `user`, only that user can sign in, and others
+ * must sign out first. `signIn(user, password)` throws an error if they are wrong. */
+export function askUser({ cause = "", user = "" }, signIn) {
+  Object.assign($("user"), { value: user, readOnly: user !== "" });
+  $("login-help").hidden = user !== "";
+  $("login-other").hidden = user === "";
   const perform = () => {
     const password = $("password").value;
     $("password").value = "";
@@ -59,6 +68,7 @@ export function askUser(cause, signIn) {
   };
   ask("login", perform, { isOptional: false });
   setText($("login-error"), cause);
+  if (user) $("password").focus();
 }
 
 $("confirm-no").addEventListener("click", () => $("confirm").close());

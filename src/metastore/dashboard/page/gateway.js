@@ -71,15 +71,18 @@ export function outageOf(error) {
   return sentence(`${error.message}; ${secret && error.message === NO_SERVER ? RESTART : "retrying"}`);
 }
 
+/** The requests of one user. Another user needs another page, so that no view can show what it has
+ * kept from the first one. */
 export class Gateways {
   // The secret of `metastore dashboard` stays in the address, and a session only in this object.
   #token = secret;
   #urls = [location.origin];
-  #expiry = ""; // what it means if the token is refused
+  #owner = null;
 
-  /** Returns why the page has lost its access, as a sentence, or "" if it never had a token. */
-  whySignedOut(error) {
-    return secret ? reasonOf(error) : this.#expiry;
+  /** Whose data the page holds: null before the first reply, and then {user, hasToken}. `user` is ""
+   * unless it has signed in with a password. */
+  get owner() {
+    return this.#owner;
   }
 
   /** The gateway currently in use. */
@@ -96,16 +99,18 @@ export class Gateways {
   /** Throws an error that says what is wrong with the user, the password or the token. */
   async signIn(name, password) {
     if (!name && !password) throw new Error("enter a token, or a user and a password");
-    try {
-      this.#token = (await this.ask("/v3/auth/authenticate", { name, password })).token;
-      // A gateway returns a token of the cluster unchanged.
-      this.#expiry =
-        this.#token === password.trim()
-          ? "This token was revoked, or the cluster's secret was replaced."
-          : "Your login has expired, or your user has changed.";
-    } catch (error) {
+    const { token } = await this.#send("/v3/auth/authenticate", { name, password }).catch((error) => {
       throw new Error(loginProblemOf(error, name));
-    }
+    });
+    // A gateway returns a token of the cluster unchanged.
+    const hasToken = token === password.trim();
+    if (this.#owner?.user && name !== this.#owner.user)
+      throw new Error("sign out first, to sign in as another user");
+    [this.#token, this.#owner] = [token, { user: hasToken ? "" : name, hasToken }];
+  }
+
+  signOut() {
+    this.#token = "";
   }
 
   /** Sends a request only once, because it may have been applied although its reply was lost. */
@@ -120,7 +125,13 @@ export class Gateways {
   }
 
   /** Returns the reply to one request. Throws Refused or Unreachable. */
-  async ask(path, body = {}, { timeoutMs = REPLY_MS, isWrite = false } = {}) {
+  async ask(path, body = {}, options = {}) {
+    const reply = await this.#send(path, body, options);
+    this.#owner ??= { user: "", hasToken: false };
+    return reply;
+  }
+
+  async #send(path, body, { timeoutMs = REPLY_MS, isWrite = false } = {}) {
     let [refusal, silence] = [null, NO_SERVER];
     for (let tries = isWrite ? 1 : this.#urls.length; tries > 0; tries--) {
       const url = this.#urls[0];

@@ -10,7 +10,7 @@
 // clicks, dialogs, outcome  which clicks count, the question before a change, the report after it
 // dom, format               elements, numbers and bytes
 
-import { askUser, confirmed } from "./dialogs.js";
+import { askUser, confirmed, dismissQuestion } from "./dialogs.js";
 import { $, setText, update, withCode } from "./dom.js";
 import { keyText } from "./format.js";
 import { Gateways, reasonOf } from "./gateway.js";
@@ -22,7 +22,7 @@ import { Nodes, showFacts } from "./nodes.js";
 import { clearOutcome } from "./outcome.js";
 import { Picture } from "./picture.js";
 import { Poll } from "./poll.js";
-import { addressOf, route, secret } from "./route.js";
+import { addressOf, loadSignedOut, route, secret, signedOutBy } from "./route.js";
 import { describe, showFindings, showStory, within } from "./story.js";
 import { TimeSeries } from "./time_series.js";
 
@@ -32,6 +32,11 @@ const ACCESS_MS = 2000;
 const REPLY_MS = 5000; // after this timeout, the page tries another gateway
 const TRANSFER_MS = 20_000;
 const UNKNOWN_STATE = "The present state is unknown.";
+const CAUSES = new Map([
+  ["revoked", "This token was revoked, or the cluster's secret was replaced."],
+  ["required", "The cluster now requires you to sign in."],
+]);
+const EXPIRED = "Your login has expired, or your user has changed.";
 
 const gateways = new Gateways();
 const session = { isAdmin: null, prefixes: [], isSignedOut: false }; // null: not known yet
@@ -124,6 +129,9 @@ function confirmTransfer(node) {
 }
 
 // Users
+//
+// A page only ever holds the data of one user. Signing out loads a new page, so no view has to clear
+// its elements, drafts, timers or pending requests. The command's page has one user anyway.
 
 async function askPermissions() {
   session.isAdmin = false;
@@ -137,26 +145,48 @@ async function askPermissions() {
 
 Poll.onSignedOut = (error) => {
   if (session.isSignedOut) return;
-  const cause = gateways.whySignedOut(error);
+  const { owner } = gateways;
+  if (secret) awaitAccess(reasonOf(error));
+  else if (!owner) askToSignIn({});
+  else if (owner.user) askToSignIn({ cause: EXPIRED, user: owner.user }); // the drafts stay
+  else signOut(owner.hasToken ? "revoked" : "required");
+};
+
+/** Hides all data, and stops asking for more. */
+function suspend() {
   session.isSignedOut = true;
   showProblems("");
   clearOutcome();
   showView();
-  $("confirm").close();
-  if (secret) {
-    // The command has the token, so there is nothing to enter.
-    update($("no-access"), withCode(cause));
-    setTimeout(retryAccess, ACCESS_MS);
-    return showVerdict({ tone: "", verdict: "No access" });
-  }
-  showVerdict({ tone: "", verdict: "Signed out", headline: "Sign in to see the cluster." });
-  askUser(cause, async (user, password) => {
+  dismissQuestion();
+  const verdict = secret ? "No access" : "Signed out";
+  showVerdict({ tone: "", verdict, headline: secret ? "" : "Sign in to see the cluster." });
+}
+
+/** The gateway that served this page may have failed since, so the new one comes from the gateway in
+ * use. This page stays until that gateway replies. */
+function signOut(cause) {
+  gateways.signOut();
+  suspend();
+  loadSignedOut(gateways.current, cause);
+}
+
+function askToSignIn(question) {
+  suspend();
+  askUser(question, async (user, password) => {
     await gateways.signIn(user, password);
     Object.assign(session, { isAdmin: null, isSignedOut: false });
     $("sign-out").hidden = false;
     resume();
   });
-};
+}
+
+/** The command has the token, so there is nothing to enter. */
+function awaitAccess(cause) {
+  suspend();
+  update($("no-access"), withCode(cause));
+  setTimeout(retryAccess, ACCESS_MS);
+}
 
 /** No refusal is final for the command's page, because nodes can refuse until they have caught up. */
 async function retryAccess() {
@@ -169,7 +199,7 @@ async function retryAccess() {
   resume();
 }
 
-$("sign-out").addEventListener("click", () => location.reload());
+for (const id of ["sign-out", "login-other"]) $(id).addEventListener("click", () => signOut(""));
 
 // Views
 
@@ -199,4 +229,5 @@ $("problems").href = addressOf({ view: "jobs" });
 $("skip").addEventListener("click", () => $("main").focus());
 addEventListener("hashchange", showView);
 document.addEventListener("visibilitychange", resume);
-resume();
+if (signedOutBy === null || secret) resume();
+else askToSignIn({ cause: CAUSES.get(signedOutBy) });

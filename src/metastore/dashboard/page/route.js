@@ -12,6 +12,19 @@ addEventListener("hashchange", () => {
   if (given && given !== secret) location.reload();
 });
 
+/** Why the previous page has signed out, or null if no page has. */
+export const signedOutBy = new URLSearchParams(location.search).get("signed-out");
+if (signedOutBy !== null) history.replaceState(null, "", location.pathname + location.hash);
+
+/** Replaces this page with a new one from `gateway`. Of the address, only the view remains, because
+ * its parameters name keys. The query makes the browser load a page, and not just change the #. */
+export function loadSignedOut(gateway, cause) {
+  // The browser can keep this page for its Back button.
+  addEventListener("pageshow", () => location.reload());
+  const view = addressOf({ view: route().view });
+  location.replace(`${gateway}/dashboard/?signed-out=${cause}${view}`);
+}
+
 const VIEWS = ["cluster", "jobs", "locks", "keys"];
 
 /** Returns the present view and its parameters. */
