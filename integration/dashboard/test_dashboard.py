@@ -342,7 +342,7 @@ def test_messages_are_read_and_changed_with_the_permissions_of_the_user(sender: 
             assert queue.count() == (of_action != 200)
 
 
-def test_no_reply_has_the_value_of_a_header_unless_its_key_is_opened(cluster: LocalCluster) -> None:
+def test_no_reply_has_the_value_of_a_header_unless_it_was_requested(cluster: LocalCluster) -> None:
     with cluster.client() as client:
         queue, prefix = client.namespace("secret/").queue("a"), queue_prefix(b"secret/", b"a")
         message_id = queue.put("", headers={"auth": "s3cret"})
@@ -356,6 +356,9 @@ def test_no_reply_has_the_value_of_a_header_unless_its_key_is_opened(cluster: Lo
                 ),
             ]
             (row,) = read(cluster, "folder", prefix=prefix + b"attached/")["rows"]
+            url = cluster.etcd_endpoints[0]
+            _, requested = ask(url, "/dashboard/api/message", body | {"headers": True})
+    assert requested["message"]["headers"] == [["auth", "s3cret"]]
     for text in map(json.dumps, replies):
         assert ('["auth"]' in text, "s3cret" in text) == (True, False)
     assert row["value"] == ""

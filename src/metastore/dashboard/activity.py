@@ -11,7 +11,7 @@ from dataclasses import is_dataclass
 from datetime import UTC, datetime
 from typing import Any, TypeVar
 
-from metastore.activity.findings import judge_lock
+from metastore.activity.findings import judge_lock, stuck_group_note
 from metastore.activity.job_listing import FOLDER_OF, JobInfo, with_recent_runs
 from metastore.activity.messages import AttemptInfo, shown_fields
 from metastore.activity.names import encode_name
@@ -92,6 +92,8 @@ async def read_jobs(
     rules: dict[bytes, list[str]] = {}
     for key, finding in found:
         rules.setdefault(key, []).append(finding.rule)
+    notes = [(one, stuck_group_note(one, datetime.now(UTC))) for one in activity.queues]
+    stuck = [(_key_of(queue), note) for queue, note in notes if note]
     may_write_all = await calls.may_write(*range_of(prefix))
 
     async def row_of(info: JobInfo | QueueInfo) -> dict[str, Any]:
@@ -115,9 +117,12 @@ async def read_jobs(
         "locks": {"problem_count": sum(one.subject == "lock" for one in activity.findings)},
         "has_next_page": max(len(activity.jobs), len(activity.queues)) > (page + 1) * ROWS_MAX,
         "findings": {
-            "count": len(found),
-            "rows": [_to_json(one) | {"key": _to_json(key)} for key, one in found[:ROWS_MAX]],
+            "count": len(found) + len(stuck),
+            "rows": [
+                _to_json(one) | {"key": _to_json(key)} for key, one in (found + stuck)[:ROWS_MAX]
+            ],
         },
+        "stuck_count": len(stuck),
         "omissions": activity.omissions,
         "is_restricted": is_restricted,
     }
@@ -134,10 +139,11 @@ def _key_of(info: JobInfo | QueueInfo) -> bytes:
 
 
 async def read_message(
-    calls: UserCalls, prefix: bytes, message_id: str, group: bytes
+    calls: UserCalls, prefix: bytes, message_id: str, group: bytes, *, has_headers: bool
 ) -> dict[str, Any]:
     """Returns a message of the queue with this prefix, with its whole body, or None. With a
-    `group`, that is the message `GroupInfo.first_id`."""
+    `group`, that is the message `GroupInfo.first_id`. The values of headers can hold secrets, so
+    they are sent only with `has_headers`."""
     lookup = QueueLookup(calls, prefix)
     if group:
         message = next(iter(await lookup.first_of(group)), None)
@@ -146,8 +152,10 @@ async def read_message(
     if message is None:
         return {"message": None}
     # Convert the failures separately, because `_to_json` truncates nested lists to INNER_ROWS_MAX.
-    failures = _to_json(message.failures)
-    return {"message": _to_json(message) | {"body": to_base64(message.body), "failures": failures}}
+    more = {"body": to_base64(message.body), "failures": _to_json(message.failures)}
+    if has_headers:
+        more["headers"] = list(message.headers.items())
+    return {"message": _to_json(message) | more}
 
 
 async def read_messages(calls: UserCalls, prefix: bytes, start: Cursor) -> dict[str, Any]:

@@ -10,6 +10,7 @@ import json
 import re
 from base64 import b64decode
 from collections.abc import Awaitable, Callable, Collection, Iterable
+from functools import partial
 from importlib.resources import files
 from typing import Any, NamedTuple
 
@@ -24,7 +25,7 @@ from metastore.client.activity.queue_control import QueueControl
 from metastore.client.activity.queue_lookup import Cursor
 from metastore.client.arguments import to_queue_prefix
 from metastore.client.errors import MetastoreError
-from metastore.dashboard import activity, contents, time_series
+from metastore.dashboard import activity, contents, space, time_series
 from metastore.dashboard.contents import ANY_USER, UserCalls
 from metastore.dashboard.overview import Overview
 from metastore.etcd import limits
@@ -44,6 +45,7 @@ from metastore.etcd.web.http_server import (
 from metastore.transport.addresses import folder_or_none
 from metastore.transport.protocol.auth_ops import ListUsers
 from metastore.transport.protocol.envelope import ReadLevel
+from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import MoveLeader
 
 _TYPES = {
@@ -76,13 +78,17 @@ SERIES_FRESH_S = 1.0  # how long the time series are cached
 SMALL_BODY_BYTES = 64 << 10
 # gateway.js recognizes this text.
 NEEDS_LEADER = "metastore: a node replies, but it needs a leader to check your permissions"
+STORE_FULL = (
+    "metastore: the store is full, so nothing was added; first free space by deleting keys, or by "
+    "cancelling or discarding messages"
+)
 _JOB_ACTIONS = {
     "run_now": JobControl.run_now,
     "pause": JobControl.pause,
     "resume": JobControl.resume,
     "remove": JobControl.remove,
 }
-_QUEUE_ACTIONS = ("pause", "resume", "retry_now", "cancel", "requeue", "discard")
+_QUEUE_ACTIONS = ("pause", "resume", "retry_now", "cancel", "cancel_running", "requeue", "discard")
 
 Reply = Callable[[Caller, Any], Awaitable[dict[str, Any]]]
 
@@ -147,6 +153,7 @@ class PageServer:
             "api/message": self._read_message,
             "api/messages": self._read_messages,
             "api/locks": self._read_locks,
+            "api/space": self._read_space,
             "api/overview": self._read_overview,
             "api/session": self._describe_session,
             "api/transfer": self._transfer,
@@ -176,7 +183,8 @@ class PageServer:
                 return json_response(await reply(caller, await _read_json(request, bytes_max)))
         except ApiError as error:
             log_refusal(error, caller_of(request), request.path)
-            return error_response(error)
+            is_full = error.reason is Reason.NO_SPACE
+            return error_response(ApiError(error.code, STORE_FULL) if is_full else error)
         except MetastoreError as error:
             return error_response(translated(error))
 
@@ -237,7 +245,8 @@ class PageServer:
 
     async def _read_message(self, caller: Caller, body: Any) -> dict[str, Any]:
         prefix, group = _queue_in(body), _bytes_in(body, "group")
-        return await self._read(caller, activity.read_message, prefix, body.get("id"), group)
+        read = partial(activity.read_message, has_headers=body.get("headers") is True)
+        return await self._read(caller, read, prefix, body.get("id"), group)
 
     async def _read_messages(self, caller: Caller, body: Any) -> dict[str, Any]:
         prefix = _queue_in(body)
@@ -258,6 +267,10 @@ class PageServer:
                 if not await control.retry_now(body["id"]):
                     text = "metastore: this message is no longer waiting for a retry"
                     raise ApiError(Status.NOT_FOUND, text)
+            case "cancel_running":
+                if not await control.cancel(body.get("id"), running=True):
+                    text = "metastore: this message has already ended, or was cancelled"
+                    raise ApiError(Status.NOT_FOUND, text)
             case "cancel":
                 if not await control.cancel(body.get("id")):
                     text = "metastore: this message is no longer ready, blocked or delayed"
@@ -277,6 +290,10 @@ class PageServer:
         if ids and not count:
             raise ApiError(Status.NOT_FOUND, "metastore: this dead letter no longer exists")
         return {"count": count}
+
+    async def _read_space(self, caller: Caller, _: Any) -> dict[str, Any]:
+        await self._check_user(caller)
+        return await self._read(caller, space.read_space, await self._overview.read())
 
     async def _read_locks(self, caller: Caller, body: Any) -> dict[str, Any]:
         return await self._read(caller, activity.read_locks, _bytes_in(body, "prefix"))

@@ -3,17 +3,19 @@
 import os
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 import click
 
+from metastore.activity.findings import stuck_group_note
+from metastore.activity.space import largest_uses
 from metastore.base.user_text import printable
 from metastore.cli.addresses import command_for_same_store, open_client
 from metastore.cli.cluster.status import EXIT_CODES, judge_cluster, reply_timeout_s, view_cluster
 from metastore.cli.doctor.before_start import check_start
 from metastore.cli.doctor.data_directory import check_backups, check_directory
-from metastore.cli.doctor.space import check_space
 from metastore.cli.options import (
     TrustedPath,
     UnlistedOption,
@@ -22,15 +24,16 @@ from metastore.cli.options import (
 )
 from metastore.cli.streams import echo
 from metastore.cli.terminal.printing import TABLE, output_option, write_document
+from metastore.client.activity.reading import RequestReader
 from metastore.client.client import Client
 from metastore.client.cluster.certificates import certificate_expiries
+from metastore.client.coroutine_runner import run
 from metastore.client.errors import OperationalError
 from metastore.health import rules
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding
 from metastore.health.verdict import Verdict
 from metastore.node.settings.sources import given_flags, options
 from metastore.transport.protocol.detailed_status import StoreStatus, without_errors
-from metastore.transport.protocol.quota_source import KEY_BYTES
 
 HOUR_S = 3600
 
@@ -129,10 +132,13 @@ def _check_cluster(ctx: click.Context) -> tuple[str, list[Finding]]:
 def _check_space(ctx: click.Context, endpoint: str | None, store: StoreStatus) -> list[Finding]:
     try:
         with open_client(ctx, Client, endpoint=endpoint) as client:
-            key_bytes = KEY_BYTES if store.is_quota_derived else 0
-            return [*check_space(client, key_bytes, command_for_same_store(ctx))]
+            reader = RequestReader(client._make_backend())
+            uses, is_partial = run(largest_uses(reader, store, command_for_same_store(ctx)))
     except OperationalError as error:
         return [Finding(NOTE, f"cannot find out what uses the space: {error}", rule="space")]
+    notes = [("there are too many prefixes to measure all of them", "")] if is_partial else []
+    notes += ((use.text, use.advice) for use in uses)
+    return [Finding(NOTE, printable(text), printable(how), rule="space") for text, how in notes]
 
 
 def _check_activity(ctx: click.Context, endpoint: str | None) -> list[Finding]:
@@ -148,6 +154,12 @@ def _check_activity(ctx: click.Context, endpoint: str | None) -> list[Finding]:
         Finding(WARNING, printable(one.text), printable(one.advice), rule=one.rule)
         for one in activity.findings
     ]
+    stuck = (stuck_group_note(queue, datetime.now(UTC)) for queue in activity.queues)
+    findings += (
+        Finding(NOTE, printable(one.text), printable(one.advice), rule="stuck_group")
+        for one in stuck
+        if one
+    )
     return findings + [Finding(NOTE, text, rule="activity") for text in activity.omissions]
 
 

@@ -58,7 +58,7 @@ const ofQueue = (queue) => ({
   },
 });
 
-function ofMessage(queue, { id }, { group, body }) {
+function ofMessage(queue, { id }, { group, worker, body }) {
   const facts = { ...(group !== null && { Group: group }), Body: body || "(empty)" };
   const message = `the message ${id} of ${queue}`;
   return {
@@ -73,6 +73,18 @@ function ofMessage(queue, { id }, { group, body }) {
         refusal: "Keep the message",
       },
       done: () => `Deleted ${message}.`,
+    },
+    cancel_running: {
+      question: {
+        title: `Cancel ${message} while it runs?`,
+        text:
+          "This permanently deletes the message, so that it is never retried. A consumer is told to " +
+          "stop its call. The message keeps its slot until the call ends, or its process does.",
+        facts: { Worker: worker, ...facts },
+        action: "Cancel the message",
+        refusal: "Keep the message",
+      },
+      done: () => `Cancelled ${message}. If it stays taken, restart its worker, ${worker}.`,
     },
     discard: {
       question: {

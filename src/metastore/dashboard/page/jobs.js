@@ -10,6 +10,7 @@ import { Poll } from "./poll.js";
 import { QUEUE_HEADINGS, queueRow } from "./queue_row.js";
 import { addressOf, followInput, route } from "./route.js";
 import { adviceOf, findingText, lines, linkTo, section } from "./rows.js";
+import { spaceFindingOf } from "./space.js";
 
 const BADGE_INTERVAL_MS = 10_000;
 
@@ -22,7 +23,9 @@ export class Jobs {
   #badgePoll;
   #isBadgePolled = false;
   #parameters = { prefix: "" }; // the parameters of the view when it was last shown
-  #isRevealed = true; // whether the opened row was scrolled into view
+  #unrevealed = ""; // selects what the next reply must scroll into view
+  #reply = null;
+  #standstill = ""; // why the cluster lets no work flow
 
   /** `onProblems(text)` gets a summary of the findings, or "" if there are none. */
   constructor(gateways, onProblems) {
@@ -39,11 +42,13 @@ export class Jobs {
       notice: $("jobs-notice"),
       read: () => this.#read(this.#parameters),
       show: (reply) => {
-        update($("jobs-lists"), viewOf(reply, this.#parameters));
+        this.#reply = reply;
+        update($("jobs-lists"), viewOf(reply, this.#parameters, this.#standstill));
         if (!this.#isBadgePolled) onProblems(problemsOf(reply));
         queueMicrotask(() => this.#reveal()); // later, because an update keeps the rows in place
       },
       refused: (error) => {
+        this.#reply = null;
         update($("jobs-lists"), error.isDenied && denialOf(this.#parameters));
         if (!this.#isBadgePolled) onProblems("");
       },
@@ -63,7 +68,7 @@ export class Jobs {
     else if (!this.#isBadgePolled) this.#badgePoll.start();
     this.#isBadgePolled = needsBadgePoll;
     if (!isShown()) return this.#poll.stop();
-    this.#isRevealed = route().open === this.#parameters.open;
+    this.#unrevealed = targetOf(this.#parameters, route());
     this.#parameters = route();
     if (document.activeElement !== $("namespace")) $("namespace").value = route().prefix;
     this.#poll.start();
@@ -75,14 +80,21 @@ export class Jobs {
     this.#poll.stop();
   }
 
+  /** "No problems" is false while the cluster refuses writes, whatever the jobs look like. */
+  follow(overview) {
+    this.#standstill = standstillOf(overview);
+    const story = this.#reply && $("jobs-story");
+    if (story) update(story, storyOf(this.#reply, this.#parameters, this.#standstill));
+  }
+
   #refresh() {
     this.stop();
     this.start();
   }
 
   #reveal() {
-    if (!this.#isRevealed) $("jobs").querySelector(".opened")?.scrollIntoView({ block: "nearest" });
-    this.#isRevealed = true;
+    if (this.#unrevealed) $("jobs").querySelector(this.#unrevealed)?.scrollIntoView({ block: "nearest" });
+    this.#unrevealed = "";
   }
 
   async #read(parameters) {
@@ -97,8 +109,21 @@ export class Jobs {
   #onFind(event) {
     event.preventDefault();
     const message = event.target.elements.message.value.trim();
-    location.assign(addressOf({ ...this.#parameters, group: "", message }));
+    location.assign(addressOf({ ...this.#parameters, group: "", headers: "", message }));
   }
+}
+
+/** Returns a selector for the beginning of what a link has opened, or "". */
+function targetOf(before, after) {
+  const differs = (name) => (before[name] ?? "") !== (after[name] ?? "");
+  if (differs("open") && after.open) return ".opened";
+  if (differs("page")) return "#jobs-story";
+  return ["state", "start", "message", "group"].some(differs) ? ".opened .message-bar" : "";
+}
+
+function standstillOf(overview) {
+  if (spaceFindingOf(overview)?.severity === "error") return "The full store refuses new work";
+  return overview.health === "unavailable" ? "No work flows, because the store accepts no writes" : "";
 }
 
 function denialOf({ prefix }) {
@@ -121,7 +146,7 @@ function problemsOf(reply) {
   return `${subjects(reply, "problem_count")} ${count === 1 ? "needs" : "need"} attention`;
 }
 
-function viewOf(reply, parameters) {
+function viewOf(reply, parameters, standstill) {
   const { jobs, queues, findings, omissions, has_next_page } = reply;
   const at = (changes) => addressOf({ ...parameters, view: "jobs", ...changes });
   const selection = { parameters, reply: reply.selected, at };
@@ -145,7 +170,7 @@ function viewOf(reply, parameters) {
   const pageLink = (text, to) =>
     el("a", { class: "plain", href: at({ page: to, open: "" }) }, text);
   return [
-    storyOf(reply, parameters),
+    el("div", { id: "jobs-story" }, storyOf(reply, parameters, standstill)),
     el(
       "p",
       { class: "notice" },
@@ -163,13 +188,17 @@ function viewOf(reply, parameters) {
   ];
 }
 
-function storyOf(reply, { prefix }) {
+function storyOf(reply, { prefix }, standstill) {
   const [problems, all] = [problemsOf(reply), subjects(reply, "count")];
   const isComplete = !reply.is_restricted && !reply.omissions.length;
   const nothing = isComplete ? "There are no jobs or queues" : "No jobs or queues were found";
-  const headline = problems || (all ? `No problems in ${all}` : nothing);
-  const tone = problems ? "warn" : all && !reply.omissions.length ? "good" : "";
+  const count = reply.stuck_count;
+  const stuck = count > 0 && `${counted(count, "queue")} ${count === 1 ? "has" : "have"} a stuck group`;
+  const [headline, ...others] = [standstill, problems, stuck].filter(Boolean);
+  const isFine = !headline && all && !reply.omissions.length;
+  const tone = standstill ? "bad" : headline ? "warn" : isFine ? "good" : "";
   const remarks = [
+    ...others.map(sentence),
     prefix && `This view shows only the namespace ${prefix}.`,
     reply.is_restricted && "You see only what you have permission to read.",
     !all &&
@@ -180,7 +209,7 @@ function storyOf(reply, { prefix }) {
   return el(
     "div",
     { class: `story ${tone}`, role: "status" },
-    el("p", { class: "headline" }, `${headline}.`),
+    el("p", { class: "headline" }, `${headline ?? (all ? `No problems in ${all}` : nothing)}.`),
     el("p", { class: "detail" }, detail),
   );
 }

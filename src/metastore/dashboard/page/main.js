@@ -7,6 +7,7 @@
 // keys, key_details, versions, value, editor, value_input   the view "Keys"
 // jobs, job_row, queue_row, messages, actions               the view "Jobs & queues"
 // locks, rows               the view "Locks", and the tables of both views
+// space                     the notice about a full store, above all views
 // clicks, dialogs, outcome  which clicks count, the question before a change, the report after it
 // dom, format               elements, numbers and bytes
 
@@ -23,6 +24,7 @@ import { clearOutcome } from "./outcome.js";
 import { Picture } from "./picture.js";
 import { Poll } from "./poll.js";
 import { addressOf, loadSignedOut, route, secret, signedOutBy } from "./route.js";
+import { Space } from "./space.js";
 import { describe, showFindings, showStory, within } from "./story.js";
 import { TimeSeries } from "./time_series.js";
 
@@ -43,6 +45,7 @@ const session = { isAdmin: null, prefixes: [], isSignedOut: false }; // null: no
 const picture = new Picture($("picture"));
 const nodes = new Nodes(confirmTransfer);
 const series = new TimeSeries();
+const space = new Space(gateways);
 let model = null;
 let clusterName = "";
 const warnings = { cluster: "", jobs: "" }; // shown in the browser tab
@@ -86,6 +89,8 @@ function showOverview(overview) {
   showStory(story);
   showVerdict(story);
   showFindings(overview.findings, model);
+  space.follow(overview);
+  views.jobs.follow(overview);
   picture.show(model);
   nodes.show(model, session.isAdmin);
   showFacts(model, overview.cluster_id);
@@ -207,7 +212,7 @@ for (const id of ["sign-out", "login-other"]) $(id).addEventListener("click", ()
 function showView() {
   const isActive = !document.hidden && !session.isSignedOut;
   document.body.classList.toggle("signed-out", session.isSignedOut);
-  if (!isActive) overviews.stop();
+  if (!isActive) for (const one of [overviews, space]) one.stop();
   for (const [name, view] of Object.entries(views)) {
     const isShown = name === route().view;
     $(name).hidden = !isShown;

@@ -2,7 +2,7 @@
 
 import { el, oneLine } from "./dom.js";
 import { number } from "./format.js";
-import { isStuck, messagesOf } from "./messages.js";
+import { messagesOf } from "./messages.js";
 import { actionButton, age, line, lines, none, note, processOf } from "./rows.js";
 
 export const QUEUE_HEADINGS = [
@@ -24,9 +24,9 @@ export function queueRow(queue, { title, href, isOpen, selection }) {
   const longestS = Math.max(waitedS, queue.blocked_since);
   const oldest = (ageS) =>
     ageS >= 1 && note(`oldest ${age(ageS)}`, isOld && ageS === longestS && "warn");
-  const hung = queue.rules.includes("queue_hanging") && queue.oldest_claim;
+  const hung = queue.oldest_claim?.is_hung && queue.oldest_claim;
   // A finding needs 15 minutes, but the row shows at once that a group is stuck.
-  const blocked = queue.blocked_groups.rows.some(isStuck)
+  const blocked = queue.blocked_groups.rows.some((group) => group.is_stuck)
     ? [el("a", { class: "count warn", href }, number(queue.blocked_count)), note("stuck", "warn")]
     : count(queue.blocked_count);
   // The limit has its own line, because the column is too narrow for it beside the process.

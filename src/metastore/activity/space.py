@@ -1,4 +1,4 @@
-"""Estimates what uses the space of a store, with a bounded number of reads.
+"""Estimates what fills a store, for `doctor` and the dashboard, with a bounded number of reads.
 
 The keys are divided into groups, such as the bodies of one queue. The node counts the keys of each
 group, and the first values stand for all others.
@@ -7,14 +7,16 @@ group, and the first values stand for all others.
 import re
 import shlex
 from collections import Counter
-from collections.abc import Iterator
 from typing import NamedTuple
 
-from metastore.base.user_text import printable
-from metastore.client.client import Client
-from metastore.health.findings import NOTE, Finding, size
+from metastore.activity.queues import QUEUES, queue_prefix
+from metastore.activity.reader import Reader, first_keys
+from metastore.health.findings import size
+from metastore.transport.protocol import schema
+from metastore.transport.protocol.detailed_status import StoreStatus
 from metastore.transport.protocol.group_keys import NAMES
 from metastore.transport.protocol.operations import prefix_end
+from metastore.transport.protocol.quota_source import KEY_BYTES
 from metastore.transport.protocol.rules import RECORD_OVERHEAD_BYTES
 
 GROUPS_MAX = 1000
@@ -52,7 +54,7 @@ _KINDS = (
         "lower counters_max, or use shorter windows",
     ),
     _Kind(
-        b"_queues/",
+        QUEUES,
         rb"(.+?)/#" + NAMES,
         "the unique names of the queue {!r}",
         "they stay while their messages wait and until their windows end, so add workers, shorten "
@@ -60,7 +62,7 @@ _KINDS = (
         "expired names, and all waiting messages",
     ),
     _Kind(
-        b"_queues/",
+        QUEUES,
         rb"(.+?)/#[^/]*/?",
         "the queue {!r}",
         "see `{metastore} queues`; add workers for ready messages, delete ready or delayed ones "
@@ -71,53 +73,69 @@ _KINDS = (
 )
 
 
-class _Group(NamedTuple):
-    end: bytes
+class SpaceUse(NamedTuple):
+    """Keys that belong together, and how to free their space."""
+
     label: str
     advice: str
+    prefix: bytes
+    is_queue: bool = False
+    size_bytes: int = 0
+
+    @property
+    def text(self) -> str:
+        return f"about {size(self.size_bytes)} are used by {self.label}"
 
 
-def check_space(client: Client, key_bytes: int, metastore: str) -> Iterator[Finding]:
-    """Yields a note for each of the largest users of space. `key_bytes` is what the quota counts
-    for a key in addition to its size in the store. `metastore` begins the advised commands."""
-    sizes: Counter[tuple[str, str]] = Counter()
-    start = b"\0"
+async def largest_uses(
+    reader: Reader, store: StoreStatus, metastore: str = "metastore"
+) -> tuple[list[SpaceUse], bool]:
+    """Returns the largest uses of space, and whether there are too many prefixes to measure all of
+    them. `metastore` begins the advised commands."""
+    overhead_bytes = RECORD_OVERHEAD_BYTES + (KEY_BYTES if store.is_quota_derived else 0)
+    sizes: Counter[SpaceUse] = Counter()
+    start, is_partial = b"\0", False
     for _ in range(GROUPS_MAX):
-        first = client.range(start, _NO_END, limit=1, keys_only=True, no_count=True).items
-        if not first:
+        (first,) = await reader.read([first_keys(start, _NO_END, 1, keys_only=True)])
+        if not first.items:
             break
-        start, label, advice = _group_of(first[0].key, metastore)
-        page = client.range(first[0].key, start, limit=SAMPLE_KEYS)
+        key = first.items[0].key
+        start, use = _group_of(key, metastore)
+        (page,) = await reader.read([schema.range_(key, start, limit=SAMPLE_KEYS)])
         sampled = [len(item.key) + len(item.value) for item in page.items] or [0]
-        each_bytes = sum(sampled) // len(sampled) + RECORD_OVERHEAD_BYTES + key_bytes
-        sizes[label, advice] += page.count * each_bytes
+        sizes[use] += page.total * (sum(sampled) // len(sampled) + overhead_bytes)
         if start == _NO_END:
             break
     else:
-        yield Finding(NOTE, "there are too many prefixes to measure all of them", rule="space")
-    for (label, advice), size_bytes in sizes.most_common(SHOWN_MAX):
-        if size_bytes >= SHOWN_SHARE_MIN * sizes.total():
-            text = f"about {size(size_bytes)} are used by {label}"
-            yield Finding(NOTE, printable(text), printable(advice), rule="space")
+        is_partial = True
+    return [
+        use._replace(size_bytes=size_bytes)
+        for use, size_bytes in sizes.most_common(SHOWN_MAX)
+        if size_bytes >= SHOWN_SHARE_MIN * sizes.total()
+    ], is_partial
 
 
-def _group_of(key: bytes, metastore: str) -> _Group:
-    """Returns the group that begins with this key."""
+def _group_of(key: bytes, metastore: str) -> tuple[bytes, SpaceUse]:
+    """Returns the end of the group that begins with this key, and the use to which it belongs."""
     for kind in _KINDS:
         if found := re.match(b"(.*?)" + kind.folder + kind.pattern, key, re.DOTALL):
-            prefix, namespace, name = (_text(found[number]) for number in range(3))
+            whole, namespace, name = (_text(found[number]) for number in range(3))
             label = kind.label.format(name) + (f" in {namespace!r}" if namespace else "")
             advice = kind.advice.format(
-                metastore=metastore, prefix=shlex.quote(prefix), name=shlex.quote(namespace + name)
+                metastore=metastore, prefix=shlex.quote(whole), name=shlex.quote(namespace + name)
             )
-            return _Group(prefix_end(found[0]), label, advice)
+            is_queue = kind.folder == QUEUES
+            prefix = queue_prefix(found[1], found[2]) if is_queue else found[0]
+            return prefix_end(found[0]), SpaceUse(label, advice, prefix, is_queue)
     folder, separator, _ = key.partition(b"/")
     start = folder + separator if separator else key[:1]
     # The folder can be a namespace, whose queues and results are groups of their own.
     known = (namespace + kind.folder for namespace in (b"", start) for kind in _KINDS)
     inside = [one for one in known if one > key and one.startswith(start)]
-    label = f"keys that start with {_text(start)!r}"
-    return _Group(min(inside, default=prefix_end(start)), label, "delete those you no longer need")
+    use = SpaceUse(
+        f"keys that start with {_text(start)!r}", "delete those you no longer need", start
+    )
+    return min(inside, default=prefix_end(start)), use
 
 
 def _text(name: bytes) -> str:
