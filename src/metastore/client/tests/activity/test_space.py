@@ -1,0 +1,34 @@
+"""The estimate of what fills a store."""
+
+import pytest
+
+from metastore import ops
+from metastore.activity.space import largest_uses
+from metastore.client.activity.reading import RequestReader
+from metastore.client.coroutine_runner import run
+from metastore.transport.protocol.detailed_status import StoreStatus
+
+WRITES = {
+    "a queue": lambda _, value: ops.enqueue("calls", value, delay_s=3600),
+    "numbered keys": lambda number, value: ops.put(f"files/{number:06}", value),
+    "binary keys": lambda number, value: ops.put(b"\xff" + number.to_bytes(2), value),
+}
+
+
+def uses_of(client):
+    return run(largest_uses(RequestReader(client._make_backend()), StoreStatus()))[0]
+
+
+@pytest.mark.parametrize("kind", WRITES)
+def test_a_few_small_first_values_do_not_hide_what_fills_the_store(simulated, kind):
+    client = simulated.client()
+    client.put("other", "x" * 500_000)
+    for number in range(310):
+        client.batch([WRITES[kind](number, "x" * (5 if number < 10 else 10_000))])
+    largest, other = uses_of(client)
+    assert largest.size_bytes == pytest.approx(3_000_000, rel=0.3)
+    assert (largest.is_queue, other.prefix) == (kind == "a queue", b"o")
+
+
+def test_an_empty_store_has_no_uses(simulated):
+    assert uses_of(simulated.client()) == []
