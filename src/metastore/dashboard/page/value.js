@@ -20,12 +20,31 @@ export function marked(text) {
   const parts = [];
   let end = 0;
   for (const { 0: letters, index } of found) {
-    const mark = el("span", { "data-mark": Array.from(letters, markOf).join("") });
+    const mark = el("span", { "data-mark": Array.from(letters, markOf).join("") }, letters);
     parts.push(text.slice(end, index), mark);
-    end = index;
+    end = index + letters.length;
   }
-  return [...parts, text.slice(end)];
+  // Without a line after the last line break, the mouse could not select that line break.
+  return [...parts, text.slice(end), ...(/[\r\n]$/.test(text) ? [el("br")] : [])];
 }
+
+/** Copies exactly what is selected in a block of text. A browser would drop or add a last line
+ * break, and replace non-breaking spaces. */
+function copyExactly(event) {
+  const selection = getSelection();
+  if (selection.isCollapsed) return;
+  const range = selection.getRangeAt(0).cloneRange();
+  const block = [...document.querySelectorAll("pre")].find((one) => range.intersectsNode(one));
+  if (!block) return;
+  if (!block.contains(range.startContainer)) range.setStart(block, 0);
+  if (!block.contains(range.endContainer)) range.setEnd(block, block.childNodes.length);
+  const visible = (text) => String(text).replace(/\s/g, "");
+  if (visible(range) !== visible(selection)) return; // more than the block is selected
+  event.clipboardData.setData("text/plain", String(range));
+  event.preventDefault();
+}
+
+addEventListener("copy", copyExactly);
 
 export function valueOf(bytes) {
   if (!bytes.length) return el("p", { class: "quiet" }, "The value is empty.");
