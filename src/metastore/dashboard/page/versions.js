@@ -11,6 +11,8 @@ export class Versions {
   #read;
   #current; // the item that the page shows above the list
   #listed = null; // {newest, oldest}: the items at the ends of the list, unless it is empty
+  #oldestStored = null; // the revision before which the versions have been compacted, if known
+  #failure = "";
   #list = el("ol", { class: "versions" });
   #end = el("p", { class: "quiet", role: "status" });
   #more = el("button", { class: "plain", onclick: () => this.#load() }, "Show earlier versions");
@@ -28,6 +30,10 @@ export class Versions {
     const count = this.#listed ? current.version - this.#listed.newest.version - 1 : 0;
     setText(this.#newer, `Show ${counted(count, "newer version")}`);
     this.#newer.hidden = count === 0;
+    const oldest = this.#listed?.oldest ?? current;
+    const isGone = oldest.mod_revision === this.#oldestStored;
+    this.#more.hidden = isGone || oldest.version === 1;
+    setText(this.#end, isGone ? "Older versions are no longer stored." : this.#failure);
     this.element.hidden = current.version === 1;
   }
 
@@ -39,7 +45,8 @@ export class Versions {
 
   async #load() {
     this.#more.disabled = this.#newer.disabled = true;
-    setText(this.#end, "");
+    this.#failure = "";
+    this.show(this.#current);
     let item = this.#listed?.oldest ?? this.#current;
     try {
       for (let left = VERSIONS; left > 0 && item.version > 1; left--) {
@@ -48,11 +55,9 @@ export class Versions {
         const title = `Version ${number(item.version)}, revision ${number(item.mod_revision)}`;
         this.#list.append(el("li", {}, el("h3", {}, title), valueOf(fromBase64(item.value))));
       }
-      this.#more.hidden = item.version === 1;
     } catch (error) {
-      const isGone = error.isOutOfRange === true;
-      this.#more.hidden = isGone;
-      setText(this.#end, isGone ? "Older versions are no longer stored." : reasonOf(error));
+      if (error.isOutOfRange) this.#oldestStored = item.mod_revision;
+      else this.#failure = reasonOf(error);
     }
     this.#more.disabled = this.#newer.disabled = false;
     this.show(this.#current);
