@@ -18,6 +18,16 @@ export async function change(gateways, text, seen, bytes) {
   return { isDone: is_done, present: item };
 }
 
+/** A save keeps the lease of the present key. Returns a warning if the user does not expect that. */
+function leaseChangeOf(seen, present) {
+  if (present?.lease)
+    return seen?.lease ? "" : "It has a lease, so your value will be deleted when that lease ends.";
+  if (!seen?.lease) return "";
+  return present
+    ? "It no longer has a lease, so your value will never expire."
+    : "It had a lease. If you create it again, it has none and never expires.";
+}
+
 export class Editor {
   #gateways;
   #seen; // the stored item that the next save expects to replace
@@ -115,10 +125,12 @@ export class Editor {
   /** Shows the present value. The user has then seen it, and the next attempt replaces it. */
   #showConflict(present) {
     const fate = this.#seen ? `was ${present ? "changed" : "deleted"} in the meantime` : "already exists";
+    const warning = leaseChangeOf(this.#seen, present);
     this.#seen = present;
     hold(this.#save);
-    setText(this.#error, `Nothing was saved, because the key ${fate}.`);
-    setText(this.#save, present ? "Replace this value" : "Create the key again");
+    setText(this.#error, `Nothing was saved, because the key ${fate}. ${warning}`.trim());
+    const create = warning ? "Create a permanent key" : "Create the key again";
+    setText(this.#save, present ? "Replace this value" : create);
     const title = present && `Current value, at revision ${number(present.mod_revision)}`;
     const shown = present ? [el("h3", {}, title), valueOf(fromBase64(present.value))] : [];
     this.#present.replaceChildren(...shown);
