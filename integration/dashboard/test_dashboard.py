@@ -276,7 +276,7 @@ def test_a_token_gets_what_it_may_read_and_nothing_after_its_revocation(sender: 
         assert session == {"is_admin": False, "prefixes": [b64encode(b"_queues/mails/").decode()]}
         (row,) = send("/dashboard/api/jobs", {})[1]["queues"]["rows"]
         assert (b64decode(row["name"]), row["may_write"]) == (b"mails", False)
-        body = {"key": "YQ==", "revision": "0", "value": "", "node_id": "1"}
+        body = {"key": "YQ==", "prefix": "YQ==", "revision": "0", "value": "", "node_id": "1"}
         for path in ("folder", "key", "change", "transfer"):
             assert send(f"/dashboard/api/{path}", body)[0] == 403
         admin.admin.token_revoke(user)

@@ -722,8 +722,9 @@ def test_a_token_sees_the_keys_that_it_may_read_until_it_is_revoked(
     admin.put("hidden/key", "hidden")
     page = open_as(url_of(guarded, add_token(admin, "bob", read="shown/")), "keys")
     api.expect(page.locator("#list")).to_contain_text("permission to read")
+    api.expect(page.locator("#rows .one-line")).to_have_text(["shown/"])
     page.get_by_role("link", name="shown/").click()
-    page.locator("#rows a").click()
+    page.locator("#rows a.key").click()
     api.expect(page.locator("#key pre")).to_have_text("value")
     assert page.get_by_role("button", name="Edit").count() == 0
     api.expect(page.locator("#create")).to_be_hidden()

@@ -9,7 +9,9 @@ from base64 import b64encode
 from collections.abc import Sequence
 from typing import Any
 
+from metastore.activity.reader import Item, Reader, first_keys
 from metastore.client import errors, ops
+from metastore.client.activity.reading import RequestReader
 from metastore.client.comparisons import mod_revision
 from metastore.client.results import (
     BatchResult,
@@ -19,10 +21,11 @@ from metastore.client.results import (
     decode_only,
     decode_result,
 )
-from metastore.dashboard.permitted import KeyRange, covers, parts_within
+from metastore.dashboard.permitted import KeyRange, PermittedReader, covers, parts_within
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import ResultTooLarge
 from metastore.etcd.node_client import NodeClient
+from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import (
     ROOT,
     Need,
@@ -108,13 +111,17 @@ class UserCalls:
     async def may_write(self, key: bytes, range_end: bytes = b"") -> bool:
         return await self._may(Need.WRITE, key, range_end)
 
-    async def permitted_parts(self, need: Need, prefix: bytes) -> list[KeyRange]:
-        """Returns the ranges with this prefix that the user may read, or write."""
+    async def permitted_parts(
+        self, need: Need, prefix: bytes, *, has_single_keys: bool = False
+    ) -> list[KeyRange]:
+        """Returns the ranges with this prefix that the user may read, or write. By default, a
+        permission for a single key is left out, because it is only a fragment of a job or a queue.
+        """
         whole = range_of(prefix)
         if await self._may(need, *whole):
             return [whole]
-        # A single key is left out, because it is only a fragment of a job or a queue.
-        return parts_within(whole, (grant for grant in await self._grants(need) if grant.end))
+        grants = [grant for grant in await self._grants(need) if grant.end or has_single_keys]
+        return parts_within(whole, (KeyRange(key, end or key + b"\0") for key, end in grants))
 
     async def readable_prefixes(self) -> list[bytes]:
         grants = await self._grants(Need.READ)
@@ -165,16 +172,22 @@ def range_of(prefix: bytes) -> KeyRange:
 async def read_folder(reads: UserCalls, prefix: bytes, start: bytes) -> dict[str, Any]:
     """Returns the keys and the subfolders with a prefix, from the key `start` on. A subfolder ends
     with the first slash after the prefix. Its keys are counted, but not read. `next` is the start
-    of the next page, or None."""
-    first, end = range_of(prefix)
-    count = (await reads.range(first, end, count_only=True)).count
-    rows: list[KeyValue | bytes] = []
+    of the next page, or None. Whatever the user may not read is left out, and `is_restricted` says
+    so."""
+    first, end = whole = range_of(prefix)
+    reader: Reader = RequestReader(reads)
+    readable = await reads.permitted_parts(Need.READ, prefix, has_single_keys=True)
+    is_restricted = readable != [whole]
+    if is_restricted and readable:  # if nothing is readable, the node refuses the first read
+        reader = PermittedReader(reader, readable)
+    (counted,) = await reader.read([schema.range_(first, end, count_only=True)])
+    rows: list[Item | bytes] = []
     position: bytes | None = max(first, start)
     limit, size_bytes = FIRST_READ_KEYS, 0
     while position is not None and len(rows) < FOLDER_ROWS and size_bytes < FOLDER_BYTES_MAX:
         limit = min(limit, FOLDER_ROWS - len(rows))
-        page = await reads.range(position, end, limit=limit, keys_only=True, no_count=True)
-        for item in page:
+        (page,) = await reader.read([first_keys(position, end, limit, keys_only=True)])
+        for item in page.items:
             if item.key >= position:
                 slash = item.key.find(b"/", len(prefix))
                 rows.append(item if slash < 0 else item.key[: slash + 1])
@@ -182,21 +195,22 @@ async def read_folder(reads: UserCalls, prefix: bytes, start: bytes) -> dict[str
                 size_bytes += len(position)
         limit = FIRST_READ_KEYS if rows and isinstance(rows[-1], bytes) else limit * 8
         position = position if page.more else None
-    if position is not None and not await reads.range(position, end, limit=1, keys_only=True):
-        position = None
+    if position is not None:
+        (page,) = await reader.read([first_keys(position, end, 1, keys_only=True)])
+        position = position if page.items else None
     return {
-        "count": count,
-        "rows": await _rows(reads, rows),
+        "count": counted.total,
+        "rows": await _rows(reader, rows),
         "next": position and to_base64(position),
         "may_create": bool(await reads.permitted_parts(Need.WRITE, prefix)),
+        "is_restricted": is_restricted,
     }
 
 
-async def _rows(reads: UserCalls, rows: Sequence[KeyValue | bytes]) -> list[dict[str, Any]]:
+async def _rows(reader: Reader, rows: Sequence[Item | bytes]) -> list[dict[str, Any]]:
     folders = [row for row in rows if isinstance(row, bytes)]
-    counting = [ops.range(folder, prefix=True, count_only=True) for folder in folders]
-    results = await reads.perform(counting) if folders else []
-    counts = (decode_only([result], RangeResult).count for result in results)
+    counting = [schema.range_(*range_of(folder), count_only=True) for folder in folders]
+    counts = (page.total for page in await reader.read(counting))
     return [
         {"key": to_base64(row), "count": next(counts)} if isinstance(row, bytes) else _item(row)
         for row in rows
@@ -205,9 +219,14 @@ async def _rows(reads: UserCalls, rows: Sequence[KeyValue | bytes]) -> list[dict
 
 async def read_key(reads: UserCalls, key: bytes, revision: int) -> dict[str, Any]:
     """Returns a key as of a revision, where 0 means the latest. `item` is None if the key did not
-    exist."""
+    exist. `may_list_lease` says whether the user finds its lease among the locks and leases."""
     found = await reads.range(key, b"", revision=revision)
-    return {"item": _item(found[0]) if found else None, "may_write": await reads.may_write(key)}
+    listed = await reads.permitted_parts(Need.READ, key) if found and found[0].lease else []
+    return {
+        "item": _item(found[0]) if found else None,
+        "may_write": await reads.may_write(key),
+        "may_list_lease": covers(listed, KeyRange(key, b"")),
+    }
 
 
 async def change_key(
@@ -223,7 +242,7 @@ async def change_key(
     return {"is_done": done.succeeded, "item": _item(present[0]) if present else None}
 
 
-def _item(item: KeyValue) -> dict[str, Any]:
+def _item(item: KeyValue | Item) -> dict[str, Any]:
     return {
         "key": to_base64(item.key),
         "value": to_base64(item.value),

@@ -92,23 +92,23 @@ export class KeyDetails {
     editor.focus();
   }
 
-  #show({ item, may_write }) {
+  #show({ item, may_write, may_list_lease }) {
     const key = this.#key;
     const editor = this.#editors.get(key);
-    const shown = editor ?? `${item?.mod_revision} ${may_write}`;
+    const shown = editor ?? `${item?.mod_revision} ${may_write} ${may_list_lease}`;
     if (shown === this.#shown) return;
     this.#shown = shown;
     if (editor) return this.#replace(titleOf(key), editor.element);
     if (!item)
       return this.#replace(titleOf(key), quiet("This key does not exist, or was deleted."));
     const bytes = fromBase64(item.value);
-    const leases = addressOf({ view: "locks", prefix: folderOf(key) || key });
+    const href = addressOf({ view: "locks", prefix: folderOf(key) || key });
     const values = {
       Revision: number(item.mod_revision),
       Created: `revision ${number(item.create_revision)}`,
       Version: number(item.version),
       Size: size(bytes.length),
-      ...(item.lease && { Lease: el("a", { href: leases }, item.lease) }),
+      ...(item.lease && { Lease: may_list_lease ? el("a", { href }, item.lease) : item.lease }),
     };
     const identity = `${item.create_revision} ${may_write}`;
     if (this.#frame?.identity !== identity) this.#showFrame(key, identity, may_write);
@@ -138,9 +138,10 @@ export class KeyDetails {
       facts: { Key: key }, // in full, because two keys can differ anywhere
       action: "Delete the key",
       perform: async () => {
-        const { isDone } = await change(this.#gateways, key, item, null);
+        const { isDone, present } = await change(this.#gateways, key, item, null);
         this.#refresh();
         if (isDone) return `Deleted the key ${key}.`;
+        if (!present) return `The key ${key} was already deleted.`;
         const error = new Error("the key was changed in the meantime, and was not deleted");
         throw Object.assign(error, { isFinal: true });
       },
