@@ -84,7 +84,7 @@ def test_the_command_reports_a_node_that_does_not_run(
     ("answer", "expected"),
     [
         ({"age_s": 12.0}, "node 1: its main loop has not run for 12 s; restart the node"),
-        ({"symptoms": {"stalled_s": 9.0}}, "no entry was applied on node 1 for 9 s; check the"),
+        ({"symptoms": {"stalled_s": 9.0}}, "no entry was applied on node 1 for at least 9 s; "),
     ],
     ids=["hangs", "stalled"],
 )

@@ -105,6 +105,29 @@ def test_a_leader_logs_a_lost_follower_once_and_its_return(node: Observed) -> No
     assert node.health.silent() == {}
 
 
+@pytest.mark.parametrize(
+    ("steps", "has_seen"),
+    [
+        ("lose", True),
+        ("pause lose", False),
+        ("lose_unnoticed_pause", False),
+        ("pause wait lose", True),
+        ("lose wait pause", True),
+    ],
+)
+def test_a_node_does_not_know_when_it_lost_its_leader_if_it_was_paused_then(
+    node: Observed, steps: str, has_seen: bool
+) -> None:
+    for step in steps.split():
+        node.now += {"lose": 0.1, "wait": 5.0}.get(step, 60.0)
+        if step.startswith("lose"):
+            lose_leader(node)
+            node.health.look_at_leader()
+        if step.endswith("pause"):
+            node.health.on_late(60.0, 0.0)
+    assert node.health.saw_leader_loss is has_seen
+
+
 def test_a_running_election_is_not_logged_as_a_lost_quorum(node: Observed) -> None:
     lose_leader(node)
     node.silence = {2: 29, 3: 29}  # voters send messages only when they start an election

@@ -15,7 +15,7 @@ STEP_S = 5  # the time between two samples
 class Sample(NamedTuple):
     """The load of one node since its previous sample. Durations are means, or None if nothing was
     measured. Only a leader has `lag_entries`: the lag of its slowest follower that is reachable. A
-    follower that was cut off or behind has no `changes_per_s`."""
+    follower that was cut off, paused or behind has no `changes_per_s`."""
 
     uptime_s: float
     changes_per_s: float | None
@@ -31,7 +31,7 @@ class ClusterState(NamedTuple):
     members from which the node expected messages but received none. `is_stalled` means that
     entries have waited for too long, as in the rule `stalled` of health/rules.py. `leader_id` is 0
     if the node receives no messages of a leader. `is_frozen` means that the node's own loop did not
-    run; release 0.2.0 does not record it."""
+    run; release 0.2.0 does not record it. Release 0.3.0 does not record `learners`."""
 
     uptime_s: float
     term: int
@@ -41,3 +41,4 @@ class ClusterState(NamedTuple):
     is_stalled: bool
     voters: Sequence[int]
     is_frozen: bool = False
+    learners: Sequence[int] = ()

@@ -102,7 +102,7 @@ async def test_a_node_without_a_quorum_is_live_but_not_ready(one: Served) -> Non
 
 async def test_a_node_whose_entries_wait_is_live_but_neither_ready_nor_healthy(one: Served) -> None:
     reported(one)["symptoms"] = {"stalled_s": 9.0}
-    assert await health_of(one) == (503, "false", "writes have waited 9 s for node 255")
+    assert await health_of(one) == (503, "false", "writes have waited at least 9 s for node 255")
     assert (await one.get("/readyz")).status == 503
     for path in ("/livez", "/health?serializable=true"):
         assert (await one.get(path)).status == 200
