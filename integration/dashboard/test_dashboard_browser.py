@@ -65,7 +65,7 @@ def test_the_page_names_the_new_leader_although_the_node_that_served_it_was_kill
     api.expect(later.locator("#timeline .axis text").first).to_have_text(re.compile(r"\d\d:\d\d"))
     api.expect(later.locator("#size_bytes strong")).to_contain_text("B")
     later.locator("#size_bytes .plot").hover()
-    api.expect(later.locator("#size_bytes figcaption")).to_contain_text("size at ")
+    api.expect(later.locator("#size_bytes figcaption")).to_contain_text("history at ")
     api.expect(later.locator("#spans [aria-current]")).to_have_text("5 min")
     second = cluster.leader()
     (third,) = set(cluster.others(old)) - {second}

@@ -11,10 +11,10 @@ from msgspec.structs import asdict
 
 from metastore.base import clock
 from metastore.client.cluster.status_client import STATUS_TIMEOUT_S, replies_by_member
-from metastore.dashboard.periods import blocks_a_quorum
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import revoked_token
 from metastore.etcd.node_client import NodeClient
+from metastore.health.statuses import blocks_a_quorum
 from metastore.health.verdict import Verdict, evaluate
 from metastore.transport.addresses import IPC
 from metastore.transport.protocol.detailed_status import (

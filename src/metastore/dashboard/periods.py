@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
+from metastore.health.statuses import blocks_a_quorum
 from metastore.metrics.time_series import ClusterState
 from metastore.transport.protocol.operations import Alarm
 
@@ -41,6 +42,11 @@ class Period:
     # Set if, for a part of the time, only a minority without a leader has records. These nodes may
     # have been cut off while the others served clients.
     witnesses: tuple[str, ...] = ()
+    # The node that led directly before this leader, if records show that no other led in between.
+    predecessor: str = ""
+
+    def includes(self, age_s: float) -> bool:
+        return self.begin_age_s >= age_s >= (self.end_age_s or 0)
 
 
 def periods_of(records: Mapping[int, Sequence[tuple[float, ClusterState]]]) -> list[Period]:
@@ -53,6 +59,8 @@ def periods_of(records: Mapping[int, Sequence[tuple[float, ClusterState]]]) -> l
         for condition in sorted(moment.conditions - unended.keys()):
             is_begin_known = _was_refuted(condition, moments, at)
             unended[condition] = Period(condition, moment.begin_age_s, is_begin_known)
+            if condition.kind == "leader":
+                unended[condition].predecessor = _predecessor(condition, moments, at)
             periods.append(unended[condition])
         for condition, period in list(unended.items()):
             if condition in moment.conditions:
@@ -66,6 +74,28 @@ def periods_of(records: Mapping[int, Sequence[tuple[float, ClusterState]]]) -> l
                 if period.end_age_s - moment.end_age_s > NOTICE_S:
                     del unended[condition]
     return [period for period in periods if not _is_dating_error(period)]
+
+
+def failed_leader(periods: Sequence[Period]) -> str:
+    """Returns the node that the present leader has replaced because it fell silent, or "". It is ""
+    as well if that node has responded since."""
+    ongoing = {period.condition: period for period in periods if period.end_age_s is None}
+    for leadership in ongoing.values():
+        silence = ongoing.get(Condition("silent", leadership.predecessor))
+        # A node that shuts down hands over first.
+        if silence and silence.begin_age_s >= leadership.begin_age_s - NOTICE_S:
+            return leadership.predecessor
+    return ""
+
+
+def _predecessor(leadership: Condition, moments: Sequence[_Moment], at: int) -> str:
+    """Returns the previous leader, or "" if a leader that left no record may have followed it."""
+    is_watched = True
+    for earlier in map(moments.__getitem__, reversed(range(at))):
+        for former in (one for one in earlier.conditions if one.kind == "leader"):
+            return former.subject if is_watched or former.term + 1 == leadership.term else ""
+        is_watched = is_watched and not earlier.witnesses
+    return ""
 
 
 def _is_dating_error(period: Period) -> bool:
@@ -203,8 +233,3 @@ def _with_working_leaders(states: Mapping[int, ClusterState]) -> dict[int, Clust
         return state if is_working else state._replace(leader_id=0)
 
     return {node_id: corrected(state) for node_id, state in states.items()}
-
-
-def blocks_a_quorum(node_ids: set[int], voters: Sequence[int]) -> bool:
-    """Returns whether the voters have no majority without these nodes."""
-    return bool(voters) and 2 * len(set(voters) - node_ids) <= len(voters)

@@ -61,7 +61,8 @@ function nodeOf(member, reply = {}, { before, leader, newest, now, members }) {
     isLeader: id === leader,
     votes: member.state === "member" && member.role !== "learner",
     follows: !isMissing && id !== leader && shown.leader_id === leader ? leader : null,
-    behind: shown.applied === undefined ? null : Math.max(0, newest - shown.applied),
+    // Without a leader, a node that does not reply may have committed more.
+    behind: shown.applied === undefined || !leader ? null : Math.max(0, newest - shown.applied),
   };
 }
 

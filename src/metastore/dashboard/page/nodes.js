@@ -3,6 +3,7 @@
 import { $, el, facts, setText, update } from "./dom.js";
 import { duration, number, short, size, time } from "./format.js";
 import { hasLongId } from "./model.js";
+import { names, within } from "./story.js";
 
 const HEADINGS = [
   "Node",
@@ -99,14 +100,17 @@ function roleOf(node, model) {
 
 /** Shows sizes and counts of the store. */
 export function showFacts(model, clusterId) {
-  const running = model.nodes.filter((node) => !node.isMissing && node.reply.store);
-  $("facts").classList.toggle("stale", !running.length);
+  // A node that is still starting reports a store of zeros.
+  const running = model.nodes.filter((node) => !node.isMissing && node.reply.store?.revision);
+  const hasLeader = running.some((node) => node.reply.leader_id > 0);
+  $("facts").classList.toggle("stale", !hasLeader);
   if (!running.length) return;
   const newest = running.reduce((one, other) =>
     other.reply.applied > one.reply.applied ? other : one,
   );
   const { store, engine, durability, encrypted } = newest.reply;
   const watches = running.reduce((sum, node) => sum + node.reply.store.watches, 0);
+  const isWhole = model.nodes.every((node) => node.isAwaited || running.includes(node));
   const isOpen = running.some((node) => node.reply.open_gateway);
   // The leader's quota applies.
   const leader = running.find((node) => node.reply.state === "leader") ?? newest;
@@ -114,15 +118,17 @@ export function showFacts(model, clusterId) {
   const quota = quotaBytes ? ` of ${size(quotaBytes)}` : "";
   const values = {
     Keys: number(store.key_count),
-    Size: size(used) + quota,
+    "Size with history": size(leader.reply.store.size_bytes),
+    "Quota used": size(used) + quota,
     Revision: number(store.revision),
     "Oldest revision": number(store.compacted_revision || 1),
     Leases: number(store.leases),
-    Watches: number(watches),
+    Watches: number(watches) + (isWhole ? "" : ` on ${within(names(running))}`),
     Engine: engine,
     "Sync to disk": durability,
     Encryption: encrypted ? (isOpen ? "on, but a gateway allows anonymous access" : "on") : "off",
     "Cluster ID": clusterId,
   };
+  if (!hasLeader && !model.isSingle) values.Source = `${newest.name}, which may be outdated`;
   update($("facts"), facts(values));
 }

@@ -7,16 +7,16 @@ const TONES = { healthy: "good", degraded: "warn", unavailable: "bad" };
 const VERDICTS = { good: "Healthy", warn: "Needs attention", bad: "Unavailable" };
 
 /** Returns "Node 1", "Nodes 1 and 2", or host names such as "db1 and db2". */
-function names(nodes) {
+export function names(nodes) {
   const all = nodes.map((node) => node.name);
   if (all.length < 2 || !all.every((name) => name.startsWith("Node "))) return list(all);
   return `Nodes ${list(all.map((name) => name.slice(5)))}`;
 }
 
-export const within = (name) => name.replace(/^Node /, "node ");
+export const within = (name) => name.replace(/^Node(?=s? )/, "node");
 
 /** Returns {tone, verdict, headline, detail}. `health` is the verdict of the overview, and
- * `formerId` is the node that led before the present leader, or null. */
+ * `formerId` is the node whose failure made the present leader take over, or null. */
 export function describe(health, model, formerId) {
   const tone = TONES[health];
   const nodes = model.nodes.filter((node) => !node.isAwaited);
@@ -36,6 +36,9 @@ export function describe(health, model, formerId) {
     headline = `${model.nameOf(model.namedLeader)} was the leader, but does not reply.`;
   } else if (!leader) {
     headline = `There is no leader.${tone === "bad" ? " Writes are blocked." : ""}`;
+    const voters = nodes.filter((node) => node.votes);
+    if (2 * voters.filter((node) => node.isMissing).length > voters.length)
+      detail += " If they are only cut off, they may still be serving other clients.";
   } else if (tone === "bad") {
     headline = `${leader.name} is the leader, but writes are failing.`;
   } else if (former) {

@@ -20,12 +20,14 @@ const stopsWrites = ({ kind }) => ["leaderless", "stalled", "alarm"].includes(ki
 // A higher layer covers a lower one, so a leader that was elected during an alarm cannot hide it.
 const layerOf = ({ kind }) => ({ responding: 0, leader: 1, silent: 3 })[kind] ?? 2;
 const withUnit = (unit) => (value) => `${short(value)}${unit}`;
+// The latency of the slowest node is only a lower bound if the records of a node are missing.
+const LATENCY = { text: withUnit(" ms"), least: 5, isMaximum: true };
 const PLOTS = [
   { name: "changes_per_s", title: "Key changes", text: withUnit(" per s"), least: 10 },
   { name: "requests_per_s", title: "Requests", text: withUnit(" per s"), least: 10 },
-  { name: "size_bytes", title: "Store size", text: size, least: 1024, base: 1024 },
-  { name: "request_ms", title: "Request latency", text: withUnit(" ms"), least: 5 },
-  { name: "sync_ms", title: "Disk sync latency", text: withUnit(" ms"), least: 5 },
+  { name: "size_bytes", title: "Size with history", text: size, least: 1024, base: 1024 },
+  { name: "request_ms", title: "Request latency", ...LATENCY },
+  { name: "sync_ms", title: "Disk sync latency", ...LATENCY },
   { name: "lag_entries", title: "Largest follower lag", text: withUnit(" entries"), least: 10 },
 ];
 
@@ -46,10 +48,12 @@ export class TimeSeries {
     addEventListener("resize", () => this.draw());
   }
 
-  /** The id of the node that led directly before the present leader, or null. */
-  formerLeader({ leader }) {
-    const isFormer = ({ kind, subject }) => kind === "leader" && subject !== leader;
-    return this.#reply?.periods.findLast(isFormer)?.subject ?? null;
+  /** The id of the node whose failure made the present leader take over, or null. The records are
+   * older than the model, so they count only if they end with the same leadership. */
+  formerLeader({ leader, nodes }) {
+    const last = this.#reply?.periods.findLast(({ kind }) => kind === "leader");
+    const term = nodes.find(({ id }) => id === leader)?.reply.term;
+    return (last?.subject === leader && last.term === term && this.#reply.failed_leader) || null;
   }
 
   show(reply, model) {
@@ -64,7 +68,7 @@ export class TimeSeries {
     const summary = el("summary", {}, counted(older.length, "older event"));
     update(
       $("events"),
-      el("ol", {}, items.length ? items : el("li", {}, "No events in the last hour.")),
+      el("ol", {}, items.length ? items : el("li", {}, "No events were recorded.")),
       older.length > 0 && el("details", {}, summary, el("ol", {}, older)),
     );
     this.draw();
@@ -88,7 +92,13 @@ export class TimeSeries {
     );
     const names = list(lost.map(({ name }) => within(name)));
     const start = knownS < 60 * minutes && `No record is older than ${time(this.#at - 1000 * knownS)}.`;
-    const gaps = [start, names && `Some measurements from ${names} are missing.`];
+    const { is_partial: partial, step_s: stepS } = this.#reply;
+    const isPartial = partial.slice(-Math.ceil(shownS / stepS)).includes(true);
+    const gaps = [
+      start,
+      names && `Some measurements from ${names} are missing.`,
+      isPartial && "Without all measurements, requests have a gap, and latencies are dotted lower bounds.",
+    ];
     setText($("gaps"), gaps.filter(Boolean).join(" "));
     update($("timeline"), this.#bands(scale));
     update(
@@ -111,16 +121,22 @@ export class TimeSeries {
     return [this.#model.nodes.map(band), el("span"), axis];
   }
 
-  #plot({ name, title, text, least, base }, scale) {
-    const { series, age_s, step_s, periods } = this.#reply;
+  #plot({ name, title, text, least, base, isMaximum }, scale) {
+    const { series, is_partial, age_s, step_s, periods } = this.#reply;
     const points = series[name]
-      .map((value, at, all) => ({ value, ageS: age_s + step_s * (all.length - 1 - at) }))
+      .map((value, at, all) => ({
+        value,
+        ageS: age_s + step_s * (all.length - 1 - at),
+        isBound: isMaximum && is_partial[at],
+      }))
       .filter(({ ageS }) => ageS <= scale.spanS);
     const top = niceTop(Math.max(least, ...points.map(({ value }) => value ?? 0)), base);
     const pointedS = this.#pointed === null ? null : (1 - this.#pointed) * scale.spanS;
     const chosen = points.find(({ ageS }) => pointedS !== null && ageS < pointedS + step_s / 2);
-    const value = (chosen ?? points.at(-1))?.value;
-    const { line, area } = paths(points, scale, top);
+    const { value, isBound } = chosen ?? points.at(-1) ?? {};
+    const only = (isKept) => points.map((one) => (isKept(one) ? one : { value: null }));
+    const [exact, bounds] = [only((one) => !one.isBound), only((one) => one.isBound)];
+    const { line, area } = paths(exact, scale, top);
     const x = chosen && `${scale.x(chosen.ageS)}%`;
     const view = { viewBox: "0 0 100 100", preserveAspectRatio: "none" };
     return el(
@@ -130,14 +146,20 @@ export class TimeSeries {
       el(
         "p",
         { class: "values" },
-        el("strong", {}, value == null ? "–" : text(value)),
+        el("strong", {}, value == null ? "–" : `${isBound ? "at least " : ""}${text(value)}`),
         el("small", { title: "Maximum of the axis" }, text(top)),
       ),
       svg(
         "svg",
         { class: "plot", "aria-hidden": "true" },
         svg("g", {}, scale.boxes(periods.filter(stopsWrites))),
-        svg("svg", view, svg("path", { class: "area", d: area }), svg("path", { d: line })),
+        svg(
+          "svg",
+          view,
+          svg("path", { class: "area", d: area }),
+          svg("path", { d: line }),
+          svg("path", { class: "bound", d: paths(bounds, scale, top).line }),
+        ),
         chosen && svg("line", { x1: x, x2: x, y1: 0, y2: "100%" }),
       ),
       scale.axis($("plots").firstChild?.clientWidth ?? 240),
@@ -245,11 +267,12 @@ function endsOf(period, tone, { began, held, ended }) {
 }
 
 const EVENTS = {
-  leader({ subject, term, begin_age_s: ageS, is_begin_known }, { nameOf, isSingle }, former) {
+  leader(period, { nameOf, isSingle }, former) {
+    const { subject, term, begin_age_s: ageS, is_begin_known, predecessor } = period;
     if (isSingle || term === former?.term) return [];
     let verb = is_begin_known ? "became the leader" : "was already the leader";
-    if (is_begin_known && former && former.subject !== subject)
-      verb = `took over from ${within(nameOf(former.subject))}`;
+    if (is_begin_known && predecessor && predecessor !== subject)
+      verb = `took over from ${within(nameOf(predecessor))}`;
     return [{ ageS, text: `${nameOf(subject)} ${verb} in term ${term}.` }];
   },
   leaderless(period, model) {

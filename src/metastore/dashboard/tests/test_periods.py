@@ -2,7 +2,7 @@
 
 import pytest
 
-from metastore.dashboard.periods import periods_of
+from metastore.dashboard.periods import failed_leader, periods_of
 from metastore.metrics.time_series import ClusterState
 
 VOTERS = (1, 2, 3)
@@ -148,6 +148,34 @@ def test_a_leader_that_is_cut_off_blames_no_follower(elected):
     new = [start, state(49.95, 1, 0, (2,)), state(elected, 2, 1, (2,)), healed]
     third = [start, state(50.05, 1, 0), state(elected, 2, 1)]
     assert periods("silent", new, [*cut_off, healed], third) == [("2", 49.95, 38)]
+
+
+@pytest.mark.parametrize(
+    ("later", "expected"),
+    [
+        ([state(60, 1, 0, (3,)), state(59, 2, 1, (3,))], "3"),
+        ([state(60, 2, 1), state(59.5, 2, 1, (3,))], "3"),
+        ([state(60, 2, 1), state(15, 2, 1, (3,))], ""),
+        ([state(60, 2, 1, (3,)), state(40, 2, 1), state(15, 2, 1, (3,))], ""),
+        ([state(60, 2, 1, (3,)), state(40, 2, 1)], ""),
+        ([state(60, 2, 2, (3,)), state(40, 3, 1, (3,))], ""),
+    ],
+    ids=["kill", "shutdown", "transfer", "second kill", "returned", "second leader"],
+)
+def test_a_leader_has_replaced_a_failed_one_only_if_that_is_silent_ever_since(later, expected):
+    states = [state(100, 1, 3), *later]
+    assert failed_leader(periods_of({1: states, 2: states})) == expected
+
+
+@pytest.mark.parametrize(
+    ("term", "witnesses", "expected"), [(2, (1,), "3"), (5, (1, 2), "3"), (5, (1,), "")]
+)
+def test_a_leader_has_no_known_predecessor_if_another_may_have_led_unrecorded(
+    term, witnesses, expected
+):
+    states = [state(100, 1, 3), state(60, 1, 0), state(20, term, 1)]
+    leaders = [p for p in periods_of(dict.fromkeys(witnesses, states)) if p.condition.term]
+    assert [period.predecessor for period in leaders] == ["", expected]
 
 
 def test_a_node_is_no_witness_of_its_own_silence():

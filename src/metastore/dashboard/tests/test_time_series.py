@@ -2,8 +2,11 @@
 
 from typing import Any
 
+import pytest
+
+from metastore.dashboard.tests.test_periods import FAILED, scenario, state
 from metastore.dashboard.time_series import join
-from metastore.metrics.time_series import Sample
+from metastore.metrics.time_series import STEP_S, Sample
 
 VOTERS = [1, 2, 3]
 
@@ -40,16 +43,82 @@ def test_only_the_last_hour_is_returned() -> None:
 
 
 def test_samples_are_joined_by_their_age_and_a_pause_is_a_gap() -> None:
-    leader = node(30) | {"samples": [Sample(at, 7, 10, None, 1, 0, 0) for at in (5, 10, 30)]}
+    leader = node(30, (30, 1, 1, []))
+    leader["samples"] = [Sample(at, 7, 10, None, 1, 0, 0) for at in (5, 10, 30)]
     catching_up = node(7) | {"samples": [Sample(6, 900, 5, None, 3, None, 0)]}
     series = join({1: leader, 2: catching_up}, 0)["series"]
-    assert series["requests_per_s"] == [10, 10, None, None, 15, 15]
-    assert (series["changes_per_s"][-1], series["sync_ms"][-1]) == (7, 3)
+    assert series["sync_ms"] == [1, 1, None, None, 3, 3]
+    assert series["changes_per_s"][-1] == 7
+
+
+def reply(aged_states, **values):
+    """Returns the reply of a node that has served one request per second whenever it ran."""
+    uptime_s = aged_states[0][0]
+    states = [one._replace(uptime_s=uptime_s - age_s) for age_s, one in aged_states]
+    times = range(STEP_S, int(uptime_s) + 1, STEP_S)
+    running = [at for at in times if not [s for s in states if s.uptime_s <= at][-1].is_frozen]
+    samples = [Sample(at, 1, 1, 1, 1, None, 1)._replace(**values) for at in running]
+    return {"uptime_s": uptime_s, "samples": samples, "situations": states}
+
+
+def requests_at(ages, replies):
+    joined = join(replies, 0)
+    requests = joined["series"]["requests_per_s"]
+    assert all(value is None for value, p in zip(requests, joined["is_partial"], strict=True) if p)
+    return [requests[-1 - age // STEP_S] for age in ages]
+
+
+@pytest.mark.parametrize(
+    ("how", "failed", "before", "during"),
+    [
+        ("kill", (1,), None, 2),
+        ("kill", (3,), None, 2),
+        ("kill", (1, 2), None, None),  # the survivor cannot tell a kill from a partition
+        ("kill", (2, 3), None, None),
+        ("freeze", (1,), 3, 2),
+        ("freeze", (3,), 3, 2),
+        ("freeze", (1, 2), 3, 1),
+        ("freeze", (2, 3), 3, 1),
+        ("freeze", (1, 2, 3), 3, None),
+    ],
+)
+def test_requests_are_summed_only_if_each_member_has_a_sample_or_was_down(
+    how, failed, before, during
+):
+    replies = dict(enumerate(map(reply, scenario(how, failed, back=30)), 1))
+    assert requests_at([FAILED + 20, FAILED - 15, 10], replies) == [before, during, 3]
+
+
+def test_a_node_that_does_not_reply_leaves_a_gap_only_until_it_fell_silent():
+    leader, follower = [state(100, 1, 1), state(60, 1, 1, (3,))], [state(100, 1, 1)]
+    assert requests_at([80, 40, 0], {1: reply(leader), 2: reply(follower)}) == [None, 2, 2]
+
+
+def test_an_outage_during_a_long_silence_leaves_no_gap_after_its_end():
+    leader = [state(100, 1, 1, (3,)), state(60, 1, 0, (2, 3)), state(40, 2, 1, (3,))]
+    restarted = [state(41, 1, 0), state(40, 2, 1)]
+    assert requests_at([80, 50, 20], {1: reply(leader), 2: reply(restarted)}) == [None, None, 2]
+
+
+def test_a_sum_needs_the_members_of_its_time_including_the_learners():
+    def led(age_s, voters, learners=()):
+        return age_s, state(age_s, 1, 1)[1]._replace(voters=voters, learners=learners)
+
+    leader = [led(100, (1,)), led(60, (1,), (2,))]
+    restarted = [led(30, (1,), (2,))]
+    assert requests_at([80, 50, 20], {1: reply(leader), 2: reply(restarted)}) == [1, None, 2]
+
+
+def test_the_size_is_not_that_of_a_node_that_is_cut_off():
+    follower = reply([state(100, 1, 1)], size_bytes=5)
+    cut_off = reply([state(100, 1, 0)], size_bytes=900, changes_per_s=None)
+    assert join({2: follower, 3: cut_off}, 0)["series"]["size_bytes"][-1] == 5
+    assert join({3: cut_off}, 0)["series"]["size_bytes"][-1] is None
 
 
 def test_the_additional_fields_of_a_later_release_are_ignored() -> None:
     current = node(30, (30, 1, 1, [])) | {"samples": [Sample(30, 7, 10, None, 1, 0, 0)]}
     later = current | {
-        name: [(*current[name][0], False, "new")] for name in ("samples", "situations")
+        name: [(*current[name][0], False, (), "new")] for name in ("samples", "situations")
     }
     assert join({1: later}, 0) == join({1: current}, 0)

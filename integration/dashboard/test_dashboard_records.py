@@ -1,0 +1,133 @@
+"""The Cluster view states only what the records of real nodes show."""
+
+import re
+from collections.abc import Iterator
+
+import pytest
+
+from integration.support.browser import CHROMIUM, WAIT_MS, Open
+from metastore.testing import LocalCluster
+
+api = pytest.importorskip("playwright.sync_api")
+pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="there is no Chromium")
+
+api.expect.set_options(timeout=WAIT_MS)
+# With a short timeout, a busy browser would cause elections.
+SETTINGS = {"election_timeout_ms": 1500, "heartbeat_ms": 200}
+BROKEN_WORDS = """() => {
+    const view = document.querySelector("#cluster");
+    const texts = document.createTreeWalker(view, NodeFilter.SHOW_TEXT);
+    const broken = [];
+    while (texts.nextNode()) {
+        for (const { 0: word, index } of texts.currentNode.data.matchAll(/[a-z]+/gi)) {
+            const range = new Range();
+            range.setStart(texts.currentNode, index);
+            range.setEnd(texts.currentNode, index + word.length);
+            if (range.getClientRects().length > 1) broken.push(word);
+        }
+    }
+    return broken;
+}"""
+# Moves the pointer across the plots, and returns the values of three plots at each position.
+VALUES = """() => Array.from({ length: 50 }, (_, at) => {
+    const plot = document.querySelector(".plot");
+    const { left, width } = plot.getBoundingClientRect();
+    const clientX = left + (width * at) / 50;
+    plot.dispatchEvent(new PointerEvent("pointermove", { bubbles: true, clientX }));
+    const names = ["changes_per_s", "requests_per_s", "sync_ms"];
+    return names.map((name) => document.querySelector(`#${name} strong`).textContent).join("|");
+})"""
+OVERFLOW = """() => {
+    const { scrollWidth, clientWidth } = document.querySelector("#cluster");
+    return scrollWidth - clientWidth;
+}"""
+
+
+@pytest.fixture
+def cluster() -> Iterator[LocalCluster]:
+    with LocalCluster(3, etcd=True, settings=SETTINGS) as three:
+        yield three
+
+
+def fact(page: api.Page, name: str) -> api.Locator:
+    return page.locator(f"#facts dt:text-is('{name}') + dd")
+
+
+@pytest.mark.long
+def test_the_lost_measurements_of_a_leader_are_a_gap_and_the_time_since_is_not(
+    cluster: LocalCluster, open_page: Open
+) -> None:
+    def wait_for_step(pattern: str) -> None:
+        def is_shown() -> bool:
+            client.put("a", "b")
+            return any(re.fullmatch(pattern, values) for values in page.evaluate(VALUES))
+
+        cluster.wait_for(f"a step with the values {pattern}", is_shown)
+
+    old = cluster.leader()
+    first, second = cluster.others(old)
+    page = open_page(cluster.etcd_endpoints[first - 1])
+    api.expect(fact(page, "Watches")).to_have_text(re.compile(r"^\d+$"))
+    api.expect(page.locator("#plots figure").first).to_be_visible()
+    with cluster.client() as client:
+        wait_for_step(r"[1-9].* per s\|[1-9].* per s\|\d.* ms")
+        cluster.kill(old)
+        wait_for_step(r"[1-9].* per s\|–\|at least .* ms")
+    api.expect(page.locator("#gaps")).to_contain_text("requests have a gap")
+    api.expect(fact(page, "Watches")).to_contain_text(f"on nodes {first} and {second}")
+    page.locator("#plots").dispatch_event("pointerleave")
+    api.expect(page.locator("#requests_per_s strong")).to_contain_text("per s")
+    sizes = fact(page, "Size with history"), page.locator("#size_bytes strong")
+    cluster.wait_for("the same size twice", lambda: len({one.text_content() for one in sizes}) == 1)
+
+
+@pytest.mark.long
+def test_a_node_that_fails_after_a_transfer_was_not_replaced(
+    cluster: LocalCluster, open_page: Open
+) -> None:
+    old = cluster.leader()
+    new = cluster.others(old)[0]
+    page = open_page(cluster.etcd_endpoints[new - 1])
+    page.get_by_role("button", name=f"Make leader: Node {new}").click()
+    page.get_by_role("button", name="Transfer leadership").click()
+    api.expect(page.locator("#events")).to_contain_text(f"Node {new} took over from node {old}")
+    later_s = cluster.status(new)["uptime_s"] + 5
+    cluster.wait_for("a while", lambda: cluster.status(new)["uptime_s"] > later_s)
+    cluster.kill(old)
+    api.expect(page.locator("#events")).to_contain_text(f"Node {old} stopped responding")
+    api.expect(page.locator("#headline")).to_have_text(
+        f"Node {old} is not responding. Writes continue."
+    )
+
+
+def test_the_first_node_to_return_says_what_it_cannot_know(
+    cluster: LocalCluster, open_page: Open
+) -> None:
+    page = open_page(cluster.etcd_endpoints[0])
+    api.expect(page.locator("#headline")).to_contain_text("All 3 nodes are up")
+    cluster.kill(*cluster.node_ids)
+    cluster.launch(1)
+    api.expect(page.locator("#findings strong").first).to_have_text(
+        re.compile(r"^No node has a leader at least since .*, as far as node 1 can tell\.$")
+    )
+    api.expect(page.locator("#detail")).to_contain_text("may still be serving")
+    api.expect(page.locator("#nodes [data-label=Behind]").first).to_have_text("–")
+    api.expect(fact(page, "Source")).to_have_text("Node 1, which may be outdated")
+
+
+def test_large_text_breaks_no_word(cluster: LocalCluster, open_page: Open) -> None:
+    leader = cluster.leader()
+    cluster.kill(cluster.others(leader)[0])
+    page = open_page(cluster.etcd_endpoints[leader - 1])
+    api.expect(page.locator("#nodes")).to_contain_text("Not responding")
+    api.expect(page.locator("#plots figure").first).to_be_visible()
+    browser = page.context.new_cdp_session(page)
+    faults = {}
+    for setting_px, style in ((16, ""), (24, ""), (32, ""), (16, "200%")):
+        browser.send("Page.setFontSizes", {"fontSizes": {"standard": setting_px}})
+        page.evaluate("size => document.documentElement.style.fontSize = size", style)
+        for width in (1920, 1280, 900, 840, 640, 420):
+            page.set_viewport_size({"width": width, "height": 800})
+            if fault := page.evaluate(BROKEN_WORDS) or page.evaluate(OVERFLOW):
+                faults[setting_px, style, width] = fault
+    assert not faults, str(faults)
