@@ -114,7 +114,7 @@ def test_the_overview_shows_why_groups_are_blocked_and_says_what_it_omits(
     for message in (largest, *messages[:3]):
         message.fail("HTTP 503")
     text = overview("--limit", "3")
-    assert re.search(f"{largest.id} delayed, due in 3[0-3] min HTTP 503 g1 18", text)
+    assert re.search(f"{largest.id} stuck: delayed, due in 3[0-3] min HTTP 503 g1 18", text)
     assert "and 17 more blocked in other groups" in text
     assert "and 5 more; use --limit" in text  # of 8 taken messages
     assert "more messages may be waiting for a retry" in text
@@ -147,7 +147,7 @@ def test_cut_consumers_exports_and_failures_say_so(
     eventually(
         "both are listed", lambda: [len(q.consumers) for q in first.activity().queues] == [2]
     )
-    monkeypatch.setattr(queue_listing, "CONSUMERS_MAX", 1)
+    monkeypatch.setattr(queue_listing, "WORKERS_MAX", 1)
     assert "1+" in command(node, "queues").stdout
     assert "and more consumers" in command(node, "queues", "mails").stdout
 
