@@ -219,7 +219,7 @@ def test_the_parts_of_a_large_value_make_up_the_value(url: str, open_page: Open)
                     const isSame = String(input.bytes) === String(bytes);
                     return isSame && value.isWellFormed() && isSmall === (select.value !== "-1");
                 };
-                return select.length < 4 || ![...Array(select.length).keys()].every(isRight);
+                return !(select.length > 3 && [...Array(select.length).keys()].every(isRight));
             });
         }"""
     )
