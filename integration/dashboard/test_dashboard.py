@@ -285,6 +285,17 @@ def test_a_token_gets_what_it_may_read_and_nothing_after_its_revocation(sender: 
             assert send(f"/dashboard/api/{path}", body)[0] == 401, path
 
 
+def test_the_command_causes_no_warning_by_asking_what_its_token_may_do() -> None:
+    with LocalCluster(1, secret=True, settings=FAST) as cluster, cluster.client() as admin:
+        with running_dashboard(url_of(cluster, add_token(admin, "ann", read="a/"))) as command:
+            send = partial(ask, command.url, Authorization=command.secret)
+            for path in ("overview", "time_series", "session", "jobs", "folder", "locks"):
+                assert send(f"/dashboard/api/{path}", {})[0] == 200
+            assert send("/dashboard/api/key", {"key": "YQ=="})[0] == 403
+        # A node warns only once for each user.
+        eventually("the node warns of the read", lambda: "may not read 'a'" in cluster.logs(1))
+
+
 def test_the_command_notices_without_a_leader_that_its_token_was_revoked() -> None:
     with LocalCluster(2, secret=True, settings=FAST) as cluster, cluster.client() as admin:
         token = url_of(cluster, add_token(admin, "ann", read="a/"))

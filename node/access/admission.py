@@ -255,6 +255,7 @@ class RequestAdmission:
         """Checks the permissions of a token. Returns the same as `admit`."""
         identity, frame, key = message
         denial, is_unknown = Reason.UNKNOWN_TOKEN.message, self._store.user_of_token(key) is None
+        operations: Sequence[Operation] = ()
         if is_confirmed is None and identity in self.held.identities:
             # A connection's frames must stay in order.
             denial, is_unknown = "an earlier request is waiting", False
@@ -262,14 +263,15 @@ class RequestAdmission:
             # The rest of the log may revoke the token.
             denial, is_unknown = "this node is still loading its data", False
         elif not is_unknown:
-            operations: Sequence[Operation] = ()
             if isinstance(frame, Request):
                 operations = schema.decode_client_request(frame.request, self._txn_items_max)
             if not (denial := self._denial(key, operations_to_allow(frame, operations))):
                 return _with_header(key, frame, operations)
         # The other node has accepted a forwarded key, which can be that of the next secret.
         if is_confirmed and not (is_unknown and identity.startswith(FORWARDED)):
-            self._refuse(message, "permission", denial)
+            # "No" is a normal answer to a question about permissions, so nobody is warned.
+            is_question = {type(operation) for operation in operations} == {PermissionCheck}
+            (self._send_error if is_question else self._refuse)(message, "permission", denial)
         elif is_confirmed is not None or not self.held.hold(message):
             doubt = "the token may not have reached this node yet" if is_unknown else denial
             self._refuse(message, "unconfirmed", f"{UNCONFIRMED} ({doubt})")
@@ -314,12 +316,16 @@ class RequestAdmission:
         refused = {name: dict(reasons) for name, reasons in self._refused.items()}
         return {"connections": len(self._connections), "refused": refused}
 
-    def _refuse(self, message: ClientMessage, reason: str, text: str) -> None:
-        identity, frame, key = message
+    def _send_error(self, message: ClientMessage, reason: str, text: str) -> None:
+        identity, frame, _ = message
         expected = self._replies.expected
         # Count the error as an expected reply, because sending it decrements this count.
         expected[identity] = expected.get(identity, 0) + 1
         self._replies.add(identity, Error(frame.request_id, _CODES[reason], text).encode())
+
+    def _refuse(self, message: ClientMessage, reason: str, text: str) -> None:
+        self._send_error(message, reason, text)
+        _, _, key = message
         name = ANYBODY if self._is_node is None else ADMINISTRATOR
         if self._is_node is not None and not self._is_node(key):
             name = self._store.user_of_token(key) or UNKNOWN

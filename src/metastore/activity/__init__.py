@@ -11,10 +11,13 @@ locks          the keys of locks, semaphores, elections and barriers, and who ho
 search         finds the namespaces that have jobs, queues or locks
 job_listing    reads the jobs of a namespace
 groups         reads the groups of a queue
-messages       reads the messages of a queue, with their claims and workers
+workers        the processes of a queue, their claims, and the rule for a claim that hangs
+messages       reads the messages of a queue, with their failures and claims
+retries        finds the messages that wait for a retry
 blocked_groups finds the stuck groups, the largest ones, and the oldest blocked message
 backlog        finds how long the oldest ready message of a queue has waited
 queue_listing  reads the queues of a namespace
 findings       the rules that decide which jobs, queues and locks need attention
 survey         reads and checks all jobs, queues and locks at a bounded cost
+space          estimates what fills a store
 """

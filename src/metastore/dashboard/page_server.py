@@ -43,7 +43,7 @@ from metastore.etcd.web.http_server import (
     plain,
 )
 from metastore.transport.addresses import folder_or_none
-from metastore.transport.protocol.auth_ops import ListUsers
+from metastore.transport.protocol.auth_ops import Need, PermissionCheck
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.member_ops import MoveLeader
@@ -346,9 +346,8 @@ class PageServer:
         return True
 
     async def _check_admin(self, caller: Caller) -> None:
-        """Raises ApiError if the caller is not an administrator. Only administrators may list
-        users."""
-        await self._node_client.execute(caller, ListUsers())
+        """Raises ApiError if the caller is not an administrator."""
+        await self._node_client.execute(caller, PermissionCheck(Need.ADMIN, b"", b""))
 
 
 def _bytes_in(body: Any, name: str) -> bytes:

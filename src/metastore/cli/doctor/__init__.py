@@ -3,6 +3,5 @@
 command         the command: chooses what to check, and prints the findings
 before_start    checks the settings, keys, addresses and the machine
 disk            checks the disk that holds the data directory
-space           estimates what uses the space of a store that is nearly full
 data_directory  checks the data directory of a stopped node, and a folder of backups
 """

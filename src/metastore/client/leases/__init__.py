@@ -2,6 +2,7 @@
 
     protection    marks a lease in its folder while it carries work, so that it does not expire
     lease_state   what the client knows about one lease and its keys
+    takers        names the process that holds a message for long
     sweep         finds stray keys and lost keys
     lease_task    renews one lease, and resolves a doubt about it
     closing       decides what is released at close and at interpreter exit
