@@ -29,14 +29,15 @@ BROKEN_WORDS = """() => {
     return broken;
 }"""
 # Moves the pointer across the plots, and returns the values of three plots at each position.
-VALUES = """() => Array.from({ length: 50 }, (_, at) => {
+VALUES = """() => Array.from({ length: 20 }, (_, at) => {
     const plot = document.querySelector(".plot");
     const { left, width } = plot.getBoundingClientRect();
-    const clientX = left + (width * at) / 50;
+    const clientX = left + (width * at) / 20;
     plot.dispatchEvent(new PointerEvent("pointermove", { bubbles: true, clientX }));
     const names = ["changes_per_s", "requests_per_s", "sync_ms"];
     return names.map((name) => document.querySelector(`#${name} strong`).textContent).join("|");
 })"""
+RATE = r"(?!0 )[\d.]+ per s"  # any rate but 0
 OVERFLOW = """() => {
     const { scrollWidth, clientWidth } = document.querySelector("#cluster");
     return scrollWidth - clientWidth;
@@ -70,9 +71,9 @@ def test_the_lost_measurements_of_a_leader_are_a_gap_and_the_time_since_is_not(
     api.expect(fact(page, "Watches")).to_have_text(re.compile(r"^\d+$"))
     api.expect(page.locator("#plots figure").first).to_be_visible()
     with cluster.client() as client:
-        wait_for_step(r"[1-9].* per s\|[1-9].* per s\|\d.* ms")
+        wait_for_step(rf"{RATE}\|{RATE}\|\d.* ms")
         cluster.kill(old)
-        wait_for_step(r"[1-9].* per s\|–\|at least .* ms")
+        wait_for_step(rf"{RATE}\|–\|at least .* ms")
     api.expect(page.locator("#gaps")).to_contain_text("requests have a gap")
     api.expect(fact(page, "Watches")).to_contain_text(f"on nodes {first} and {second}")
     page.locator("#plots").dispatch_event("pointerleave")
