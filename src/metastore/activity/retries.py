@@ -34,9 +34,9 @@ from metastore.transport.protocol.queue_keys import (
 
 NO_REASON = "it failed without a reason"
 OLDEST_DELAYED_MAX = 4
-# The number of delayed messages that are searched for retries, in a list of all queues and in a
-# single queue.
-LISTED_KEYS_MAX, OPENED_KEYS_MAX = 1000, 100_000
+# The number of delayed messages that are searched for retries, in all queues of a list together
+# and in a single queue.
+LISTED_KEYS_MAX, OPENED_KEYS_MAX = 5000, 100_000
 
 
 class RetrySummary(NamedTuple):
@@ -89,7 +89,7 @@ async def search_delayed(
         if not page.more or not page.items:
             return found[:count], len(found) > count or page.more
         keys_max -= len(page.items) - len(retries)
-        start, limit = page.items[-1].key + b"\0", PAGE_KEYS
+        start, limit = page.items[-1].key + b"\0", min(PAGE_KEYS, keys_max)
     return found[:count], True
 
 

@@ -206,7 +206,8 @@ class LeaseTask:
         lease = self._lease
         look_at = lease.now() + KEYS_POLL_S
         await pause(min(until, look_at))
-        if look_at <= lease.now() < until and lease.leased_keys and lease.is_granted:
+        has_keys = lease.leased_keys or self._takers.may_exist
+        if look_at <= lease.now() < until and has_keys and lease.is_granted:
             with suppress(Unavailable, OutcomeUnknown):
                 await self._sweep(min(until, lease.now() + KEYS_POLL_S))
 
@@ -235,7 +236,7 @@ class LeaseTask:
         if deletions and not lease.release_ops and not lease.lost_reason:
             await self._background.perform([[deletion] for deletion in deletions], deadline)
         if listed and not lease.lost_reason and (updates := self._takers.updates(listed.keys)):
-            await self._background.perform([[update] for update in updates], deadline)
+            await self._background.perform([updates], deadline)
 
     async def _send_release_ops(self, deadline: float) -> None:
         """Raises the error of a request that got no reply, which is then repeated later."""

@@ -13,7 +13,7 @@ from metastore.client import ops
 from metastore.client.comparisons import lease_of, mod_revision
 from metastore.client.errors import MetastoreError
 from metastore.client.leases.lease_state import ENDED, NEW_TIMELINE, LeaseState
-from metastore.client.leases.takers import taker_prefix
+from metastore.client.leases.takers import split_at_queue, taker_prefix
 from metastore.client.results import BatchResult, TimeToLive, decode_only
 from metastore.transport.protocol.operations import Ending, Operation, Settle
 from metastore.transport.protocol.queue_keys import CANCELLED, TAKEN, parse_index_key
@@ -57,10 +57,9 @@ def reconcile(lease: LeaseState, listed: TimeToLive) -> list[Operation]:
         if 0 < leased.revision <= listed.revision and leased.key not in keys:
             leased.lose()
         strays.discard(leased.key)
-    queues = list(lease.queues)
-    marks = tuple(queue + CANCELLED for queue in queues)  # the store has attached them
-    takers = tuple(taker_prefix(queue, lease) for queue in queues)
-    strays = {key for key in strays if not key.startswith(marks + takers)}
+    # The store attaches the marks of cancellations, and takers.py manages its own keys.
+    kept = CANCELLED, taker_prefix(lease) + b"@"
+    strays = {key for key in strays if not split_at_queue(key, lease)[1].startswith(kept)}
     if not lease.is_shared:  # the application owns this lease, so delete only stray lock keys
         strays = set(filter(re.compile(rb"/%x-[0-9a-f]+(@[^/]*)?\Z" % lease.id).search, strays))
     return [_stray_deletion(lease, key, int(settled)) for key in sorted(strays)]
@@ -69,9 +68,7 @@ def reconcile(lease: LeaseState, listed: TimeToLive) -> list[Operation]:
 def _stray_deletion(lease: LeaseState, key: bytes, revision: int) -> Operation:
     """Returns the operation that deletes a key of the lease, unless it is newer than `revision`. A
     claim that no worker has received does not count as an attempt."""
-    for queue in list(lease.queues):
-        if key.startswith(queue + TAKEN) and parse_index_key(
-            index_key := key.removeprefix(queue + TAKEN)
-        ):
-            return Settle(queue, index_key, lease.id, revision, Ending.RELEASE, 0, b"")
+    queue, rest = split_at_queue(key, lease)
+    if rest.startswith(TAKEN) and parse_index_key(index_key := rest.removeprefix(TAKEN)):
+        return Settle(queue, index_key, lease.id, revision, Ending.RELEASE, 0, b"")
     return ops.txn([lease_of(key) == lease.id, mod_revision(key) <= revision], [ops.delete(key)])

@@ -12,6 +12,7 @@ from metastore.activity.queue_listing import with_messages
 from metastore.activity.queues import LATE_S_MIN, POSTPONEMENTS_USUAL
 from metastore.client.activity.reading import RequestReader
 from metastore.client.coroutine_runner import run
+from metastore.client.leases.takers import UPDATES_MAX
 from metastore.client.queues.streaks import REFRESH_S
 from metastore.client.tests.activity.test_properties import PREFIX, consume, info_at
 from metastore.client.tests.failing_requests import keys_of
@@ -137,9 +138,10 @@ def test_an_older_backlog_does_not_keep_the_finding_from_naming_a_stuck_group(
     assert stuck_group_note(info, now) is None
 
 
-def test_a_worker_that_calls_take_is_named_only_while_it_holds_a_message_for_long(simulated):
+@pytest.mark.parametrize("ttl_s", [10, 1800])
+def test_a_worker_that_calls_take_is_named_only_while_it_holds_a_message_for_long(simulated, ttl_s):
     client = simulated.client()
-    queue = client.queue("calls")
+    queue = client.queue("calls", ttl_s=ttl_s)
     host, pid = "client_1", 1
     message_id = queue.put("")
     with take(queue):
@@ -159,6 +161,21 @@ def test_a_worker_that_calls_take_is_named_only_while_it_holds_a_message_for_lon
     assert keys_of(client) == []
 
 
+def test_a_worker_with_many_queues_is_named_in_all_of_them_in_several_steps(simulated):
+    client = simulated.client()
+    names = [f"calls{number}" for number in range(2 * UPDATES_MAX + 1)]
+    client.batch([ops.enqueue(name, "") for name in names])
+    messages = [take(client.queue(name)) for name in names]
+    counts = set()
+    for _ in range(2 * NAMED_S):
+        simulated.run_for(1)
+        counts.add(sum(b"@taker" in key for key in keys_of(client)))
+    assert len(counts) > 2
+    assert max(counts) == len(names)
+    for message in messages:
+        message.done()
+
+
 def test_a_worker_with_short_calls_writes_no_name(simulated):
     client = simulated.client()
     queue = client.queue("calls")
@@ -173,9 +190,10 @@ def test_a_call_after_take_may_last_three_times_as_long_as_a_successful_one(simu
     client = simulated.client()
     queue = client.queue("calls", ttl_s=60)
     client.batch([ops.enqueue("calls", "")] * 2)
-    with take(queue):
+    first, second = queue.take_many(2, 0)
+    with first:
         simulated.run_for(200)
-    with take(queue) as message:
+    with second as message:
         simulated.run_for(NAMED_S * 3)
         since = queue.message(message.id).claim.since
         later = [since + timedelta(seconds=seconds) for seconds in (590, 610)]
