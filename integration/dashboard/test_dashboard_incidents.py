@@ -1,13 +1,16 @@
 """An operator finds a problem of a queue on the page, and ends it there."""
 
 import re
+import shlex
 import threading
 from contextlib import suppress
 
 import pytest
 from click.testing import CliRunner
 
+import metastore
 from integration.support.browser import CHROMIUM, WAIT_MS, sign_in
+from integration.support.dashboards import running_dashboard
 from integration.support.tenants import add_token, url_of
 from metastore import DoNotRetry, RequestRefused, ops
 from metastore.cli.main import cli
@@ -87,6 +90,21 @@ def test_a_call_that_hangs_after_take_names_its_process_also_once_it_is_cancelle
         expect(page.locator(".message")).to_contain_text(f"if that hangs, restart {host}:{pid}")
         expect(page.locator("#jobs .headline")).to_have_text("1 queue needs attention.")
     expect(page.locator("#jobs .headline")).to_have_text("No problems in 1 queue.")
+
+
+@pytest.mark.usefixtures("hangs_soon")
+def test_the_advised_command_selects_the_folder_in_every_interface(tmp_path, open_page):
+    folder = str(tmp_path / "my data")
+    with metastore.open(folder) as store, running_dashboard("", "--dir", folder) as command:
+        queue = store.queue("calls", ttl_s=3)
+        queue.put("")
+        with queue.take() as message:
+            page = open_page(command.url, "jobs", secret=command.secret.partition("/")[0])
+            advised = page.locator("#jobs-findings code").inner_text()
+            for name in ("doctor", "queues"):
+                assert f"`{advised}`" in CliRunner().invoke(cli, ["--dir", folder, name]).output
+            assert CliRunner().invoke(cli, shlex.split(advised)[1:]).exit_code == 0
+            assert queue.message(message.id).is_cancelled
 
 
 def test_a_retry_without_a_reason_behind_scheduled_messages_is_shown_and_ended(

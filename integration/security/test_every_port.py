@@ -126,6 +126,7 @@ PROBES |= {f"/readyz/{check}" for check in _CHECKS}
 DASHBOARD = {
     "api/overview": Rule({}, USERS),
     "api/time_series": Rule({}, USERS),
+    "api/space": Rule({}, USERS),
     "api/folder": Rule({"prefix": b64("a/")}, READER),
     "api/key": Rule({"key": KEY}, READER),
     "api/change": Rule({"key": KEY, "revision": "0", "value": ""}),

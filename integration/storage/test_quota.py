@@ -151,6 +151,8 @@ def test_doctor_names_what_fills_the_store() -> None:
         client.txn([], [*results, *messages, ops.put("shop/A", VALUE * 10), ops.put("z", "")])
         wait_until_status_shows_alarm(client)
         found = CliRunner().invoke(cli, ["--endpoints", cluster.endpoints[0], "doctor"])
+        listed = CliRunner().invoke(cli, ["--endpoints", cluster.endpoints[0], "queues"])
+        assert "the store is full" in listed.output
         (command,) = re.findall(r"run `metastore (.*)`", found.output)
         assert CliRunner().invoke(cli, command).exit_code == 0
         assert not client.range("shop/_celery/", prefix=True).items

@@ -17,9 +17,9 @@ class Command(NamedTuple):
 
 
 @contextmanager
-def running_dashboard(token: str) -> Iterator[Command]:
-    """`token` is a URL such as `metastore token create` prints."""
-    command = [sys.executable, "-m", "metastore", "dashboard"]
+def running_dashboard(token: str, *options: str) -> Iterator[Command]:
+    """`token` is a URL such as `metastore token create` prints, or "" beside `--dir`."""
+    command = [sys.executable, "-m", "metastore", *options, "dashboard"]
     environment = os.environ | {"METASTORE_URL": token}
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment) as process:
         try:

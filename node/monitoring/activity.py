@@ -119,7 +119,8 @@ class ActivityMonitor:
             found = await survey(reader, self._namespaces, now, is_exact=is_scraped)
             shown = self._gauges or QueueGauges()
             gauges = await read_gauges(reader, found.queues, shown, now) if is_scraped else None
-            counts = Counter(finding.rule for finding in found.findings)
+            subjects = {(one.rule, one.namespace, one.name) for one in found.findings}
+            counts = Counter(rule for rule, _, _ in subjects)
             findings = {rule: counts[rule] for rule in get_args(Rule)}
             is_partial = bool(found.omissions) or reader.is_partial
             self._summary = ActivitySummary(findings=findings, is_partial=is_partial)

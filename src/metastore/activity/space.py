@@ -70,7 +70,7 @@ _KINDS = (
         QUEUES,
         rb"(.+?)/#[^/]*/?",
         "the queue {!r}",
-        "see `{metastore} queues`; add workers for ready messages, delete ready or delayed ones "
+        "see `{metastore} queues`; add workers for ready messages, delete all waiting ones "
         "with `{metastore} queues {name} --purge`, and discard dead letters, which cannot be "
         "requeued while the store is full",
     ),
@@ -111,7 +111,7 @@ class _Stratum(NamedTuple):
 
 
 async def largest_uses(
-    reader: Reader, store: StoreStatus, metastore: str = "metastore"
+    reader: Reader, store: StoreStatus, metastore: str
 ) -> tuple[list[SpaceUse], bool]:
     """Returns the largest uses of space, and whether there are too many prefixes to measure all of
     them. `metastore` begins the advised commands."""

@@ -97,6 +97,15 @@ class Workers(NamedTuple):
                 )
         return found
 
+    def oldest_of_each(
+        self, prefix: bytes, claims: Sequence[Item], count: int, now: datetime
+    ) -> tuple[ClaimInfo, ...]:
+        """Returns the oldest claim of each of at most `count` processes, the oldest first."""
+        oldest: dict[object, Item] = {}
+        for claim in sorted(filter(_has_time, claims), key=lambda one: int(one.value)):
+            oldest.setdefault(self.processes.get(claim.lease, claim.lease), claim)
+        return tuple(self.oldest_claims(prefix, list(oldest.values()), count, now).values())
+
 
 def _has_time(claim: Item) -> bool:
     """Returns False if another application has written the key."""

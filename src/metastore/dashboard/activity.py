@@ -11,7 +11,7 @@ from dataclasses import is_dataclass
 from datetime import UTC, datetime
 from typing import Any, TypeVar
 
-from metastore.activity.findings import judge_lock, stuck_group_note
+from metastore.activity.findings import judge_lock, stuck_group_note, with_command
 from metastore.activity.job_listing import FOLDER_OF, JobInfo, with_recent_runs
 from metastore.activity.messages import AttemptInfo, shown_fields
 from metastore.activity.names import encode_name
@@ -65,7 +65,12 @@ class NamespaceSearches:
 
 
 async def read_jobs(
-    calls: UserCalls, searches: NamespaceSearches, prefix: bytes, page: int, opened: bytes
+    calls: UserCalls,
+    searches: NamespaceSearches,
+    prefix: bytes,
+    page: int,
+    opened: bytes,
+    command: str,
 ) -> dict[str, Any]:
     """Returns the findings of a namespace, and one page of its jobs and queues. The row whose `key`
     is `opened` is on every page, and also has its failures. Whatever the user may not read is left
@@ -119,7 +124,8 @@ async def read_jobs(
         "findings": {
             "count": len(found) + len(stuck),
             "rows": [
-                _to_json(one) | {"key": _to_json(key)} for key, one in (found + stuck)[:ROWS_MAX]
+                _to_json(with_command(one, command)) | {"key": _to_json(key)}
+                for key, one in (found + stuck)[:ROWS_MAX]
             ],
         },
         "stuck_count": len(stuck),

@@ -130,9 +130,16 @@ class PageServer:
     """The handler for PATH and all paths below it."""
 
     def __init__(
-        self, node_client: NodeClient, rules: BrowserRules, *, allows_anonymous: bool = False
+        self,
+        node_client: NodeClient,
+        rules: BrowserRules,
+        *,
+        allows_anonymous: bool = False,
+        command: str = "metastore",
     ) -> None:
-        """`allows_anonymous` is described in Overview."""
+        """`allows_anonymous` is described in Overview. `command` begins the advised commands, and
+        includes the options that select this store."""
+        self._command = command
         self._node_client = node_client
         self._rules = rules
         self._files = PageFiles()
@@ -234,7 +241,8 @@ class PageServer:
     async def _read_jobs(self, caller: Caller, body: Any) -> dict[str, Any]:
         prefix, opened = _bytes_in(body, "prefix"), _bytes_in(body, "opened")
         page = _number_in(body, "page", "0")
-        return await self._read(caller, activity.read_jobs, self._searches, prefix, page, opened)
+        read = partial(activity.read_jobs, command=self._command)
+        return await self._read(caller, read, self._searches, prefix, page, opened)
 
     async def _act_on_job(self, caller: Caller, body: Any) -> dict[str, Any]:
         job = _bytes_in(body, "namespace"), _bytes_in(body, "name")
@@ -293,7 +301,9 @@ class PageServer:
 
     async def _read_space(self, caller: Caller, _: Any) -> dict[str, Any]:
         await self._check_user(caller)
-        return await self._read(caller, space.read_space, await self._overview.read())
+        return await self._read(
+            caller, space.read_space, await self._overview.read(), self._command
+        )
 
     async def _read_locks(self, caller: Caller, body: Any) -> dict[str, Any]:
         return await self._read(caller, activity.read_locks, _bytes_in(body, "prefix"))

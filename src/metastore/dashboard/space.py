@@ -12,7 +12,7 @@ from metastore.transport.protocol.auth_ops import Need
 from metastore.transport.protocol.detailed_status import StoreStatus
 
 
-async def read_space(calls: UserCalls, overview: dict[str, Any]) -> dict[str, Any]:
+async def read_space(calls: UserCalls, overview: dict[str, Any], command: str) -> dict[str, Any]:
     """Returns the largest uses of space among the keys that the user may read, or none unless the
     overview says that the store is full or nearly so."""
     found = (one for one in overview["findings"] if one["rule"] == store_full.__name__)
@@ -21,7 +21,7 @@ async def read_space(calls: UserCalls, overview: dict[str, Any]) -> dict[str, An
     store = StoreStatus(**overview["nodes"][finding["nodes"][0]]["store"])
     readable = await calls.permitted_parts(Need.READ, b"")
     reader: Reader = PermittedReader(RequestReader(calls), readable)
-    uses, is_partial = await largest_uses(reader, store)
+    uses, is_partial = await largest_uses(reader, store, command)
     rows = [
         {
             "text": use.text,

@@ -31,13 +31,13 @@ REACH_S = 5.0
 
 @asynccontextmanager
 async def serving_page(
-    node: tuple[str, str], *, port: int, security: ClientSecurity | None
+    node: tuple[str, str], *, port: int, security: ClientSecurity | None, command: str
 ) -> AsyncIterator[str]:
     """Serves the page on the loopback interface, and yields its URL.
 
     `node` is the client address and status address of a running node, from which the other nodes
-    are discovered. Raises OSError if the port cannot be used, and ApiError if the node is
-    unreachable.
+    are discovered. `command` is described in PageServer. Raises OSError if the port cannot be
+    used, and ApiError if the node is unreachable.
     """
     secret = secrets.token_urlsafe(24)
     async with AsyncExitStack() as stack:
@@ -47,7 +47,7 @@ async def serving_page(
         # Ask now, because a node names the user of a token only while there is a leader.
         with suppress(ApiError, TimeoutError):
             await asyncio.wait_for(node_client.user_of(Caller(), ReadLevel.LOCAL), LEADER_S)
-        server = http_server(_PrivatePage(node_client, secret).serve)
+        server = http_server(_PrivatePage(node_client, secret, command).serve)
         listener = Listener([f"http://{HOST}:{port}"], server, connections_max=CONNECTIONS_MAX)
         stack.push_async_callback(listener.close)
         stack.push_async_callback(server.shutdown, limits.STOP_S)
@@ -59,9 +59,9 @@ async def serving_page(
 class _PrivatePage:
     """Serves the files of the page to everybody, and data only to callers with the secret."""
 
-    def __init__(self, node_client: NodeClient, secret: str) -> None:
+    def __init__(self, node_client: NodeClient, secret: str, command: str) -> None:
         self._rules = BrowserRules()
-        self._page = PageServer(node_client, self._rules)
+        self._page = PageServer(node_client, self._rules, command=command)
         self._secret = secret.encode()
 
     async def serve(self, request: web.BaseRequest) -> web.StreamResponse:

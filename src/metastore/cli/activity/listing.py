@@ -2,13 +2,14 @@
 
 import os
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import is_dataclass
 from datetime import UTC, datetime
 from typing import Any
 
 import click
 
-from metastore.activity.findings import ActivityFinding, Subject
+from metastore.activity.findings import ActivityFinding, Subject, with_command
 from metastore.activity.job_listing import JobInfo
 from metastore.activity.messages import MessageInfo, shown_fields
 from metastore.activity.names import shown_name
@@ -17,20 +18,24 @@ from metastore.activity.queue_listing import QueueInfo
 from metastore.activity.survey import Activity
 from metastore.activity.workers import ClaimInfo
 from metastore.base.user_text import printable
+from metastore.cli.addresses import command_for_same_store
 from metastore.cli.exit_codes import ExitCode, warn
 from metastore.cli.streams import echo, echo_table
 from metastore.cli.terminal.json_lines import encode_field
 from metastore.cli.terminal.printing import make_table, table_text
+from metastore.client import ops
 from metastore.client.activity.reading import Requests, read_activity
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import PermissionDenied
+from metastore.client.results import AlarmList, decode_only
+from metastore.transport.protocol.operations import Alarm
 
 REASON_CHARACTERS_SHOWN = 120
 _UNITS = ((86400, "d"), (3600, "h"), (60, "min"))
 
 
 def list_all(requests: Requests, namespace: str, subject: Subject) -> Activity:
-    """Reads the jobs or the queues, and reports any that were left out."""
+    """Reads the jobs or the queues, and reports any that were left out, and a full store."""
     try:
         activity = run(read_activity(requests, os.fsencode(namespace), [subject]))
     except PermissionDenied as error:
@@ -39,6 +44,10 @@ def list_all(requests: Requests, namespace: str, subject: Subject) -> Activity:
         ) from None
     for omission in activity.omissions:
         warn(omission)
+    with suppress(PermissionDenied):
+        alarms = decode_only(run(requests.perform([ops.alarms()])), AlarmList).alarms
+        if Alarm.NOSPACE in alarms:
+            warn("the store is full, and refuses new work; `metastore doctor` shows what fills it")
     return activity
 
 
@@ -66,7 +75,7 @@ def find_all[T](namespace: str, name: str, read: Callable[[bytes, bytes], T | No
 def report_findings(ctx: click.Context, findings: Sequence[ActivityFinding]) -> None:
     """Prints the findings to standard error, and exits with their exit code."""
     for finding in findings:
-        warn(printable(str(finding)))
+        warn(printable(str(with_command(finding, command_for_same_store(ctx)))))
     ctx.exit(ExitCode.FAILED if findings else ExitCode.OK)
 
 

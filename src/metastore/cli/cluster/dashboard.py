@@ -14,7 +14,7 @@ from pathlib import Path
 import click
 import zmq
 
-from metastore.cli.addresses import find_security, open_client
+from metastore.cli.addresses import command_for_same_store, find_security, open_client
 from metastore.cli.options import given_timeout, global_options
 from metastore.cli.streams import echo
 from metastore.client.cluster.status_client import STATUS_TIMEOUT_S, ask_statuses
@@ -75,7 +75,8 @@ async def _serve(ctx: click.Context, node: tuple[str, str], port: int, opens: bo
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     try:
-        async with serving_page(node, port=port, security=find_security(ctx)) as url:
+        security, command = find_security(ctx), command_for_same_store(ctx)
+        async with serving_page(node, port=port, security=security, command=command) as url:
             # The user of a folder has one node, and cares more about the jobs than about it.
             url += "" if global_options(ctx).folder is None else "/jobs"
             echo(f"{url}\nPress Ctrl-C to stop.")

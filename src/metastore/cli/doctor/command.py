@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from metastore.activity.findings import stuck_group_note
+from metastore.activity.findings import ActivityFinding, stuck_group_note, with_command
 from metastore.activity.space import largest_uses
 from metastore.base.user_text import printable
 from metastore.cli.addresses import command_for_same_store, open_client
@@ -30,7 +30,7 @@ from metastore.client.cluster.certificates import certificate_expiries
 from metastore.client.coroutine_runner import run
 from metastore.client.errors import OperationalError
 from metastore.health import rules
-from metastore.health.findings import ERROR, NOTE, WARNING, Finding
+from metastore.health.findings import ERROR, NOTE, WARNING, Finding, Severity
 from metastore.health.verdict import Verdict
 from metastore.node.settings.sources import given_flags, options
 from metastore.transport.protocol.detailed_status import StoreStatus, without_errors
@@ -150,16 +150,14 @@ def _check_activity(ctx: click.Context, endpoint: str | None) -> list[Finding]:
         return [
             Finding(NOTE, f"the jobs, queues and locks were not checked: {error}", rule="activity")
         ]
-    findings = [
-        Finding(WARNING, printable(one.text), printable(one.advice), rule=one.rule)
-        for one in activity.findings
-    ]
+
+    def shown(severity: Severity, one: ActivityFinding, rule: str) -> Finding:
+        advice = with_command(one, command_for_same_store(ctx)).advice
+        return Finding(severity, printable(one.text), printable(advice), rule=rule)
+
+    findings = [shown(WARNING, one, one.rule) for one in activity.findings]
     stuck = (stuck_group_note(queue, datetime.now(UTC)) for queue in activity.queues)
-    findings += (
-        Finding(NOTE, printable(one.text), printable(one.advice), rule="stuck_group")
-        for one in stuck
-        if one
-    )
+    findings += (shown(NOTE, one, "stuck_group") for one in stuck if one)
     return findings + [Finding(NOTE, text, rule="activity") for text in activity.omissions]
 
 

@@ -59,7 +59,9 @@ def reconcile(lease: LeaseState, listed: TimeToLive) -> list[Operation]:
         strays.discard(leased.key)
     # The store attaches the marks of cancellations, and takers.py manages its own keys.
     kept = CANCELLED, taker_prefix(lease) + b"@"
-    strays = {key for key in strays if not split_at_queue(key, lease)[1].startswith(kept)}
+    rests = {key: split_at_queue(key, lease)[1] for key in strays}
+    lease.marks = {key for key in strays if rests[key].startswith(CANCELLED)}
+    strays = {key for key in strays if not rests[key].startswith(kept)}
     if not lease.is_shared:  # the application owns this lease, so delete only stray lock keys
         strays = set(filter(re.compile(rb"/%x-[0-9a-f]+(@[^/]*)?\Z" % lease.id).search, strays))
     return [_stray_deletion(lease, key, int(settled)) for key in sorted(strays)]

@@ -45,7 +45,14 @@ from metastore.client.runs.dispatcher import LOG
 from metastore.transport.protocol.group_keys import public_group
 from metastore.transport.protocol.operations import Ending, Operation, Settle
 from metastore.transport.protocol.properties import Properties
-from metastore.transport.protocol.queue_keys import TAKEN, join_value, parse_index_key, public_id
+from metastore.transport.protocol.queue_keys import (
+    CANCELLED,
+    TAKEN,
+    join_value,
+    parse_index_key,
+    public_id,
+    stored_id,
+)
 
 _NO_ATTEMPTS = AttemptRecord()
 
@@ -77,6 +84,7 @@ class ClaimedMessage(Holder, HasValue):
     )
     log_context: Context | None = None  # the context variables for the log of its dead letter
     _properties: Properties | None = None
+    _held_s = 0.0
     _expires_at = math.inf  # by the client's clock
 
     def __init__(
@@ -220,6 +228,10 @@ class ClaimedMessage(Holder, HasValue):
     ) -> Settle:
         prefix = self.rules.prefix
         delay_ms = round(delay_s * 1000)
+        # A call that an operator had to cancel does not show how long a call may take.
+        marks = leased.lease.marks
+        if not (marks and prefix + CANCELLED + stored_id(self.id) in marks):
+            self._held_s = self._renewer.now() - self._taken_at
         return Settle(
             prefix,
             self._index_key,
@@ -308,7 +320,7 @@ class ClaimedMessage(Holder, HasValue):
         streak = streak_of(self._renewer, self.rules.prefix)
         token, past = self.fencing_token, self.attempt_history
         if settle_op.ending == Ending.DONE:
-            streak.succeed(self._renewer, token, self._renewer.now() - self._taken_at)
+            streak.succeed(self._renewer, token, self._held_s)
             return
         is_failure = settle_op.ending != Ending.RELEASE and not past.postponed_reason
         if is_failure and streak.includes(self.id, self.attempts, token):

@@ -16,7 +16,7 @@ WRITES = {
 
 
 def uses_of(client):
-    return run(largest_uses(RequestReader(client._make_backend()), StoreStatus()))[0]
+    return run(largest_uses(RequestReader(client._make_backend()), StoreStatus(), "metastore"))[0]
 
 
 @pytest.mark.parametrize("sessions_count", [0, 1000])

@@ -7,7 +7,7 @@ import pytest
 from metastore import RetryAfter, ops
 from metastore.activity import queue_listing
 from metastore.activity.blocked_groups import GROUPS_MAX, GROUPS_SHOWN
-from metastore.activity.findings import BACKLOG_S, judge_queue, stuck_group_note
+from metastore.activity.findings import BACKLOG_S, judge_queue, stuck_group_note, with_command
 from metastore.activity.queue_listing import with_messages
 from metastore.activity.queues import LATE_S_MIN, POSTPONEMENTS_USUAL
 from metastore.client.activity.reading import RequestReader
@@ -198,6 +198,55 @@ def test_a_call_after_take_may_last_three_times_as_long_as_a_successful_one(simu
         since = queue.message(message.id).claim.since
         later = [since + timedelta(seconds=seconds) for seconds in (590, 610)]
         assert [info_at(client, now).oldest_claim.is_hung for now in later] == [False, True]
+
+
+def test_a_hang_that_was_cancelled_gets_other_advice_and_hides_no_later_one(simulated):
+    client = simulated.client()
+    queue = client.queue("calls", ttl_s=60)
+    client.batch([ops.enqueue("calls", "")] * 2)
+    for _ in range(2):
+        with take(queue) as message:
+            simulated.run_for(LATE_S)
+            (finding,) = client.activity().findings
+            assert f"--cancel {message.id} --running" in finding.advice
+            queue.cancel(message.id, running=True)
+            (finding,) = client.activity().findings
+            assert finding.advice.startswith("the message was cancelled")
+            simulated.run_for(NAMED_S)
+
+
+def test_the_finding_names_each_process_that_hangs_once(simulated):
+    client, other = simulated.client(), simulated.client()
+    client.batch([ops.enqueue("calls", "")] * 4)
+    held = [message for one in (client, other) for message in one.queue("calls").take_many(2, 0)]
+    simulated.run_for(NAMED_S)
+    now = now_of(client, LATE_S)
+    (finding,) = judge_queue(info_at(client, now), now)
+    assert [finding.text.count(f"client_{number}:") for number in (1, 2)] == [1, 1]
+    for message in held:
+        message.done()
+
+
+@pytest.mark.parametrize(
+    ("history", "is_paused", "advice"),
+    [
+        ("failed", False, "retry it"),
+        ("is ready for a retry", False, "waits for a worker"),
+        ("is being retried", False, "is being tried again"),
+        ("is ready for a retry", True, "`metastore --dir data queues calls --resume`"),
+    ],
+)
+def test_the_advice_for_a_stuck_group_fits_its_state(simulated, history, is_paused, advice):
+    client = simulated.client()
+    queue = client.queue("calls", retry_delay_s=600)
+    client.batch([ops.enqueue("calls", "", group="ann")] * 2)
+    held = HISTORIES[history][0](client, queue)
+    if is_paused:
+        queue.pause()
+    note = stuck_group_note(info_at(client, now_of(client)), now_of(client))
+    assert advice in with_command(note, "metastore --dir data").advice
+    if held:
+        held.release()
 
 
 @pytest.mark.parametrize("reason", ["HTTP 503", ""])
