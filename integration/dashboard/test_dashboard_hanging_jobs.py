@@ -18,9 +18,10 @@ api.expect.set_options(timeout=WAIT_MS)
 
 WORKER = """
 import sys, threading, metastore
-from metastore.client.jobs import job_call, periodic
+from metastore.client.jobs import periodic
+from metastore.client.runs import hang_report
 
-job_call.REPORT_TTL_S, periodic.LATE_MS_MIN = 3, 100
+hang_report.REPORT_TTL_S, periodic.LATE_MS_MIN = 3, 100
 endpoint, namespace, mode = sys.argv[1:]
 
 def export():

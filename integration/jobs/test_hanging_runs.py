@@ -13,8 +13,8 @@ from integration.jobs.job_runs import WAIT_S, Runs, job_of, revoke_leader, store
 from metastore import Client, LeaseLost, RequestRefused, Tick
 from metastore.activity import findings
 from metastore.activity.jobs import FAILED, INTERRUPTED, Record, Run
-from metastore.client.jobs import job_call, periodic
-from metastore.client.runs import dispatcher
+from metastore.client.jobs import periodic
+from metastore.client.runs import dispatcher, hang_report
 from metastore.testing.waiting import eventually
 
 PERIOD_S = 0.02
@@ -23,7 +23,7 @@ HOUR_S = 3600
 
 @pytest.fixture(autouse=True)
 def short_thresholds(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(job_call, "POLL_S", 0.02)
+    monkeypatch.setattr(hang_report, "POLL_S", 0.02)
     monkeypatch.setattr(periodic, "LATE_MS_MIN", 100)
     monkeypatch.setattr(findings, "LATE_S", 0.1)
     monkeypatch.setattr(dispatcher, "BACKOFF_S_MIN", 0.02)
@@ -153,7 +153,7 @@ def test_a_coroutine_that_its_time_limit_cancels_leaves_no_finding(first: Client
 def test_the_report_is_renewed_and_ends_with_its_client(
     first: Client, second: Client, hung: Runs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(job_call, "REPORT_TTL_S", 2)
+    monkeypatch.setattr(hang_report, "REPORT_TTL_S", 2)
     first.every(HOUR_S, hung, name="job", time_limit_s=0.05)
     first.job("job").pause()
     first.job("job").run_now()

@@ -1,17 +1,18 @@
 """The processes that work in a queue, their claims, and the rule for a claim that hangs."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from heapq import nsmallest
 from typing import NamedTuple, Self
 
 from metastore.activity.participants import label_or_none, utc_time
-from metastore.activity.queues import LATE_S_MIN, TAKER_ROLE, ConsumerRecord
+from metastore.activity.queues import LATE_S_MIN, TAKER_ROLE, AbandonedRecord, ConsumerRecord
 from metastore.activity.reader import Item, Reader
 from metastore.transport.protocol.queue_keys import TAKEN, parse_index_key, public_id
 
-WORKERS_MAX = 500  # the number of keys that a reader takes from consumers/
+WORKERS_MAX = 500  # the number of keys that a reader takes from consumers/, and from abandoned/
 FUNCTION_CHARACTERS_MAX = 2000
 _TIME_DIGITS_MAX = 14
 
@@ -51,6 +52,22 @@ class ClaimInfo:
     pid: int | None
     lease: int
     is_hung: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class AbandonedCalls:
+    """The calls of one consumer that are still running after their time limit or a lost lease.
+
+    Attributes:
+        since: When the oldest of them began.
+        is_stalled: Whether the consumer has stopped taking messages because of them.
+    """
+
+    host: str
+    pid: int
+    count: int
+    since: datetime
+    is_stalled: bool
 
 
 class Workers(NamedTuple):
@@ -105,6 +122,21 @@ class Workers(NamedTuple):
         for claim in sorted(filter(_has_time, claims), key=lambda one: int(one.value)):
             oldest.setdefault(self.processes.get(claim.lease, claim.lease), claim)
         return tuple(self.oldest_claims(prefix, list(oldest.values()), count, now).values())
+
+
+async def abandoned_calls_of(reader: Reader, items: Iterable[Item]) -> tuple[AbandonedCalls, ...]:
+    """`items` are keys in abandoned/. Stalled consumers come first, and then the oldest calls."""
+    found = []
+    for item in items:
+        await reader.checkpoint()
+        if label := label_or_none(item.key):
+            with suppress(ValueError, OverflowError):  # another application has written the key
+                record = AbandonedRecord.decode(item.value)
+                since = utc_time(record.since_ms)
+                found.append(
+                    AbandonedCalls(label.host, label.pid, record.count, since, record.is_stalled)
+                )
+    return tuple(sorted(found, key=lambda one: (not one.is_stalled, one.since)))
 
 
 def _has_time(claim: Item) -> bool:

@@ -67,6 +67,7 @@ def show_queue(queue: QueueInfo, limit: int) -> None:
     write_rows(("consumer", "function", "concurrency", "queue limit", "since"), rows)
     if queue.has_more_consumers:
         echo("and more consumers")
+    _show_abandoned(queue)
     _show_groups(queue)
     _show_taken(queue.taken_messages)
     if queue.taken_count > limit:
@@ -142,6 +143,16 @@ def show_message(message: MessageInfo, *, shows_headers: bool) -> None:
     if not message.is_cancelled:
         body = message.body.decode(errors="backslashreplace")
         write_section(f"body ({message.size_bytes} bytes):", body)
+
+
+def _show_abandoned(queue: QueueInfo) -> None:
+    if queue.abandoned_calls:
+        echo()
+    rows = [
+        (f"{one.host}:{one.pid}", one.count, when(one.since), "yes" if one.is_stalled else "no")
+        for one in queue.abandoned_calls
+    ]
+    write_rows(("process", "abandoned calls", "oldest began", "stalled"), rows)
 
 
 def _show_groups(queue: QueueInfo) -> None:

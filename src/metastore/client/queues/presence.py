@@ -1,11 +1,12 @@
-"""The key that a consumer or a prefetcher keeps in a queue while it works there."""
+"""The keys that show operators a consumer or a prefetcher, and the calls that hang in it."""
 
 from collections.abc import Callable
 
 from metastore.activity.participants import Label
-from metastore.activity.queues import CONSUMER_ROLE, CONSUMERS, ConsumerRecord
+from metastore.activity.queues import ABANDONED, CONSUMER_ROLE, CONSUMERS, ConsumerRecord
 from metastore.client import ops
 from metastore.client.admission import exempt
+from metastore.client.arguments import INT64_MAX
 from metastore.client.leases.lease_state import LeasedKey, LeaseState
 from metastore.client.queues.queue_rules import QueueRules
 from metastore.client.recipes.backend import Backend
@@ -60,3 +61,11 @@ class Presence(Holder):
         if leased is not None:
             leased.release_later()
             self._renewer.unpin(leased)
+
+
+def new_report_key(backend: Backend, rules: QueueRules) -> bytes:
+    """Returns the whole key for the abandoned calls of one consumer."""
+    environment = backend.renewer.environment
+    label = Label(CONSUMER_ROLE, 1, *environment.process(), since_ms=0).encode()
+    number = environment.randbelow(INT64_MAX)  # a process can have several consumers of a queue
+    return b"%s%s%x%s" % (rules.prefix, ABANDONED, number, label)

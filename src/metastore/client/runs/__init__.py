@@ -4,6 +4,7 @@ calls       the state of one call of a function
 execution   runs a call in a thread or in an event loop; threads has the pool
 attempts    runs the application's hooks around a call
 dispatcher  the base of `every` and `consume`: starts calls and limits their time
+hang_report keeps a key for the calls that outlive their time limit or their lease
 runner      the one thread in which all dispatchers of a client run
 handles     the objects that start and stop a dispatcher
 owner       the one set of all jobs and consumers of a process

@@ -258,6 +258,13 @@ class Dispatcher(RunOwner):
         is_fit = not self._is_blocked and len(self._timed_out) < self.timed_out_max
         return is_fit and not (self.is_stopped or self.renewer.is_closing)
 
+    @property
+    def is_stalled(self) -> bool:
+        """Whether hung calls or a blocked event loop keep it from beginning calls. Unlike
+        `can_begin`, this changes nothing, so any thread can read it."""
+        hung_count = sum(not call.is_done for call in self._timed_out.copy())
+        return self._is_blocked or hung_count >= self.timed_out_max
+
     def begin(self, call: Call, late_after_s: float) -> None:
         """Begins a call, which `ended_calls` returns later. Without a time limit, a call that takes
         longer than `late_after_s` is logged once."""
@@ -354,6 +361,9 @@ class Dispatcher(RunOwner):
         )
         return True
 
+    def on_overdue(self, call: Call) -> None:
+        """Runs once for a call that exceeds its time limit or, without one, becomes late."""
+
     def _report_late(self, call: Call, now: float) -> None:
         self._calls[call] = math.inf  # report each call only once
         age_s = now - call.started_at
@@ -361,9 +371,11 @@ class Dispatcher(RunOwner):
         late = late.with_traceback(call.location.stack())
         text = "%s run is taking unusually long: %s; if it is hung, set time_limit_s"
         LOG.error(text, self.kind, self.describe(call), exc_info=late)
+        self.on_overdue(call)
 
     def _time_out(self, call: Call) -> TimedOut:
         self._timed_out.append(call)
+        self.on_overdue(call)
         return call.time_out(self.time_limit_s)
 
     def _give_way(self, reason: str) -> None:

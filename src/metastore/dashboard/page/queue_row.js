@@ -37,6 +37,17 @@ export function queueRow(queue, { title, href, isOpen, selection }) {
       line(oneLine(processOf(one)), note(`${number(one.concurrency)} at a time`)),
       Boolean(one.limit) && note(`queue limit ${number(one.limit)}`),
     );
+  // Such a consumer can be missing from `consumers`, because it withdraws when it stalls.
+  const abandoned = queue.abandoned_calls;
+  const hanging = (one) =>
+    el(
+      "div",
+      {},
+      line(oneLine(processOf(one))),
+      note(one.count === 1 ? "1 call hangs" : `${number(one.count)} calls hang`, "warn"),
+      note(`oldest ${age(one.since)}`, "warn"),
+      one.is_stalled && note("takes no messages", "warn"),
+    );
   const buttons = [
     queue.is_paused
       ? actionButton("Resume", "resume", queue)
@@ -55,7 +66,10 @@ export function queueRow(queue, { title, href, isOpen, selection }) {
   const mark = queue.rules.length > 0 && el("span", { class: "state warn" }, "needs attention");
   const cells = [
     [title, el("small", { title: called }, called.replace(/^.*[.:]/, "")), paused, mark],
-    consumers.count ? lines(consumers, consumer) : none(),
+    [
+      abandoned.count > 0 && lines(abandoned, hanging),
+      consumers.count ? lines(consumers, consumer) : !abandoned.count && none(),
+    ],
     [count(queue.ready_count), oldest(waitedS)],
     [blocked, oldest(queue.blocked_since)],
     count(queue.delayed_count),
