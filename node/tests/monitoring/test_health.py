@@ -56,7 +56,9 @@ class Observed:
             self.core,  # type: ignore[arg-type]
             SimpleNamespace(  # type: ignore[arg-type]
                 membership=self.membership,
-                failure_detector=SimpleNamespace(silence=lambda: self.silence),
+                failure_detector=SimpleNamespace(
+                    silence=lambda: self.silence, unheard_ticks=lambda n: self.silence.get(n, 0)
+                ),
             ),
             self.store,  # type: ignore[arg-type]
             self.latencies,
@@ -126,6 +128,30 @@ def test_a_node_does_not_know_when_it_lost_its_leader_if_it_was_paused_then(
         if step.endswith("pause"):
             node.health.on_late(60.0, 0.0)
     assert node.health.saw_leader_loss is has_seen
+
+
+@pytest.mark.parametrize(
+    ("leader_id", "silence", "was_paused", "unnoticed_s"),
+    [
+        (1, {2: 15, 3: 600}, False, 1.5),
+        (1, {2: 0, 3: 600}, False, 0.0),  # a transfer
+        (2, {2: 10, 3: 600}, False, 1.0),
+        (2, {2: 10}, True, 0.0),
+    ],
+)
+def test_an_outage_begins_with_the_last_message_of_the_leader_or_of_its_majority(
+    node: Observed, leader_id: int, silence: dict[int, int], was_paused: bool, unnoticed_s: float
+) -> None:
+    node.core.leader_id = leader_id
+    node.tick()
+    if was_paused:
+        node.health.on_late(60.0, 0.0)
+    node.silence = silence
+    lose_leader(node)
+    node.health.look_at_leader()
+    node.now += 2
+    assert node.health.leaderless_s() == pytest.approx(2)
+    assert node.health.outage_s() == pytest.approx(2 + unnoticed_s)
 
 
 def test_a_running_election_is_not_logged_as_a_lost_quorum(node: Observed) -> None:

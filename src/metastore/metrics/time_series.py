@@ -15,7 +15,8 @@ STEP_S = 5  # the time between two samples
 class Sample(NamedTuple):
     """The load of one node since its previous sample. Durations are means, or None if nothing was
     measured. Only a leader has `lag_entries`: the lag of its slowest follower that is reachable. A
-    follower that was cut off, paused or behind has no `changes_per_s`."""
+    follower that was cut off, paused or behind has no `changes_per_s`, and a new leader counts
+    them from its election."""
 
     uptime_s: float
     changes_per_s: float | None
