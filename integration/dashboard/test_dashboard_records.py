@@ -6,6 +6,9 @@ from collections.abc import Iterator
 import pytest
 
 from integration.support.browser import CHROMIUM, WAIT_MS, Open
+from metastore.dashboard.tests.test_periods import state
+from metastore.dashboard.tests.test_time_series import joined
+from metastore.metrics.time_series import STEP_S
 from metastore.testing import LocalCluster
 
 api = pytest.importorskip("playwright.sync_api")
@@ -55,7 +58,7 @@ def fact(page: api.Page, name: str) -> api.Locator:
 
 
 @pytest.mark.long
-def test_the_lost_measurements_of_a_leader_are_a_gap_and_the_time_since_is_not(
+def test_the_lost_measurements_of_a_leader_are_a_gap_and_the_time_since_is_a_lower_bound(
     cluster: LocalCluster, open_page: Open
 ) -> None:
     def wait_for_step(pattern: str) -> None:
@@ -65,19 +68,25 @@ def test_the_lost_measurements_of_a_leader_are_a_gap_and_the_time_since_is_not(
 
         cluster.wait_for(f"a step with the values {pattern}", is_shown)
 
+    def has_follower_measured() -> bool:
+        client.put("a", "b")
+        return bool(cluster.status(first)["uptime_s"] > began_s + 2 * STEP_S)
+
     old = cluster.leader()
     first, second = cluster.others(old)
     page = open_page(cluster.etcd_endpoints[first - 1])
     api.expect(fact(page, "Watches")).to_have_text(re.compile(r"^\d+$"))
     api.expect(page.locator("#plots figure").first).to_be_visible()
     with cluster.client() as client:
+        began_s = cluster.status(first)["uptime_s"]
         wait_for_step(rf"{RATE}\|{RATE}\|\d.* ms")
+        cluster.wait_for("a whole step of writes on a follower", has_follower_measured)
         cluster.kill(old)
         wait_for_step(rf"{RATE}\|–\|at least .* ms")
-    api.expect(page.locator("#gaps")).to_contain_text("requests have a gap")
+        wait_for_step(rf"{RATE}\|at least {RATE}\|at least .* ms")
+    api.expect(page.locator("#gaps")).to_contain_text(f"from node {old} are missing")
     api.expect(fact(page, "Watches")).to_contain_text(f"on nodes {first} and {second}")
     page.locator("#plots").dispatch_event("pointerleave")
-    api.expect(page.locator("#requests_per_s strong")).to_contain_text("per s")
     sizes = fact(page, "Size with history"), page.locator("#size_bytes strong")
     cluster.wait_for("the same size twice", lambda: len({one.text_content() for one in sizes}) == 1)
 
@@ -114,6 +123,21 @@ def test_the_first_node_to_return_says_what_it_cannot_know(
     api.expect(page.locator("#detail")).to_contain_text("may still be serving")
     api.expect(page.locator("#nodes [data-label=Behind]").first).to_have_text("–")
     api.expect(fact(page, "Source")).to_have_text("Node 1, which may be outdated")
+
+
+def test_the_end_of_an_outage_is_an_event_although_its_witnesses_are_gone(
+    cluster: LocalCluster, open_page: Open
+) -> None:
+    """Only a node that was frozen for most of the outage still has its records."""
+    first_election = [state(100, 1, 0), state(98, 2, 1)]
+    outage = [state(80, 2, 0, is_frozen=True), state(50, 2, 0), state(49, 3, 2)]
+    history = joined([], first_election + outage)
+    history["series"]["lag_entries"][-1] = 1
+    page = open_page(cluster.etcd_endpoints[0])
+    page.route("**/api/time_series", lambda route: route.fulfill(json=history))
+    outages = page.locator("#events li", has_text="had no leader")
+    api.expect(outages).to_have_text([re.compile(r"for at least 1.0\ss, as far as node 2 could")])
+    api.expect(page.locator("#lag_entries strong")).to_have_text("1 entry")
 
 
 def test_large_text_breaks_no_word(cluster: LocalCluster, open_page: Open) -> None:

@@ -213,6 +213,9 @@ class _Moment:
         heard = {n for n, state in self._states.items() if state.leader_id == self._leader_id}
         if self._has_leader_view and self._leadership_age_s - self.end_age_s > NOTICE_S:
             heard.update(self._voters)
+        # A learner may have just been added, so the leader needs time to notice its silence too.
+        if self._has_leader_view and self.begin_age_s - self.end_age_s > NOTICE_S:
+            heard.update(self._states[self._leader_id].learners)
         return (heard | {self._leader_id}) - {0}
 
 

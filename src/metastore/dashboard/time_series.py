@@ -35,7 +35,8 @@ class _Records(NamedTuple):
 
 class _Step(NamedTuple):
     samples: Sequence[Sample]
-    is_partial: bool  # True if a member that may have been running has no sample
+    missing: set[int]  # the members that may have been running, but have no sample
+    is_partial: bool  # True if any are missing, or if the members are unknown
 
 
 def join(replies: Mapping[int, Reply], now_s: float) -> dict[str, Any]:
@@ -43,23 +44,22 @@ def join(replies: Mapping[int, Reply], now_s: float) -> dict[str, Any]:
 
     `series` has one value per step, and the last one is `age_s` old. The steps are at multiples of
     STEP_S on the clock of `now_s`, so a plot keeps its shape between two calls. In the steps for
-    which `is_partial` is true, a sum is None, and a latency is only a lower bound. periods.py
-    describes `periods` and `failed_leader`."""
+    which `is_partial` is true, a sum or a latency is only a lower bound. `missing_ages_s` has the
+    age of the last such step for each member that caused one. periods.py describes `periods` and
+    `failed_leader`."""
     known_s = min(SPAN_S, max((reply["uptime_s"] for reply in replies.values()), default=0))
     age_s = now_s % STEP_S
     ages = [age_s + STEP_S * step for step in reversed(range(int(known_s // STEP_S)))]
     periods = periods_of({node_id: _aged_states(reply) for node_id, reply in replies.items()})
     by_node = {node_id: list(_records_at(ages, reply)) for node_id, reply in replies.items()}
-    steps = [
-        _step(step_age_s, {n: records[at] for n, records in by_node.items()}, periods)
-        for at, step_age_s in enumerate(ages)
-    ]
+    steps = [_step({n: records[at] for n, records in by_node.items()}) for at in range(len(ages))]
     return {
         "known_s": known_s,
         "step_s": STEP_S,
         "age_s": age_s,
         "series": {name: [_joined(name, step) for step in steps] for name in _JOINS},
         "is_partial": [step.is_partial for step in steps],
+        "missing_ages_s": {str(n): ages[at] for at, one in enumerate(steps) for n in one.missing},
         "failed_leader": failed_leader(periods),
         "uptimes_s": {str(node_id): reply["uptime_s"] for node_id, reply in replies.items()},
         "periods": [_period_as_json(one) for one in periods if (one.end_age_s or 0) < SPAN_S],
@@ -87,25 +87,25 @@ def _records_at(ages: Sequence[float], reply: Reply) -> Iterator[_Records]:
         yield _Records(samples[at] if is_covered and not is_frozen else None, state)
 
 
-def _step(age_s: float, records: Mapping[int, _Records], periods: Sequence[Period]) -> _Step:
-    """A member without a sample makes the step partial, unless a record shows that it was down."""
+def _step(records: Mapping[int, _Records]) -> _Step:
+    """Only its own record shows that a member served nothing. One that was silent to the others
+    may have been cut off, and have served local reads."""
     samples = {node_id: one.sample for node_id, one in records.items() if one.sample}
     states = {node_id: one.state for node_id, one in records.items() if one.state}
-    down = {node_id for node_id, state in states.items() if state.is_frozen}
-    holding = [period for period in periods if period.includes(age_s)]
-    # The nodes that are silent only to a minority may have served clients without it.
-    if not any(one.condition.kind == "leaderless" and one.witnesses for one in holding):
-        down.update(int(one.condition.subject) for one in holding if one.condition.kind == "silent")
+    frozen = {node_id for node_id, state in states.items() if state.is_frozen}
     informed = (state for state in states.values() if state.voters)
     newest = max(informed, key=lambda state: (state.term, state.leader_id), default=None)
-    is_whole = newest is not None and {*newest.voters, *newest.learners} <= {*samples, *down}
-    return _Step(list(samples.values()), is_partial=not is_whole)
+    missing = {*newest.voters, *newest.learners} - {*samples, *frozen} if newest else set()
+    return _Step(list(samples.values()), missing, is_partial=bool(missing) or newest is None)
 
 
 def _joined(name: str, step: _Step) -> float | None:
     samples = step.samples
     if name == "requests_per_s" and step.is_partial:
-        return None
+        # Clients prefer the leader, so a sum without it is too small to be of use even as a bound.
+        has_leader = any(sample.lag_entries is not None for sample in samples)
+        if not (has_leader and any(sample.requests_per_s for sample in samples)):
+            return None
     # The leader's store counts, because a follower can be outdated, or apply old changes.
     if name in ("changes_per_s", "size_bytes"):
         current = [sample for sample in samples if sample.changes_per_s is not None]

@@ -9,7 +9,7 @@ const SPANS = { 5: "5 min", 15: "15 min", 60: "1 hour" }; // minutes -> label
 const SPAN_S_MIN = 60; // the shortest time axis, used while the cluster is new
 const TICKS_S = [15, 30, 60, 120, 300, 600, 900, 1200, 1800];
 const TICK_PIXELS = 80;
-const START_S = 10; // tolerance for uptimes, because nodes do not all start at once
+const START_S = 10; // nodes do not all start at once, so none is named as missing in this time
 const EVENTS_MAX = 200;
 const EVENTS_OPEN = 8; // the number of events shown; older ones are collapsed
 const EVENTS_OPEN_MAX = 30;
@@ -20,15 +20,16 @@ const stopsWrites = ({ kind }) => ["leaderless", "stalled", "alarm"].includes(ki
 // A higher layer covers a lower one, so a leader that was elected during an alarm cannot hide it.
 const layerOf = ({ kind }) => ({ responding: 0, leader: 1, silent: 3 })[kind] ?? 2;
 const withUnit = (unit) => (value) => `${short(value)}${unit}`;
-// The latency of the slowest node is only a lower bound if the records of a node are missing.
-const LATENCY = { text: withUnit(" ms"), least: 5, isMaximum: true };
+const entries = (count) => `${short(count)} ${count === 1 ? "entry" : "entries"}`;
+// A plot that `needsAll` shows only a lower bound if the records of a node are missing.
+const LATENCY = { text: withUnit(" ms"), least: 5, needsAll: true };
 const PLOTS = [
   { name: "changes_per_s", title: "Key changes", text: withUnit(" per s"), least: 10 },
-  { name: "requests_per_s", title: "Requests", text: withUnit(" per s"), least: 10 },
+  { name: "requests_per_s", title: "Requests", text: withUnit(" per s"), least: 10, needsAll: true },
   { name: "size_bytes", title: "Size with history", text: size, least: 1024, base: 1024 },
   { name: "request_ms", title: "Request latency", ...LATENCY },
   { name: "sync_ms", title: "Disk sync latency", ...LATENCY },
-  { name: "lag_entries", title: "Largest follower lag", text: withUnit(" entries"), least: 10 },
+  { name: "lag_entries", title: "Largest follower lag", text: entries, least: 10 },
 ];
 
 export class TimeSeries {
@@ -84,20 +85,18 @@ export class TimeSeries {
     if (!this.#reply) return;
     const spanS = Math.max(SPAN_S_MIN, Math.min(60 * minutes, this.#reply.known_s));
     const scale = new Scale(this.#at, spanS);
-    const { uptimes_s: uptimes, known_s: knownS } = this.#reply;
+    const { missing_ages_s: missing, known_s: knownS } = this.#reply;
     const shownS = Math.min(spanS, knownS);
     setText($("since"), `since ${time(this.#at - 1000 * shownS)}`);
-    const lost = this.#model.nodes.filter(
-      ({ id, isAwaited }) => !isAwaited && !(uptimes[id] > shownS - START_S),
-    );
-    const names = list(lost.map(({ name }) => within(name)));
+    const lost = Object.keys(missing).filter((id) => missing[id] < Math.min(spanS, knownS - START_S));
+    const names = list(lost.map((id) => within(this.#model.nameOf(id))));
     const start = knownS < 60 * minutes && `No record is older than ${time(this.#at - 1000 * knownS)}.`;
     const { is_partial: partial, step_s: stepS } = this.#reply;
     const isPartial = partial.slice(-Math.ceil(shownS / stepS)).includes(true);
     const gaps = [
       start,
       names && `Some measurements from ${names} are missing.`,
-      isPartial && "Without all measurements, requests have a gap, and latencies are dotted lower bounds.",
+      isPartial && "Without all measurements, requests and latencies are dotted lower bounds, or have a gap.",
     ];
     setText($("gaps"), gaps.filter(Boolean).join(" "));
     update($("timeline"), this.#bands(scale));
@@ -121,13 +120,13 @@ export class TimeSeries {
     return [this.#model.nodes.map(band), el("span"), axis];
   }
 
-  #plot({ name, title, text, least, base, isMaximum }, scale) {
+  #plot({ name, title, text, least, base, needsAll }, scale) {
     const { series, is_partial, age_s, step_s, periods } = this.#reply;
     const points = series[name]
       .map((value, at, all) => ({
         value,
         ageS: age_s + step_s * (all.length - 1 - at),
-        isBound: isMaximum && is_partial[at],
+        isBound: needsAll && is_partial[at],
       }))
       .filter(({ ageS }) => ageS <= scale.spanS);
     const top = niceTop(Math.max(least, ...points.map(({ value }) => value ?? 0)), base);
@@ -275,9 +274,9 @@ const EVENTS = {
       verb = `took over from ${within(nameOf(predecessor))}`;
     return [{ ageS, text: `${nameOf(subject)} ${verb} in term ${term}.` }];
   },
-  leaderless(period, model) {
+  leaderless(period, model, former) {
     const { begin_age_s: ageS, end_age_s: end, is_begin_known } = period;
-    if (end !== null && ageS - end < (is_begin_known ? BRIEF_S : FIRST_ELECTION_S)) return [];
+    if (end !== null && ageS - end < (former ? BRIEF_S : FIRST_ELECTION_S)) return [];
     const witnesses = witnessesOf(period, model);
     const [now, past] = model.isSingle
       ? ["The store is not ready", "The store did not respond"]

@@ -122,6 +122,13 @@ def test_a_silence_has_no_known_end_if_nobody_watched_the_node():
     assert [one for one in responding if one[0] == "2"] == [("2", "300?", 250), ("2", "19?", None)]
 
 
+@pytest.mark.parametrize(("added", "begin"), [(80, 50), (50.1, "50?")], ids=["killed", "absent"])
+def test_the_silence_of_a_learner_has_a_known_begin_if_it_responded_before(added, begin):
+    later = [state(added, 1, 1), state(50, 1, 1, (4,))]
+    leader = [state(100, 1, 1), *((age_s, one._replace(learners=(4,))) for age_s, one in later)]
+    assert periods("silent", leader) == [("4", begin, None)]
+
+
 def test_a_silence_continues_until_a_new_leader_has_noticed_it():
     old = [state(100, 1, 1), state(80, 1, 1, (3,)), state(50, 2, 2)]
     new = [state(100, 1, 1), state(50, 2, 2), state(48, 2, 2, (3,))]

@@ -51,30 +51,38 @@ def test_samples_are_joined_by_their_age_and_a_pause_is_a_gap() -> None:
     assert series["changes_per_s"][-1] == 7
 
 
-def reply(aged_states, **values):
+def reply(aged_states, node_id=0, **values):
     """Returns the reply of a node that has served one request per second whenever it ran."""
     uptime_s = aged_states[0][0]
     states = [one._replace(uptime_s=uptime_s - age_s) for age_s, one in aged_states]
-    times = range(STEP_S, int(uptime_s) + 1, STEP_S)
-    running = [at for at in times if not [s for s in states if s.uptime_s <= at][-1].is_frozen]
-    samples = [Sample(at, 1, 1, 1, 1, None, 1)._replace(**values) for at in running]
+    samples = []
+    for at in range(STEP_S, int(uptime_s) + 1, STEP_S):
+        last = [one for one in states if one.uptime_s <= at][-1]
+        lag = 0 if last.leader_id == node_id != 0 else None
+        if not last.is_frozen:
+            samples.append(Sample(at, 1, 1, 1, 1, lag, 1)._replace(**values))
     return {"uptime_s": uptime_s, "samples": samples, "situations": states}
 
 
-def requests_at(ages, replies):
-    joined = join(replies, 0)
-    requests = joined["series"]["requests_per_s"]
-    assert all(value is None for value, p in zip(requests, joined["is_partial"], strict=True) if p)
-    return [requests[-1 - age // STEP_S] for age in ages]
+def joined(*nodes, **values):
+    return join({n: reply(states, n, **values) for n, states in enumerate(nodes, 1) if states}, 0)
+
+
+def requests_at(ages, *nodes, **values):
+    """A value that is only a lower bound is a string, such as "2+"."""
+    history = joined(*nodes, **values)
+    steps = zip(history["series"]["requests_per_s"], history["is_partial"], strict=True)
+    shown = [f"{sum_}+" if is_partial and sum_ is not None else sum_ for sum_, is_partial in steps]
+    return [shown[-1 - age // STEP_S] for age in ages]
 
 
 @pytest.mark.parametrize(
     ("how", "failed", "before", "during"),
     [
-        ("kill", (1,), None, 2),
-        ("kill", (3,), None, 2),
-        ("kill", (1, 2), None, None),  # the survivor cannot tell a kill from a partition
-        ("kill", (2, 3), None, None),
+        ("kill", (1,), None, "2+"),
+        ("kill", (3,), "2+", "2+"),  # it may have been cut off, and have served local reads
+        ("kill", (1, 2), None, None),
+        ("kill", (2, 3), "1+", None),
         ("freeze", (1,), 3, 2),
         ("freeze", (3,), 3, 2),
         ("freeze", (1, 2), 3, 1),
@@ -82,31 +90,31 @@ def requests_at(ages, replies):
         ("freeze", (1, 2, 3), 3, None),
     ],
 )
-def test_requests_are_summed_only_if_each_member_has_a_sample_or_was_down(
+def test_requests_without_a_member_are_a_lower_bound_and_without_the_leader_a_gap(
     how, failed, before, during
 ):
-    replies = dict(enumerate(map(reply, scenario(how, failed, back=30)), 1))
-    assert requests_at([FAILED + 20, FAILED - 15, 10], replies) == [before, during, 3]
+    nodes = scenario(how, failed, back=30)
+    assert requests_at([FAILED + 20, FAILED - 15, 10], *nodes) == [before, during, 3]
 
 
-def test_a_node_that_does_not_reply_leaves_a_gap_only_until_it_fell_silent():
-    leader, follower = [state(100, 1, 1), state(60, 1, 1, (3,))], [state(100, 1, 1)]
-    assert requests_at([80, 40, 0], {1: reply(leader), 2: reply(follower)}) == [None, 2, 2]
+def test_a_lower_bound_of_no_requests_is_a_gap():
+    idle = [state(100, 1, 1)]
+    assert requests_at([50], idle, idle, requests_per_s=0) == [None]
+    assert requests_at([50], idle, idle, idle, requests_per_s=0) == [0]
 
 
-def test_an_outage_during_a_long_silence_leaves_no_gap_after_its_end():
-    leader = [state(100, 1, 1, (3,)), state(60, 1, 0, (2, 3)), state(40, 2, 1, (3,))]
-    restarted = [state(41, 1, 0), state(40, 2, 1)]
-    assert requests_at([80, 50, 20], {1: reply(leader), 2: reply(restarted)}) == [None, None, 2]
+def led(age_s, learners=()):
+    return age_s, state(age_s, 1, 1)[1]._replace(voters=(1,), learners=learners)
 
 
 def test_a_sum_needs_the_members_of_its_time_including_the_learners():
-    def led(age_s, voters, learners=()):
-        return age_s, state(age_s, 1, 1)[1]._replace(voters=voters, learners=learners)
+    leader, restarted = [led(100), led(60, (2,))], [led(30, (2,))]
+    assert requests_at([80, 50, 20], leader, restarted) == [1, "1+", 2]
 
-    leader = [led(100, (1,)), led(60, (1,), (2,))]
-    restarted = [led(30, (1,), (2,))]
-    assert requests_at([80, 50, 20], {1: reply(leader), 2: reply(restarted)}) == [1, None, 2]
+
+def test_measurements_are_missing_from_a_removed_member_but_not_from_an_added_one():
+    leader, added = [led(100, (2,)), led(62), led(40, (3,))], [led(42, (3,))]
+    assert joined(leader, [], added)["missing_ages_s"] == {"2": 65}
 
 
 def test_the_size_is_not_that_of_a_node_that_is_cut_off():
