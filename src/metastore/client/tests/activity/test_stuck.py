@@ -278,13 +278,15 @@ def test_a_backlog_of_new_messages_is_no_sign_of_retries(simulated):
     assert not opened(client).are_retries_sampled
 
 
-def test_scheduled_messages_hide_no_message_that_keeps_being_postponed(simulated):
+@pytest.mark.parametrize("cause", ["HTTP 503", RetryAfter(3000)])
+def test_scheduled_messages_hide_no_message_that_keeps_returning(simulated, monkeypatch, cause):
+    monkeypatch.setattr(queue_listing, "LISTED_KEYS_MAX", 10)
     client = simulated.client()
-    queue = client.queue("calls")
-    client.batch([ops.enqueue("calls", "", delay_s=600)] * 2000)
+    queue = client.queue("calls", retry_delay_s=3000)
+    client.batch([ops.enqueue("calls", "", delay_s=600)] * 50)
     queue.put("")
     for _ in range(POSTPONEMENTS_USUAL + 1):
         queue.retry_all_now()
-        take(queue).fail(RetryAfter(3000))
+        take(queue).fail(cause)
     simulated.run_for(REFRESH_S)
     assert [one.rule for one in client.activity().findings] == ["queue_failing"]
