@@ -6,6 +6,7 @@ web/browsers.py checks it.
 
 import asyncio
 import hashlib
+import html
 import json
 import re
 from base64 import b64decode
@@ -55,6 +56,7 @@ _TYPES = {
     ".svg": "image/svg+xml",
 }
 INDEX = "index.html"
+_GATEWAYS = b'<meta name="gateways" content="%b" />'  # in INDEX, so that the login can fail over
 # `require-trusted-types-for` makes the browser refuse every attempt to insert text as HTML.
 _POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; base-uri 'none'; "
@@ -98,6 +100,10 @@ class _File(NamedTuple):
     content_type: str
     tag: str
 
+    @classmethod
+    def of(cls, body: bytes, content_type: str) -> _File:
+        return cls(body, content_type, f'"{hashlib.sha256(body).hexdigest()[:32]}"')
+
 
 class PageFiles:
     """All files of the page, read once. They contain no data, so every client may load them."""
@@ -107,9 +113,7 @@ class PageFiles:
         for file in files(__package__).joinpath("page").iterdir():
             content_type = _TYPES.get(file.name[file.name.rfind(".") :])
             if content_type is not None:
-                body = file.read_bytes()
-                tag = f'"{hashlib.sha256(body).hexdigest()[:32]}"'
-                self._files[file.name] = _File(body, content_type, tag)
+                self._files[file.name] = _File.of(file.read_bytes(), content_type)
 
     def response(
         self, name: str, request: web.BaseRequest, gateways: Iterable[str]
@@ -119,7 +123,11 @@ class PageFiles:
         file = self._files.get(name or INDEX)
         if file is None:
             return None
-        policy = " ".join((_POLICY, *sorted(gateways)))
+        urls = sorted(gateways)
+        if file is self._files[INDEX]:
+            listed = _GATEWAYS % html.escape(" ".join(urls)).encode()
+            file = _File.of(file.body.replace(_GATEWAYS % b"", listed), file.content_type)
+        policy = " ".join((_POLICY, *urls))
         headers = {**_HEADERS, "Content-Security-Policy": policy, "ETag": file.tag}
         if request.headers.get("If-None-Match") == file.tag:
             return web.Response(status=304, headers=headers)

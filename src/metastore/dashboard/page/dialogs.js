@@ -2,7 +2,7 @@
 
 import { hold, holdActions } from "./clicks.js";
 import { $, facts, setText, update } from "./dom.js";
-import { reasonOf } from "./gateway.js";
+import { otherPagesOf, reasonOf } from "./gateway.js";
 import { clearOutcome, reportChange } from "./outcome.js";
 
 /** Shows a dialog until `perform` has succeeded. If `isOptional`, the user can also close it, but
@@ -10,11 +10,11 @@ import { clearOutcome, reportChange } from "./outcome.js";
 function ask(name, perform, { isOptional }) {
   const [dialog, yes] = [$(name), $(`${name}-yes`)];
   let state;
-  const enter = (next, error = "") => {
+  const enter = (next, error = null) => {
     state = next; // "asking", "pending", "refused" if another attempt would fail too, or "done"
     for (const button of dialog.querySelectorAll("button")) button.disabled = state === "pending";
     yes.disabled = state !== "asking";
-    setText($(`${name}-error`), error);
+    update($(`${name}-error`), error && reasonOf(error), otherPagesOf(error));
   };
   const mayClose = () => state === "done" || (isOptional && state !== "pending");
   dialog.oncancel = (event) => mayClose() || event.preventDefault();
@@ -28,7 +28,7 @@ function ask(name, perform, { isOptional }) {
       enter("done");
       dialog.close();
     } catch (error) {
-      enter(isOptional && error.isFinal ? "refused" : "asking", reasonOf(error));
+      enter(isOptional && error.isFinal ? "refused" : "asking", error);
       dialog.querySelector("[type=password], button").focus();
     }
   };

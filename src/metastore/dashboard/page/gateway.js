@@ -1,10 +1,12 @@
 // Sends the requests of the page to a gateway. If it fails, the page continues with another one.
 
+import { el } from "./dom.js";
 import { sentence } from "./format.js";
 import { secret } from "./route.js";
 
 const REPLY_MS = 20_000; // read timeout; listing a large store's activity takes many reads
 const WRITE_MS = 15_000;
+const HEAD_START_MS = 1000; // of each gateway over the next one, when any of them would do
 const UNKNOWN = "so the change may or may not have been made";
 // Who has failed to reply. The page says nothing about the cluster that no node has told it.
 const SERVER = secret ? "the dashboard" : "the gateway";
@@ -62,7 +64,23 @@ export const reasonOf = (error) =>
   sentence(error.message.replace(/^(metastore|etcdserver): (mvcc: )?/, ""));
 
 /** No gateway responds, or `metastore dashboard` does not. */
-export class Unreachable extends Error {}
+export class Unreachable extends Error {
+  /** `others` are the gateways that have not served this page. */
+  constructor(message, others) {
+    super(message);
+    this.others = others;
+  }
+}
+
+/** Returns links to the pages of the other gateways, if none could be reached. They refuse a page
+ * from a member that was removed, and a browser does not let the page tell that from an outage. */
+export function otherPagesOf(error) {
+  const links = (error?.others ?? []).map((url, index) => [
+    index ? " or " : " You can also try the dashboard at ",
+    el("a", { href: `${url}/dashboard/${location.hash}` }, new URL(url).host),
+  ]);
+  return links.length ? [links, "."] : [];
+}
 
 /** Returns why a read has failed that may succeed later, and what happens next. */
 export function outageOf(error) {
@@ -79,15 +97,27 @@ export class Gateways {
   #urls = [location.origin];
   #owner = null;
 
+  constructor() {
+    this.learn(document.querySelector("meta[name=gateways]").content.match(/\S+/g) ?? []);
+  }
+
   /** Whose data the page holds: null before the first reply, and then {user, hasToken}. `user` is ""
    * unless it has signed in with a password. */
   get owner() {
     return this.#owner;
   }
 
-  /** The gateway currently in use. */
-  get current() {
-    return this.#urls[0];
+  /** Returns a gateway that responds now, preferably the one in use, or null. The request names no
+   * origin, so it also finds a gateway that refuses this page. */
+  respondingOrNull() {
+    const probe = async (url, index) => {
+      await new Promise((resolve) => setTimeout(resolve, index * HEAD_START_MS));
+      const options = { mode: "no-cors", cache: "no-store", signal: AbortSignal.timeout(REPLY_MS) };
+      const { status } = await fetch(`${url}/version`, options);
+      if (status >= 500) throw new Error("only a proxy responds");
+      return url;
+    };
+    return Promise.any(this.#urls.map(probe)).catch(() => null);
   }
 
   /** Adds the gateways of a member list. */
@@ -100,7 +130,7 @@ export class Gateways {
   async signIn(name, password) {
     if (!name && !password) throw new Error("enter a token, or a user and a password");
     const { token } = await this.#send("/v3/auth/authenticate", { name, password }).catch((error) => {
-      throw new Error(loginProblemOf(error, name));
+      throw error instanceof Refused ? new Error(loginProblemOf(error, name)) : error;
     });
     // A gateway returns a token of the cluster unchanged.
     const hasToken = token === password.trim();
@@ -152,7 +182,8 @@ export class Gateways {
       if (!response.ok) throw new Refused(reply.code, reply.message);
       return reply;
     }
-    throw refusal ?? new Unreachable(silence);
+    const others = this.#urls.filter((url) => url !== location.origin);
+    throw refusal ?? new Unreachable(silence, others.sort());
   }
 
   #post(url, path, body, signal) {

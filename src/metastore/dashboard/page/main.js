@@ -23,7 +23,7 @@ import { Nodes, showFacts } from "./nodes.js";
 import { clearOutcome } from "./outcome.js";
 import { Picture } from "./picture.js";
 import { Poll } from "./poll.js";
-import { addressOf, loadSignedOut, route, secret, signedOutBy } from "./route.js";
+import { addressOf, forgetParameters, loadSignedOut, route, secret, signedOutBy } from "./route.js";
 import { Space } from "./space.js";
 import { describe, showFindings, showStory, within } from "./story.js";
 import { TimeSeries } from "./time_series.js";
@@ -39,7 +39,9 @@ const CAUSES = new Map([
   ["required", "The cluster now requires you to sign in."],
 ]);
 const EXPIRED = "Your login has expired, or your user has changed.";
+const NO_GATEWAY = "You are signed out. No gateway can be reached; retrying.";
 
+const blankBody = document.body.cloneNode(true); // before any view has filled it
 const gateways = new Gateways();
 const session = { isAdmin: null, prefixes: [], isSignedOut: false }; // null: not known yet
 const picture = new Picture($("picture"));
@@ -168,12 +170,18 @@ function suspend() {
   showVerdict({ tone: "", verdict, headline: secret ? "" : "Sign in to see the cluster." });
 }
 
-/** The gateway that served this page may have failed since, so the new one comes from the gateway in
- * use. This page stays until that gateway replies. */
-function signOut(cause) {
+/** The data go first, because it can take any time until a gateway serves the new page. */
+async function signOut(cause) {
   gateways.signOut();
+  forgetParameters();
+  document.body.replaceWith(blankBody);
   suspend();
-  loadSignedOut(gateways.current, cause);
+  for (;;) {
+    const gateway = await gateways.respondingOrNull();
+    if (gateway) return loadSignedOut(gateway, cause);
+    setText($("no-access"), NO_GATEWAY);
+    await new Promise((resolve) => setTimeout(resolve, ACCESS_MS));
+  }
 }
 
 function askToSignIn(question) {
@@ -221,7 +229,7 @@ function showView() {
     if (isActive && (isShown || view === views.jobs)) view.start();
     else view.stop();
   }
-  series.draw();
+  if (isActive) series.draw();
 }
 
 function resume() {

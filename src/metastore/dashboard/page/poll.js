@@ -3,7 +3,7 @@
 import { steadily } from "./clicks.js";
 import { update, withCode } from "./dom.js";
 import { time } from "./format.js";
-import { Refused, outageOf, reasonOf } from "./gateway.js";
+import { Refused, otherPagesOf, outageOf, reasonOf } from "./gateway.js";
 
 const LATE_MS = 4000; // a view is marked as stale if a reply is this late
 const INTERVAL_MS_MAX = 30_000;
@@ -18,7 +18,7 @@ export class Poll {
   #run = 0; // replies to the requests of an earlier run are dropped
   #timers = [];
   #shownAt = 0;
-  #outage = ""; // why the last request has failed
+  #outage = null; // the error of the last request, if a later one may succeed
 
   /** `read()` returns a reply, and `show(reply)` shows it in `element`. `refused(error)` removes the
    * data after a lasting refusal. `notice` is the element that explains why data are dimmed.
@@ -44,8 +44,7 @@ export class Poll {
   async #ask(run) {
     const { read, intervalMs, intervalMsMin } = this.#options;
     const began = Date.now();
-    const dim = () => this.#dim(this.#outage || "The reply is late.");
-    const late = setTimeout(steadily, LATE_MS, dim);
+    const late = setTimeout(steadily, LATE_MS, () => this.#dim());
     this.#timers = [late];
     const { reply, error } = await read().then(
       (reply) => ({ reply }),
@@ -58,7 +57,7 @@ export class Poll {
     const leastMs = Math.max(2000, intervalMsMin?.() ?? 0);
     const restMs = Math.min(INTERVAL_MS_MAX, Math.max(leastMs, INTERVAL_FACTOR * tookMs));
     this.#timers = [setTimeout(() => this.#ask(run), intervalMs?.(reply) ?? restMs)];
-    this.#outage = "";
+    this.#outage = null;
     steadily(() => (error ? this.#fail(error) : this.#show(reply)));
   }
 
@@ -75,22 +74,24 @@ export class Poll {
       this.#mark(false, error.isDenied ? "" : reasonOf(error));
       this.#options.refused?.(error);
     } else {
-      this.#outage = outageOf(error);
-      this.#dim(this.#outage);
+      this.#outage = error;
+      this.#dim();
     }
   }
 
-  #dim(reason) {
+  #dim() {
+    const reason = this.#outage ? outageOf(this.#outage) : "The reply is late.";
     this.#mark(
       true,
       this.#shownAt ? `${reason} Last updated at ${time(this.#shownAt)}.` : reason,
+      otherPagesOf(this.#outage),
     );
   }
 
-  #mark(isStale, text) {
+  #mark(isStale, text, links = []) {
     const { element, notice, onMark } = this.#options;
     element.classList.toggle("stale", isStale);
-    if (notice) update(notice, text !== "" && withCode(text));
+    if (notice) update(notice, text !== "" && withCode(text), links);
     onMark?.(isStale);
   }
 }

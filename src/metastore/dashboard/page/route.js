@@ -16,8 +16,13 @@ addEventListener("hashchange", () => {
 export const signedOutBy = new URLSearchParams(location.search).get("signed-out");
 if (signedOutBy !== null) history.replaceState(null, "", location.pathname + location.hash);
 
-/** Replaces this page with a new one from `gateway`. Of the address, only the view remains, because
- * its parameters name keys. The query makes the browser load a page, and not just change the #. */
+/** Leaves only the view in the address, because its parameters name keys. */
+export function forgetParameters() {
+  history.replaceState(null, "", addressOf({ view: route().view }));
+}
+
+/** Replaces this page with a new one from `gateway`. The query makes the browser load a page, and not
+ * just change the #. */
 export function loadSignedOut(gateway, cause) {
   // The browser can keep this page for its Back button.
   addEventListener("pageshow", () => location.reload());
