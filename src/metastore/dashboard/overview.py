@@ -5,6 +5,7 @@ The nodes' status sockets reply even without a leader. Nothing is read unless a 
 
 import asyncio
 from collections.abc import Container, Iterable, Mapping, Sequence
+from datetime import UTC, datetime
 from typing import Any
 
 from msgspec.structs import asdict
@@ -72,6 +73,8 @@ class Overview:
         try:
             if not self._addresses:
                 self._addresses = self._with_local(await self._first_addresses())
+            # The running nodes reply at once, long before the wait for a missing one ends.
+            asked_at = datetime.now(UTC)
             found, read_ms = await asyncio.gather(
                 self._node_client.statuses(self._addresses.values(), STATUS_TIMEOUT_S),
                 self._measure_read(),
@@ -94,7 +97,7 @@ class Overview:
         if self._allows_anonymous and isinstance(own, DetailedStatus):
             own.open_gateway = True
             nodes[str(self._node_client.node_id)]["open_gateway"] = True
-        return _verdict_as_json(evaluate(statuses, has_timeout_option=False)) | {
+        return _verdict_as_json(evaluate(statuses, asked_at, has_timeout_option=False)) | {
             "members": list(map(_member_as_json, members)),
             "nodes": nodes,
             "served_by": str(self._node_client.node_id),

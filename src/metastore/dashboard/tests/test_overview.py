@@ -1,7 +1,8 @@
 """The overview draws its conclusions from the replies of the nodes."""
 
 import asyncio
-from unittest.mock import AsyncMock
+from datetime import UTC, datetime
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -46,3 +47,19 @@ def test_a_token_is_revoked_only_if_every_majority_has_a_node_that_refuses_it() 
 def test_the_page_is_not_advised_to_use_an_option_of_the_command_line() -> None:
     (finding,) = overview_of(SILENCE, SILENCE, SILENCE)["findings"]
     assert finding["advice"] == "start them, or check the addresses"
+
+
+def test_the_wait_for_a_missing_node_does_not_shift_the_start_of_an_outage(monkeypatch) -> None:
+    calendar = Mock(**{"now.return_value": datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)})
+    monkeypatch.setattr("metastore.dashboard.overview.datetime", calendar)
+    lost = {"node_id": 1, "state": "pre-candidate", "leader_id": 0, "leaderless_s": 5.0}
+
+    def statuses(*_):
+        calendar.now.return_value = datetime(2026, 1, 2, 3, 4, 7, tzinfo=UTC)
+        return {"1": RAFT_FIELDS | lost, "2": SILENCE}
+
+    members = [{"node_id": n, "status": str(n)} for n in (1, 2)]
+    node_client = AsyncMock(node_id=1, status_address="1")
+    node_client.status.return_value = parse_status(RAFT_FIELDS | {"node_id": 1, "members": members})
+    node_client.statuses.side_effect = statuses
+    assert "03:04:00 UTC (5 s)" in asyncio.run(Overview(node_client).read())["summary"]
