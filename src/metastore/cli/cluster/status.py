@@ -93,12 +93,12 @@ def view_cluster(ctx: click.Context, previous: ClusterView | None = None) -> Clu
             known, endpoint = _find_nodes(ctx)
         else:
             known, endpoint = previous.addresses, previous.endpoint
+        now = datetime.now(UTC)  # the nodes reply at once, but `_ask` then waits for missing ones
         addresses, replies = _ask(ctx, known)
     except Unavailable as error:
         advice = f"tried {', '.join(find_endpoints(ctx))}{folder_hint(ctx)}; {SLOW_DNS}"
         finding = Finding(ERROR, str(error), advice, rule="no_reply")
         return ClusterView(datetime.now(UTC), {}, {}, Verdict.of([finding]))
-    now = datetime.now(UTC)
     verdict = judge_cluster(ctx, parse_statuses(replies), now)
     return ClusterView(now, addresses, replies, verdict, endpoint)
 
