@@ -117,3 +117,27 @@ def test_the_login_fails_over_and_a_page_of_a_removed_member_links_to_the_others
         for one in (page, leaving):
             sign_in(one, "", token)
             api.expect(one.locator("#rows")).to_contain_text(PRIVATE)
+
+
+def test_a_page_behind_a_tunnel_sends_no_login_to_the_loopback_urls_of_the_servers(
+    cluster: LocalCluster, open_page: Open
+) -> None:
+    """On the browser's machine, another program can have these ports."""
+    page, tunnel = open_page(url := cluster.etcd_endpoints[0]), "http://localhost:18999"
+
+    def forward(route: api.Route) -> None:
+        if route.request.url.endswith("/authenticate"):
+            route.abort()
+        else:
+            target = route.request.url.replace(tunnel, url)
+            headers = route.request.headers | {"origin": url}
+            route.fulfill(response=route.fetch(url=target, headers=headers))
+
+    page.route(f"{tunnel}/**", forward)
+    page.goto(f"{tunnel}/dashboard/")
+    requested = []
+    page.on("request", lambda request: requested.append(request.url))
+    sign_in(page, "ann", "password")
+    api.expect(page.locator("#login-error")).to_contain_text("No gateway can be reached")
+    assert [one for one in requested if not one.startswith(tunnel)] == []
+    page.unroute_all(behavior="ignoreErrors")

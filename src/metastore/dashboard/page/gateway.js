@@ -120,9 +120,11 @@ export class Gateways {
     return Promise.any(this.#urls.map(probe)).catch(() => null);
   }
 
-  /** Adds the gateways of a member list. */
+  /** Adds the gateways of a member list. Behind a tunnel or a proxy, a loopback URL leads to the
+   * browser's machine instead of the gateway's, where another program could receive the login. */
   learn(urls) {
-    for (const url of urls)
+    const isDirect = isLoopback(location.origin) && urls.some((url) => isSame(url, location.origin));
+    for (const url of urls.filter((one) => isDirect || !isLoopback(one)))
       if (!this.#urls.some((known) => isSame(known, url))) this.#urls.push(url);
   }
 
@@ -205,6 +207,8 @@ function loginProblemOf({ code, message }, name) {
     return `this token is wrong or was revoked; ${TOKEN_ADVICE}. A password also needs its user`;
   return message;
 }
+
+const isLoopback = (url) => /^(localhost|127(\.\d+){3}|\[::1\])$/.test(new URL(url).hostname);
 
 function isSame(one, other) {
   const [a, b] = [new URL(one), new URL(other)];
