@@ -17,6 +17,7 @@ from metastore.client.connections.discovery import Discovery
 from metastore.client.coroutine_runner import run
 from metastore.client.recipes.leader import LEADERS, Leader
 from metastore.client.runs.dispatcher import Dispatcher, dispatchers
+from metastore.client.runs.hang_report import forget_hung_calls
 from metastore.client.runs.owner import RunOwner
 from metastore.client.runs.shutdown import finish_runs, sleep_in_thread
 from metastore.client.target import parse_endpoints
@@ -96,6 +97,7 @@ class Application:
     def end_test(self, kept: Container[AnyClient] = ()) -> None:
         """Stops everything that the test created, so that its jobs do not run in the next test."""
         _stop(self._started_by_test())
+        forget_hung_calls({client._renewer for client in self.clients()})
         for client, lifetime in list(self._clients.items()):
             if _outlives_test(lifetime):
                 continue

@@ -47,7 +47,8 @@ def list_all(requests: Requests, namespace: str, subject: Subject) -> Activity:
     with suppress(PermissionDenied):
         alarms = decode_only(run(requests.perform([ops.alarms()])), AlarmList).alarms
         if Alarm.NOSPACE in alarms:
-            warn("the store is full, and refuses new work; `metastore doctor` shows what fills it")
+            doctor = f"{command_for_same_store(click.get_current_context())} doctor"
+            warn(f"the store is full, and refuses new work; `{doctor}` shows what fills it")
     return activity
 
 

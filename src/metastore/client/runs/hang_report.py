@@ -7,8 +7,9 @@ for it. The key has a TTL, so it also disappears if the process does.
 
 import math
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from contextlib import suppress
+from weakref import WeakSet
 
 from metastore.client import ops
 from metastore.client.admission import exempt
@@ -20,6 +21,8 @@ from metastore.client.runs.calls import Call
 
 POLL_S = 1.0  # a call that ends before the first look is never reported, and costs no write
 REPORT_TTL_S = 10
+
+_REPORTS: WeakSet[HangReport] = WeakSet()
 
 
 class HangReport:
@@ -38,11 +41,13 @@ class HangReport:
         self._key = key
         self._describe = describe
         self._added = deque[tuple[Call, float]]()
+        self._forgets = False  # set by any thread, and cleared by the renewer's
 
     def add(self, call: Call, grace_s: float = 0) -> None:
         """Reports the call from the end of `grace_s` until it is done. Any thread can call this."""
         if not self._renewer.is_closing:
             self._added.append((call, self._renewer.now() + grace_s))
+            _REPORTS.add(self)
             self._renewer.start(self._run)
 
     async def _run(self) -> None:
@@ -54,7 +59,11 @@ class HangReport:
             await pause(renewer.now() + POLL_S)
             if renewer.is_closing:
                 return
-            calls.update(self._added.popleft() for _ in range(len(self._added)))
+            if self._forgets:
+                calls, self._forgets = {}, False
+            with suppress(IndexError):
+                while True:
+                    calls.update([self._added.popleft()])
             calls = {call: at for call, at in calls.items() if call.has_begun and not call.is_done}
             now = renewer.now()
             overdue = [call for call, at in calls.items() if at <= now]
@@ -70,3 +79,11 @@ class HangReport:
             await self._renewer.perform([ops.delete(self._key)])
         else:  # a full store is a likely reason for the hang, so it must accept the report
             await self._renewer.perform([exempt(ops.put(self._key, value, ttl_s=REPORT_TTL_S))])
+
+
+def forget_hung_calls(renewers: Container[LeaseRenewer]) -> None:
+    """Ends the reports of these clients' calls. A test must not see those of an earlier test."""
+    for report in _REPORTS.copy():
+        if report._renewer in renewers:
+            report._added.clear()
+            report._forgets = True

@@ -400,3 +400,38 @@ def test_the_order_of_options_does_not_change_the_shape_of_a_cluster() -> None:
 def test_a_shared_cluster_syncs_only_on_request(settings: dict[str, str], sync: str) -> None:
     with Shape({"nodes": 1, "settings": settings}).make() as cluster:
         assert f" sync={sync} " in cluster.logs(1)
+
+
+HANGING_APP = """
+import threading, metastore
+from metastore.client.queues import consumer
+from metastore.client.runs import hang_report
+
+consumer.HANG_GRACE_S, hang_report.POLL_S, hang_report.REPORT_TTL_S = 0, 0.01, 2
+store, released = metastore.Client(), threading.Event()
+queue = store.queue("calls", max_attempts=1)
+
+@queue.consume(time_limit_s=0.1)
+def call(message): released.wait(60)
+"""
+AFTER_A_HANG = """
+import time, app
+from metastore.testing.waiting import eventually
+
+def test_hangs(metastore_clock, metastore_store):
+    app.queue.put("")
+    metastore_clock.drain(raises=False)
+    eventually("it is reported", lambda: metastore_store.activity().queues[0].abandoned_calls)
+
+def test_next(metastore_store):
+    time.sleep(1)  # longer than a report waits for its next write
+    findings = metastore_store.activity().findings
+    app.released.set()
+    assert findings == ()
+"""
+
+
+def test_a_call_that_hangs_is_not_reported_to_the_next_test(tmp_path: Path) -> None:
+    (tmp_path / "app.py").write_text(HANGING_APP)
+    result = run(tmp_path, AFTER_A_HANG)
+    assert "2 passed" in result.stdout, result.stdout

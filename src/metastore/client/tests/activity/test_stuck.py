@@ -265,6 +265,16 @@ def test_scheduled_messages_hide_no_retry(simulated, scheduled_count, reason):
     assert info.retry_reason == (reason or "it failed without a reason")
 
 
+def test_queues_with_few_scheduled_messages_leave_the_search_to_a_queue_with_many(simulated):
+    client = simulated.client()
+    client.batch([ops.enqueue(f"other{n}", "", delay_s=2000) for n in range(20)] * 5)
+    client.batch([ops.enqueue("calls", "", delay_s=2000)] * 900)
+    queue = client.queue("calls", retry_delay_s=3000)
+    queue.put("")
+    take(queue).fail("HTTP 503")
+    assert client.activity().queues[0].retry_reason == "HTTP 503"
+
+
 def test_a_search_for_retries_says_that_it_has_ended_early(simulated, monkeypatch):
     monkeypatch.setattr(queue_listing, "OPENED_KEYS_MAX", 100)
     client = simulated.client()
