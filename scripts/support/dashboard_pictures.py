@@ -30,8 +30,8 @@ DEVICES = {"desktop": (1100, 760, "light"), "phone": (390, 760, "dark")}
 IN_THE_GUIDE = {
     "failover": (0, 1610),
     "keys": (0, 660),
-    "activity": (0, 1056),
-    "group": (720, 562),
+    "activity": (0, 1168),
+    "group": (832, 562),
 }
 PLOTTED_S = 25  # before and after the failure; the plots get a value every five seconds
 TIMEOUTS = {"heartbeat_ms": 100, "election_timeout_ms": 1000}  # the defaults of a real node
