@@ -17,8 +17,8 @@ from typing import get_args
 
 from msgspec.structs import replace
 
-from metastore.activity.findings import Rule
 from metastore.activity.participants import utc_time
+from metastore.activity.problems import Rule
 from metastore.activity.reader import Item, Page
 from metastore.activity.search import Namespaces, find_namespaces
 from metastore.activity.survey import survey

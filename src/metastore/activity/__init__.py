@@ -17,6 +17,8 @@ retries        finds the messages that wait for a retry
 blocked_groups finds the stuck groups, the largest ones, and the oldest blocked message
 backlog        finds how long the oldest ready message of a queue has waited
 queue_listing  reads the queues of a namespace
+problems       the names of the rules, and the phrases that their texts share
+queue_problems the rules for queues
 findings       the rules that decide which jobs, queues and locks need attention
 survey         reads and checks all jobs, queues and locks at a bounded cost
 space          estimates what fills a store

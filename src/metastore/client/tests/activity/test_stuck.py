@@ -7,8 +7,9 @@ import pytest
 from metastore import RetryAfter, ops
 from metastore.activity import queue_listing
 from metastore.activity.blocked_groups import GROUPS_MAX, GROUPS_SHOWN
-from metastore.activity.findings import BACKLOG_S, judge_queue, stuck_group_note, with_command
+from metastore.activity.findings import judge_queue, stuck_group_note, with_command
 from metastore.activity.queue_listing import with_messages
+from metastore.activity.queue_problems import BACKLOG_S
 from metastore.activity.queues import LATE_S_MIN, POSTPONEMENTS_USUAL
 from metastore.client.activity.reading import RequestReader
 from metastore.client.coroutine_runner import run

@@ -7,7 +7,7 @@ import pytest
 
 from integration.simulator.simulated import SimulatedCluster
 from metastore import DoNotRetry, InvalidRequest, Queue, RetryAfter, ops
-from metastore.activity.findings import BACKLOG_S
+from metastore.activity.queue_problems import BACKLOG_S
 from metastore.client.activity.queue_lookup import PAGE_MESSAGES
 from metastore.client.coroutine_runner import run
 from metastore.client.queues.advancing import advance_messages
