@@ -446,7 +446,7 @@ def test_a_group_is_shown_with_its_blocked_messages(
         events.take().fail("HTTP 503")
         page = open_page(one_node.etcd_endpoints[0], "jobs?prefix=groups/", width)
         api.expect(page.locator("#list-of-queues .count")).to_have_text(["0", "2", "1", "0", "0"])
-        page.get_by_role("link", name="groups/events").click()
+        page.get_by_role("link", name="groups/events", exact=True).click()
         api.expect(page.locator(".message")).to_contain_text("ggg, 2 messages behind it")
         page.get_by_role("link", name="Blocked", exact=True).click()
         api.expect(page.locator(".message .text")).to_have_text(["paid", "shipped"])

@@ -22,7 +22,7 @@ BROKEN_WORDS = """() => {
     const texts = document.createTreeWalker(view, NodeFilter.SHOW_TEXT);
     const broken = [];
     while (texts.nextNode()) {
-        for (const { 0: word, index } of texts.currentNode.data.matchAll(/[a-z]+/gi)) {
+        for (const { 0: word, index } of texts.currentNode.data.matchAll(/\\b[a-z]+\\b/gi)) {
             const range = new Range();
             range.setStart(texts.currentNode, index);
             range.setEnd(texts.currentNode, index + word.length);
@@ -145,6 +145,7 @@ def test_large_text_breaks_no_word(cluster: LocalCluster, open_page: Open) -> No
     cluster.kill(cluster.others(leader)[0])
     page = open_page(cluster.etcd_endpoints[leader - 1])
     api.expect(page.locator("#nodes")).to_contain_text("Not responding")
+    api.expect(page.locator("#events")).to_contain_text("responding")
     api.expect(page.locator("#plots figure").first).to_be_visible()
     browser = page.context.new_cdp_session(page)
     faults = {}
