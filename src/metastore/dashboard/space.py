@@ -1,4 +1,4 @@
-"""What fills the store, prepared for the page. activity/space.py measures it."""
+"""Converts the space estimates of activity/space.py for the page."""
 
 from typing import Any
 

@@ -27,7 +27,7 @@ Reply = Mapping[str, Any]
 
 
 class _Records(NamedTuple):
-    """What one node has recorded about one time."""
+    """One node's sample and cluster state at one time."""
 
     sample: Sample | None
     state: ClusterState | None
