@@ -132,8 +132,8 @@ def arguments() -> argparse.Namespace:
 def main() -> int:
     options = arguments()
     environment.enter()
+    from metastore.client.core.target import find_target
     from metastore.client.errors import InvalidRequest
-    from metastore.client.target import find_target
     from metastore.transport.errors import BadAddress
 
     try:

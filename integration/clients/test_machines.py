@@ -22,7 +22,7 @@ from metastore import (
     Unavailable,
     aio,
 )
-from metastore.client.core_client import BlockingBackend
+from metastore.client.core.core_client import BlockingBackend
 from metastore.client.machines import command_log, follower
 
 

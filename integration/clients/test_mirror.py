@@ -23,7 +23,7 @@ from metastore import (
     ops,
 )
 from metastore.client.connections import connection, driver
-from metastore.client.log import LOG
+from metastore.client.process.log import LOG
 from metastore.client.recipes.mirror import UPDATE_S_MAX
 from metastore.node.runtime.parts import services
 from metastore.testing import LocalCluster

@@ -29,7 +29,7 @@ from metastore import (
     Unavailable,
     aio,
 )
-from metastore.client.coroutine_runner import run
+from metastore.client.process.coroutine_runner import run
 from metastore.client.recipes import waiter as waiter_module
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import WAIT_S, eventually

@@ -9,7 +9,7 @@ from celery.app.task import Context
 from celery.exceptions import ChordError
 
 from metastore import Client, ops
-from metastore.client.paging import PAGE_KEYS_FIRST
+from metastore.client.requests.paging import PAGE_KEYS_FIRST
 from metastore.integrations.celery import chords
 from metastore.testing import LocalCluster
 from metastore.transport.protocol.operations import DeleteRange, Range, Txn, with_nested

@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session
 
 from integration.frameworks.test_sqlalchemy import commit, engine, outbox, received, url
 from metastore import InvalidRequest
-from metastore.client.enqueueing import HEADERS_BYTES_MAX, MessageOptions
+from metastore.client.requests.enqueueing import HEADERS_BYTES_MAX, MessageOptions
 from metastore.integrations.sqlalchemy.table import Row
 
 __all__ = ["engine", "url"]  # fixtures

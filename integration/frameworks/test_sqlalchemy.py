@@ -38,7 +38,7 @@ from metastore import (
     WrongVersion,
     aio,
 )
-from metastore.client.coroutine_runner import run
+from metastore.client.process.coroutine_runner import run
 from metastore.integrations.sqlalchemy import Outbox, pacing
 from metastore.integrations.sqlalchemy.marks import FOREIGN_S
 from metastore.integrations.sqlalchemy.pacing import WAIT_S_MAX, WAIT_S_MIN, Pace

@@ -22,8 +22,8 @@ from integration.jobs.job_runs import (
 )
 from metastore import Client, InvalidRequest, Tick, TimedOut, aio
 from metastore.activity.jobs import FAILURES_KEPT, RUNS_KEPT, Run
-from metastore.client.coroutine_runner import run
 from metastore.client.jobs import periodic
+from metastore.client.process.coroutine_runner import run
 from metastore.client.runs import dispatcher, shutdown
 from metastore.client.runs.calls import CALLING, Call
 from metastore.client.runs.owner import run_owners

@@ -13,7 +13,7 @@ import pytest
 from integration.jobs.job_runs import WAIT_S
 from integration.jobs.test_consume import Calls, interrupt_all, taken
 from metastore import aio, ops
-from metastore.client.coroutine_runner import run
+from metastore.client.process.coroutine_runner import run
 from metastore.client.queues import slots
 from metastore.client.queues.advancing import advance_messages
 from metastore.testing.waiting import eventually

@@ -28,8 +28,8 @@ from metastore import (
     aio,
     ops,
 )
-from metastore.client.coroutine_runner import run
 from metastore.client.leases.lease_state import LeasedKey, LeaseInDoubt
+from metastore.client.process.coroutine_runner import run
 from metastore.client.queues import consumer as consumers
 from metastore.client.queues import poison, slots
 from metastore.client.queues.advancing import advance_messages

@@ -123,7 +123,7 @@ def test_locks_are_found_without_a_scan_among_many_leases(
     first: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first.batch([ops.put(f"cache/{number}", "", ttl_s=600) for number in range(700)])
-    monkeypatch.setattr("metastore.client.core_client.BlockingBackend.range", None)
+    monkeypatch.setattr("metastore.client.core.core_client.BlockingBackend.range", None)
     with first.lock("invoice"):
         assert [one.name for one in read_locks(first)] == [b"invoice"]
 

@@ -14,12 +14,11 @@ import pytest
 
 from integration.jobs.job_runs import WAIT_S, job_of, wait_for_stop
 from metastore import Client, ConsumedMessage, LeaseLost, Unavailable, ops
-from metastore.client import gate
-from metastore.client.coroutine_runner import run
-from metastore.client.leases import lease_task
+from metastore.client.leases import gate, lease_task
 from metastore.client.leases.background import pause
 from metastore.client.leases.lease_state import LeaseState
 from metastore.client.leases.sweep import list_keys
+from metastore.client.process.coroutine_runner import run
 from metastore.client.queues.claims import ClaimRequest
 from metastore.client.recipes.acquisition import Acquisition
 from metastore.client.recipes.waiter import Waiter

@@ -20,8 +20,8 @@ from integration.jobs.job_runs import (
 )
 from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, ClientClosed, RequestRefused, Tick, TimedOut, aio
-from metastore.client.coroutine_runner import run
 from metastore.client.jobs.once import Once
+from metastore.client.process.coroutine_runner import run
 from metastore.client.runs import shutdown
 from metastore.client.runs.owner import run_owners
 from metastore.testing import LocalCluster

@@ -19,9 +19,9 @@ from integration.simulator.recipes.backend import SimulatedBackend, SimulatedLoo
 from integration.simulator.simulation import Event, Simulation, Violation
 from metastore.base.system import RecordLock
 from metastore.client import ops
-from metastore.client.base_client import TIMEOUT_S
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
+from metastore.client.core.base_client import TIMEOUT_S
 from metastore.client.errors import LeaseLost, OperationalError
 from metastore.client.leases import protection
 from metastore.client.leases.renewer import LeaseRenewer

@@ -11,7 +11,7 @@ from typing import Any
 
 from integration.simulator.network import NetworkConditions, ProcessorConditions
 from integration.simulator.simulation import Simulation
-from metastore.client.gate import WAITERS_MAX
+from metastore.client.leases.gate import WAITERS_MAX
 from metastore.node.services.lease_clock import CHECKPOINT_INTERVAL_S, CHECKPOINT_TTL_MIN_S
 
 KILLS = ("kill", "power", "power at an operation", "kill all", "power of all", "stop")

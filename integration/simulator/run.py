@@ -26,7 +26,7 @@ from integration.simulator.recipes.programs import Programs
 from integration.simulator.recovery import Recovery
 from integration.simulator.simulation import Simulation
 from integration.support.store_contents import records_of
-from metastore.client import gate
+from metastore.client.leases import gate
 from metastore.client.queues import retries
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.records import KeyValue

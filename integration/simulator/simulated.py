@@ -14,8 +14,8 @@ from integration.simulator.machine.node import SimulatedNode
 from integration.simulator.network import OUTSIDE, NetworkConditions
 from integration.simulator.simulation import Simulation
 from metastore import Client
-from metastore.client.base_client import TIMEOUT_S
 from metastore.client.cluster.node_status import StatusReply
+from metastore.client.core.base_client import TIMEOUT_S
 from metastore.testing.nodes import Engine
 
 START_S_MAX = 60.0

@@ -52,8 +52,11 @@ MACHINES_MAY_IMPORT = {
 
 # This code runs under the driver's lock, where a logging handler that blocks would stop renewals.
 CONNECTIONS = "src/metastore/client/connections"
-LOGGING_NAMES = r"(logging|metastore\.client\.log)(\..+)?|.+\.LOG"
-CONNECTIONS_MAY_IMPORT = {"metastore.client.log.DeferredLog", "metastore.client.log.emit"}
+LOGGING_NAMES = r"(logging|metastore\.client\.process\.log)(\..+)?|.+\.LOG"
+CONNECTIONS_MAY_IMPORT = {
+    "metastore.client.process.log.DeferredLog",
+    "metastore.client.process.log.emit",
+}
 
 SYSTEM_MODULE = "src/metastore/base/system.py"  # the only module for calls that differ
 # Names that Python lacks on macOS

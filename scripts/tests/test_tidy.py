@@ -15,10 +15,10 @@ pytestmark = pytest.mark.smoke
         ("import logging", True),
         ("from logging import getLogger", True),
         ("from metastore.client import log", True),
-        ("from metastore.client.log import LOG", True),
-        ("from metastore.client.log import SafeLogger", True),
+        ("from metastore.client.process.log import LOG", True),
+        ("from metastore.client.process.log import SafeLogger", True),
         ("from metastore.transport.refusals import LOG", True),
-        ("from metastore.client.log import DeferredLog", False),
+        ("from metastore.client.process.log import DeferredLog", False),
     ],
 )
 def test_connections_may_import_only_the_deferred_log(line: str, is_refused: bool) -> None:

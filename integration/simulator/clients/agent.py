@@ -10,10 +10,10 @@ from dataclasses import dataclass
 
 from integration.simulator.clients.environment import ClientEnvironment, DriverRunner, Network
 from integration.simulator.simulation import Simulation, Violation
-from metastore.client.base_client import TIMEOUT_S, make_request
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.request import PendingRequest
+from metastore.client.core.base_client import TIMEOUT_S, make_request
 from metastore.client.errors import MetastoreError, OutcomeUnknown, RequestRefused, Unavailable
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.results import BatchResult, ErrorResult, decode_result

@@ -16,12 +16,12 @@ from integration.simulator.machine.environment import WALL_START_MS
 from integration.simulator.network import ClientChannel
 from integration.simulator.simulation import Event, Simulation
 from metastore import Client
-from metastore.client.base_client import TIMEOUT_S
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.environment import Channel, Sleep
 from metastore.client.connections.request import PendingRequest
 from metastore.client.connections.watch_state import WatchState
+from metastore.client.core.base_client import TIMEOUT_S
 from metastore.client.errors import ClientClosed, ClientMisused
 from metastore.client.leases.background import Background
 from metastore.transport.addresses import address_for_client

@@ -12,9 +12,9 @@ from integration.simulator.cluster import SimulatedNodes
 from integration.simulator.recipes.backend import SimulatedBackend, SimulatedLoop
 from integration.simulator.simulation import Simulation, Violation
 from metastore.client import ops
-from metastore.client.base_client import TIMEOUT_S
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
+from metastore.client.core.base_client import TIMEOUT_S
 from metastore.client.errors import LeaseLost, OperationalError
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.recipes.acquisition import AsyncAcquisition

@@ -10,14 +10,14 @@ from weakref import WeakKeyDictionary
 
 from integration.simulator.clients.environment import DriverRunner
 from integration.simulator.simulation import Simulation
-from metastore.client.base_client import TIMEOUT_S, make_request
 from metastore.client.connections.driver import FOREVER_S, Predicate
 from metastore.client.connections.request import results_of
 from metastore.client.connections.watch_state import EventBatch, QueueWait, WatchState
+from metastore.client.core.base_client import TIMEOUT_S, make_request
 from metastore.client.errors import Unavailable
 from metastore.client.leases.renewer import LeaseRenewer
-from metastore.client.namespace import WHOLE_STORE
 from metastore.client.recipes.backend import Backend
+from metastore.client.requests.namespace import WHOLE_STORE
 from metastore.client.results import BatchResult
 from metastore.client.watch import BaseWatch, Event, Feed, make_watch_state
 from metastore.transport.protocol.envelope import ReadLevel

@@ -8,6 +8,7 @@ atomic_files       gives a file its final name only when the file is complete
 file_locks         locks files and directories against other processes
 record_locks       locks ranges of a file, to show that this process is alive
 external_sort      sorts more items than fit into memory
+exception_groups   finds the exceptions that a task group has wrapped
 user_text          escapes and shortens the text of users, for logs, errors and terminals
 log_lines          writes the log of a node or a gateway
 service_manager    reports the state of the process to its service manager, usually systemd

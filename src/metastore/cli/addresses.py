@@ -18,14 +18,14 @@ from metastore.base.trusted_paths import read_text
 from metastore.cli.folder_node import attach_or_start_node
 from metastore.cli.options import given_globals, global_options
 from metastore.client.connections.client_keys import ClientSecurity, read_security
-from metastore.client.core_client import CoreClient
-from metastore.client.errors import InvalidRequest
-from metastore.client.target import (
+from metastore.client.core.core_client import CoreClient
+from metastore.client.core.target import (
     URL_VARIABLE,
     Target,
     parse_endpoints,
     url_of_environment_or_none,
 )
+from metastore.client.errors import InvalidRequest
 from metastore.transport.addresses import DEFAULT_ADDRESS, folder_endpoint
 from metastore.transport.encryption.secret import read_secret_file
 from metastore.transport.encryption.tokens import Token, format_url, is_url

@@ -9,8 +9,8 @@ import click
 from msgspec.structs import replace
 
 from metastore.cli.options import global_options
+from metastore.client.core.target import URL_VARIABLE
 from metastore.client.errors import NodeStopped
-from metastore.client.target import URL_VARIABLE
 from metastore.embedded import files, permissions
 
 POLL_INTERVAL_S = 0.02

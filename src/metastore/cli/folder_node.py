@@ -10,11 +10,11 @@ import click
 from metastore.cli.exit_codes import warn
 from metastore.cli.folder import POLL_INTERVAL_S, check_access, existing_folder, last_start
 from metastore.cli.options import ReachedFolder, given_timeout, global_options
-from metastore.client.core_client import CoreClient
-from metastore.client.errors import NodeStopped
-from metastore.client.target import (
+from metastore.client.core.core_client import CoreClient
+from metastore.client.core.target import (
     Target,
 )
+from metastore.client.errors import NodeStopped
 from metastore.embedded import control_socket, files
 from metastore.embedded.attachment import START_S_MAX, Attachment
 from metastore.embedded.spawning import LAUNCHER

@@ -38,10 +38,10 @@ from metastore.cli.terminal.printing import (
 )
 from metastore.client.arguments import LEVELS, Level
 from metastore.client.connections.watch_manager import LOGGER_NAME
-from metastore.client.core_client import CoreClient
-from metastore.client.coroutine_runner import run_each
+from metastore.client.core.core_client import CoreClient
 from metastore.client.ops import Order, OrderBy
-from metastore.client.paging import scan_pages
+from metastore.client.process.coroutine_runner import run_each
+from metastore.client.requests.paging import scan_pages
 from metastore.client.results import KeyValue, RangeResult
 
 level_option = click.option(

@@ -28,7 +28,7 @@ from metastore.cli.words import split_words
 from metastore.client import comparisons, ops
 from metastore.client.arguments import prefix_range
 from metastore.client.comparisons import Comparison, Subject
-from metastore.client.core_client import CoreClient
+from metastore.client.core.core_client import CoreClient
 from metastore.transport.encryption.tokens import without_secrets
 from metastore.transport.protocol.operations import Operation
 

@@ -14,10 +14,10 @@ from metastore.client.cluster.node_status import NodeStatus, decode_status
 from metastore.client.cluster.status_client import may_have_stale_members, replies_by_member
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Predicate
-from metastore.client.coroutine_runner import run
 from metastore.client.errors import Unavailable
 from metastore.client.members import Change, MemberRole
-from metastore.client.process_bound import ProcessBound
+from metastore.client.process.coroutine_runner import run
+from metastore.client.process.process_bound import ProcessBound
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import (
     AlarmList,

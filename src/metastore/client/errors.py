@@ -37,7 +37,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from metastore.client.exception_groups import leaves_of
+from metastore.base.exception_groups import leaves_of
 from metastore.transport.protocol.operations import Operation
 
 

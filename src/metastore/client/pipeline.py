@@ -26,8 +26,8 @@ from metastore.client.errors import (
     MetastoreError,
     Unavailable,
 )
-from metastore.client.namespace import WHOLE_STORE, Namespace
-from metastore.client.process_bound import ProcessBound, check_process
+from metastore.client.process.process_bound import ProcessBound, check_process
+from metastore.client.requests.namespace import WHOLE_STORE, Namespace
 from metastore.client.results import (
     BatchResult,
     DeleteResult,

@@ -7,7 +7,7 @@ from typing import Literal
 
 from metastore.client.aio.client import Client
 from metastore.client.arguments import to_default_timeout
-from metastore.client.base_client import TIMEOUT_S
+from metastore.client.core.base_client import TIMEOUT_S
 from metastore.embedded.opening import resolve_target
 
 

@@ -20,8 +20,8 @@ from weakref import WeakSet
 from metastore import __version__
 from metastore.client.errors import MetastoreError, NodeStopped, SettingsInvalid
 from metastore.client.leases.lease_state import LeaseState
-from metastore.client.log import LOG
-from metastore.client.process_bound import ForkAware, leak
+from metastore.client.process.log import LOG
+from metastore.client.process.process_bound import ForkAware, leak
 from metastore.embedded import control_socket, files, messages, permissions, progress
 from metastore.embedded.client_machine import (
     CONNECTED,

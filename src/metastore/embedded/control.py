@@ -30,8 +30,8 @@ import zmq
 from metastore.base.system import peer_process_id, receive_first_byte, version_of, watch_peer_end
 from metastore.client.client import Client
 from metastore.client.connections.client_keys import read_security
+from metastore.client.core.target import Target
 from metastore.client.errors import MetastoreError, RequestRefused
-from metastore.client.target import Target
 from metastore.embedded import control_socket, files, messages
 from metastore.embedded.node_machine import Event, NodeStateMachine, State
 from metastore.embedded.upkeep import FolderUpkeep

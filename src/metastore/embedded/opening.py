@@ -20,14 +20,14 @@ from metastore.base.atomic_files import final_name
 from metastore.base.private_files import DIRECTORY_MODE
 from metastore.base.record_locks import RecordLocks
 from metastore.client.arguments import to_default_timeout
-from metastore.client.base_client import TIMEOUT_S
 from metastore.client.client import Client
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.environment import CannotConnect, Channel
+from metastore.client.core.base_client import TIMEOUT_S
+from metastore.client.core.system_environment import SocketEnvironment
+from metastore.client.core.target import ENDPOINTS_VARIABLE, URL_VARIABLE, Target, find_target
 from metastore.client.errors import SettingsInvalid
 from metastore.client.leases.lease_state import LeaseState
-from metastore.client.system_environment import SocketEnvironment
-from metastore.client.target import ENDPOINTS_VARIABLE, URL_VARIABLE, Target, find_target
 from metastore.embedded import files, permissions
 from metastore.embedded.attachment import Attachment
 from metastore.transport.addresses import folder_endpoint

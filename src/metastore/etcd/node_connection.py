@@ -22,7 +22,7 @@ from metastore.client.connections.driver import Driver
 from metastore.client.connections.request import PendingRequest
 from metastore.client.connections.sessions import HEADER_BYTES_MAX
 from metastore.client.connections.watch_state import WatchState
-from metastore.client.system_environment import SocketEnvironment
+from metastore.client.core.system_environment import SocketEnvironment
 from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.failures import TIMED_OUT, TOO_LARGE, translated
 from metastore.etcd.followed_watch import FollowedWatch

@@ -19,11 +19,11 @@ from functools import partial
 from typing import TypeVar
 
 from metastore.client import ops
-from metastore.client.admission import exempt
 from metastore.client.arguments import INT64_MAX
 from metastore.client.client import Client
 from metastore.client.comparisons import version
 from metastore.client.errors import PermissionDenied, RequestRefused
+from metastore.client.requests.admission import exempt
 from metastore.client.results import KeepAlive, decode_only, raise_if_refused
 from metastore.transport.protocol.operations import SharedLeaseGrant
 from metastore.transport.protocol.results import Code

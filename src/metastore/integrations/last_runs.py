@@ -15,7 +15,7 @@ from metastore.client import ops
 from metastore.client.client import Client
 from metastore.client.comparisons import create_revision
 from metastore.client.errors import OutcomeUnknown, Unavailable
-from metastore.client.log import LOG
+from metastore.client.process.log import LOG
 from metastore.client.recipes.leader import RETRY_S, Leader, Leadership
 from metastore.client.results import KeyValue
 from metastore.transport.protocol.operations import Operation

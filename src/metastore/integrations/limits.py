@@ -13,8 +13,8 @@ from typing import Any, cast
 
 from metastore.client import ops
 from metastore.client.arguments import to_bytes
-from metastore.client.coroutine_runner import run
 from metastore.client.errors import BatchError, MetastoreError, OperationalError, RequestRefused
+from metastore.client.process.coroutine_runner import run
 from metastore.client.results import BatchResult, HitResult
 from metastore.integrations.counter_budget import CounterBudget
 from metastore.integrations.options import ignore_unknown, namespace_of

@@ -11,7 +11,7 @@ from typing import Any, Self
 from metastore.base.user_text import escaping_logger
 from metastore.client.client import Client
 from metastore.client.errors import InvalidRequest, OperationalError
-from metastore.client.process_bound import ForkAware, ProcessBound
+from metastore.client.process.process_bound import ForkAware, ProcessBound
 from metastore.client.results import KeyValue
 
 try:

@@ -15,10 +15,14 @@ from urllib.parse import quote, unquote
 
 from metastore.base import redirection
 from metastore.client.aio.client import Client as AsyncClient
-from metastore.client.base_client import TIMEOUT_S, Scope
 from metastore.client.client import Client
+from metastore.client.core.base_client import TIMEOUT_S, Scope
+from metastore.client.core.target import (
+    ENDPOINTS_VARIABLE,
+    URL_VARIABLE,
+    url_of_environment_or_none,
+)
 from metastore.client.errors import SettingsInvalid, Unavailable
-from metastore.client.target import ENDPOINTS_VARIABLE, URL_VARIABLE, url_of_environment_or_none
 from metastore.embedded import aio, opening
 from metastore.integrations.expiry import SharedLeases
 

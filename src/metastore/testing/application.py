@@ -12,15 +12,15 @@ from typing import Any
 
 from metastore import Client, aio
 from metastore.base import clock
-from metastore.client.base_client import CLIENTS, BaseClient
 from metastore.client.connections.discovery import Discovery
-from metastore.client.coroutine_runner import run
+from metastore.client.core.base_client import CLIENTS, BaseClient
+from metastore.client.core.target import parse_endpoints
+from metastore.client.process.coroutine_runner import run
 from metastore.client.recipes.leader import LEADERS, Leader
 from metastore.client.runs.dispatcher import Dispatcher, dispatchers
 from metastore.client.runs.hang_report import forget_hung_calls
 from metastore.client.runs.owner import RunOwner
 from metastore.client.runs.shutdown import finish_runs, sleep_in_thread
-from metastore.client.target import parse_endpoints
 from metastore.testing.local import LocalCluster
 from metastore.testing.waiting import WAIT_S
 

@@ -12,10 +12,10 @@ from typing import Self
 
 from metastore import Client, ClientMisused, InvalidRequest, aio
 from metastore.base import clock, redirection
-from metastore.client.coroutine_runner import run
-from metastore.client.exception_groups import consists_of
+from metastore.base.exception_groups import consists_of
 from metastore.client.jobs.periodic import Scheduler
 from metastore.client.jobs.schedule import Schedule, to_datetime
+from metastore.client.process.coroutine_runner import run
 from metastore.client.queues.advancing import advance_messages, advance_values, delayed_messages
 from metastore.client.queues.retries import Failure
 from metastore.client.runs.calls import Call, Outcome

@@ -21,7 +21,7 @@ from metastore.testing.redirection import Redirection
 def redirect() -> Redirection:
     """Redirects this process to a test cluster. Raises ImproperlyConfigured if a real store is
     already open."""
-    if "metastore.client.base_client" in sys.modules:
+    if "metastore.client.core.base_client" in sys.modules:
         from metastore.testing.application import clients_of_other_stores
 
         if names := clients_of_other_stores(None):

@@ -16,10 +16,10 @@ from typing import Self, TypeVar
 import zmq
 
 from metastore import ALL_KEYS, Client, aio, ops
-from metastore.client.base_client import TIMEOUT_S
 from metastore.client.cluster.node_status import StatusReply, decode_status
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.client_keys import read_security
+from metastore.client.core.base_client import TIMEOUT_S
 from metastore.client.members import MemberRole
 from metastore.testing.node_process import NodeFailed
 from metastore.testing.nodes import ROLES, Engine, Nodes, allocate_ports, checked_settings

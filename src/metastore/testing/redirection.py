@@ -102,7 +102,7 @@ class Redirection:
         inherited = self._main, self._clusters, self._probe
         self._main = self._clusters = self._probe = None
         if self._application is not None and inherited[0] is not None:
-            from metastore.client.process_bound import leak
+            from metastore.client.process.process_bound import leak
 
             leak(inherited)
             self._application.move_to(self._main_cluster())
@@ -122,7 +122,7 @@ class Redirection:
     def url(self) -> str:
         """Returns the cluster's URL, starting the cluster if necessary. Also resets the environment
         for child processes on every call, because the application may have loaded a `.env` file."""
-        from metastore.client.target import URL_VARIABLE
+        from metastore.client.core.target import URL_VARIABLE
         from metastore.transport.encryption.tokens import SCHEME
 
         with self._lock:

@@ -5,7 +5,7 @@ import time
 import pytest
 
 from metastore.base import clock
-from metastore.client.system_environment import SocketEnvironment as ClientMachine
+from metastore.client.core.system_environment import SocketEnvironment as ClientMachine
 from metastore.node.runtime.system_environment import SystemEnvironment as NodeMachine
 
 

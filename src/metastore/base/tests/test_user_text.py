@@ -7,7 +7,7 @@ import pytest
 
 from metastore.base import log_lines
 from metastore.base.user_text import LAYOUT, printable, shortened, without_controls
-from metastore.client.log import SafeLogger
+from metastore.client.process.log import SafeLogger
 
 HOSTILE = "a\x1b[31m\nERROR b\r\x9b\u2028"
 ESCAPED = r"a\x1b[31m\nERROR b\r\u009b\u2028"

@@ -25,8 +25,8 @@ from metastore.cli.terminal.json_lines import encode_field
 from metastore.cli.terminal.printing import make_table, table_text
 from metastore.client import ops
 from metastore.client.activity.reading import Requests, read_activity
-from metastore.client.coroutine_runner import run
 from metastore.client.errors import PermissionDenied
+from metastore.client.process.coroutine_runner import run
 from metastore.client.results import AlarmList, decode_only
 from metastore.transport.protocol.operations import Alarm
 

@@ -35,7 +35,7 @@ from metastore.client.activity.dead_letters import end_dead_letters, to_message_
 from metastore.client.activity.queue_control import QueueControl
 from metastore.client.activity.queue_lookup import Cursor, QueueLookup
 from metastore.client.activity.reading import RequestReader, Requests
-from metastore.client.coroutine_runner import run
+from metastore.client.process.coroutine_runner import run
 
 ALL = "all"
 MESSAGES_SHOWN = 20

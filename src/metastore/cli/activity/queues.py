@@ -29,8 +29,8 @@ from metastore.client.activity.dead_letters import to_message_id
 from metastore.client.activity.reading import RequestReader, Requests, readable_namespaces
 from metastore.client.arguments import to_queue_prefix, to_tag
 from metastore.client.client import Client
-from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest, PermissionDenied
+from metastore.client.process.coroutine_runner import run
 from metastore.transport.protocol.queue_keys import public_id
 
 NAMES_SHOWN = 20  # maximum number of queue names suggested for a mistyped name

@@ -22,7 +22,7 @@ from metastore.cli.terminal.outputs import (
 from metastore.cli.terminal.printing import TABLE, output_option, progress_bar, write_document
 from metastore.client import ops
 from metastore.client.cluster.backups import BackupFacts, NotCurrent, fetch_backup
-from metastore.client.core_client import CoreClient
+from metastore.client.core.core_client import CoreClient
 from metastore.client.errors import Unavailable
 from metastore.engines.contract import FromLaterRelease
 from metastore.offline.directory import DATA_ERRORS, is_damage

@@ -19,7 +19,7 @@ from metastore.cli.terminal.printing import (
     table_text,
     write_document,
 )
-from metastore.client.core_client import CoreClient
+from metastore.client.core.core_client import CoreClient
 from metastore.client.errors import Compacted, RequestRefused, Unavailable
 from metastore.client.results import ReplicaCheck
 from metastore.transport.addresses import address_for_client

@@ -18,7 +18,7 @@ from metastore.cli.addresses import command_for_same_store, find_security, open_
 from metastore.cli.options import given_timeout, global_options
 from metastore.cli.streams import echo
 from metastore.client.cluster.status_client import STATUS_TIMEOUT_S, ask_statuses
-from metastore.client.core_client import CoreClient
+from metastore.client.core.core_client import CoreClient
 from metastore.client.errors import Unavailable
 from metastore.transport.addresses import folder_or_none
 from metastore.transport.protocol.detailed_status import DetailedStatus, parse_status

@@ -23,7 +23,7 @@ from metastore.cli.terminal.printing import (
     write_document,
 )
 from metastore.client.arguments import Level
-from metastore.client.core_client import CoreClient
+from metastore.client.core.core_client import CoreClient
 from metastore.client.errors import MetastoreError
 from metastore.client.members import MemberRole
 from metastore.client.results import Member

@@ -38,7 +38,7 @@ from metastore.client.cluster.status_client import (
     ask_statuses,
     replies_by_member,
 )
-from metastore.client.core_client import CoreClient
+from metastore.client.core.core_client import CoreClient
 from metastore.client.errors import Unavailable
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding
 from metastore.health.releases import judge_release

@@ -22,7 +22,7 @@ from metastore.cli.terminal.printing import (
 )
 from metastore.client.cluster.status_client import STATUS_TIMEOUT_S, ask_statuses
 from metastore.client.connections.client_keys import ClientSecurity
-from metastore.client.core_client import CoreClient
+from metastore.client.core.core_client import CoreClient
 from metastore.client.errors import MetastoreError
 from metastore.transport.addresses import address_for_client, folder_or_none
 from metastore.transport.encryption.curve_keys import new_keys

@@ -27,8 +27,8 @@ from metastore.cli.terminal.printing import TABLE, output_option, write_document
 from metastore.client.activity.reading import RequestReader
 from metastore.client.client import Client
 from metastore.client.cluster.certificates import certificate_expiries
-from metastore.client.coroutine_runner import run
 from metastore.client.errors import OperationalError
+from metastore.client.process.coroutine_runner import run
 from metastore.health import rules
 from metastore.health.findings import ERROR, NOTE, WARNING, Finding, Severity
 from metastore.health.verdict import Verdict

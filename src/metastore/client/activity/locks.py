@@ -19,8 +19,8 @@ from metastore.activity.reader import Reader, first_keys
 from metastore.client import ops
 from metastore.client.activity.reading import RequestReader, Requests
 from metastore.client.arguments import prefix_range
-from metastore.client.coroutine_runner import run
 from metastore.client.errors import PermissionDenied, ResponseTooLarge
+from metastore.client.process.coroutine_runner import run
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.results import LeaseList, TimeToLive, decode_only
 from metastore.transport.protocol import schema

@@ -22,7 +22,7 @@ from metastore.client.connections.request import PendingRequest, unknown_write
 from metastore.client.connections.sessions import UNANSWERED_MAX
 from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import ClientClosed, ClientMisused, MetastoreError, Unavailable
-from metastore.client.process_bound import ForkAware, leak
+from metastore.client.process.process_bound import ForkAware, leak
 
 TICK_S = 0.1  # how often the writes that wait for a slot are checked for a timeout
 BLOCKED_S = 0.1  # a timer that is this late means that the application blocked the event loop

@@ -20,7 +20,7 @@ from metastore.client.connections.driver import Driver, Predicate
 from metastore.client.connections.request import PendingRequest
 from metastore.client.connections.watch_state import EventBatch, WatchState
 from metastore.client.errors import MetastoreError
-from metastore.client.log import ShieldedThread, flush
+from metastore.client.process.log import ShieldedThread, flush
 
 THREAD_NAME = "metastore-aio"
 

@@ -16,8 +16,8 @@ from metastore.client.aio.bridge import Bridge
 from metastore.client.connections.driver import FOREVER_S, Predicate
 from metastore.client.connections.watch_state import CREDIT_FRAMES, EventBatch, WatchState
 from metastore.client.errors import ClientMisused, MetastoreError, Unavailable
-from metastore.client.namespace import Namespace
-from metastore.client.process_bound import AsyncOnly, leak
+from metastore.client.process.process_bound import AsyncOnly, leak
+from metastore.client.requests.namespace import Namespace
 from metastore.client.watch import BaseWatch, Event, Revision
 
 

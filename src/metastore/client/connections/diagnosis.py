@@ -9,7 +9,7 @@ from collections.abc import Callable
 from enum import Enum, auto
 
 from metastore.client.connections.client_keys import NO_HANDSHAKE, OTHER_KEY
-from metastore.client.log import DeferredLog
+from metastore.client.process.log import DeferredLog
 from metastore.transport.addresses import address_for_client
 
 # Seconds for which a node must refuse the client before a warning. Short refusals are normal while

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from metastore.client.connections.diagnosis import Diagnosis
 from metastore.client.errors import MetastoreError, WrongCluster
-from metastore.client.log import DeferredLog
+from metastore.client.process.log import DeferredLog
 from metastore.transport.addresses import address_for_client, folder_or_none, folder_status
 from metastore.transport.limits import RequestLimits
 from metastore.transport.protocol.envelope import MemberAddresses, TimelineId

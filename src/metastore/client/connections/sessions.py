@@ -8,9 +8,9 @@ import struct
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from metastore.client.admission import admitted_as
 from metastore.client.connections.request import PendingRequest
 from metastore.client.errors import InvalidRequest, NotRaftLeader, ReplicaCorrupt, RequestRefused
+from metastore.client.requests.admission import admitted_as
 from metastore.client.results import ErrorResult, error_of
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.envelope import ReadLevel

@@ -21,7 +21,7 @@ from metastore.client.connections.client_keys import (
 )
 from metastore.client.connections.environment import CannotConnect, Channel
 from metastore.client.connections.local_channel import LocalChannel
-from metastore.client.process_bound import is_owned
+from metastore.client.process.process_bound import is_owned
 from metastore.transport.dialing import Dialing
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.poller import PolledSocket, Poller, Source

@@ -11,7 +11,7 @@ from typing import TypeAlias, cast
 from metastore.base import clock
 from metastore.client.errors import InvalidRequest
 from metastore.client.hooks.events import Attempt, Send
-from metastore.client.log import LOG
+from metastore.client.process.log import LOG
 
 Hook: TypeAlias = Callable[[Send | Attempt], Iterator[None]]
 

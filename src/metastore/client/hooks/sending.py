@@ -5,11 +5,11 @@ from typing import Self
 from msgspec.structs import replace
 
 from metastore.client.arguments import to_name, to_tag, unescaped
-from metastore.client.enqueueing import MessageOptions, to_headers
 from metastore.client.errors import InvalidRequest
 from metastore.client.hooks.events import Send
 from metastore.client.hooks.registry import HOOKS, Hook, HookStack
-from metastore.client.log import LOG
+from metastore.client.process.log import LOG
+from metastore.client.requests.enqueueing import MessageOptions, to_headers
 from metastore.transport.protocol.group_keys import public_group
 
 

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from metastore.activity.jobs import FAILED, INTERRUPTED, OK, ONCE, Record, Run
 from metastore.client.arguments import to_name, to_timeout
-from metastore.client.cancellation import RunState, cancel_own_run
 from metastore.client.errors import (
     ClientClosed,
     LeaseLost,
@@ -29,8 +28,9 @@ from metastore.client.jobs.record import Election, StoredRecord, result_of
 from metastore.client.jobs.schedule import to_datetime
 from metastore.client.jobs.tick import make_tick
 from metastore.client.leases.background import AsyncSignal
+from metastore.client.leases.cancellation import RunState, cancel_own_run
 from metastore.client.leases.lease_state import LeasedKey
-from metastore.client.process_bound import check_process
+from metastore.client.process.process_bound import check_process
 from metastore.client.recipes.backend import HasBackend, wall_ms
 from metastore.client.recipes.leader import start_task, wait_despite_cancellation
 from metastore.client.recipes.wait import Wait

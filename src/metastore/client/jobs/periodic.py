@@ -18,6 +18,7 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from metastore.activity.jobs import AHEAD_MS_MAX, EVERY, FAILED, INTERRUPTED, OK, Record, Run
+from metastore.base.exception_groups import stems_from
 from metastore.client.arguments import NOT_GIVEN, check_flag, to_name
 from metastore.client.errors import (
     Compacted,
@@ -26,7 +27,6 @@ from metastore.client.errors import (
     OutcomeUnknown,
     Unavailable,
 )
-from metastore.client.exception_groups import stems_from
 from metastore.client.hooks.events import Attempt
 from metastore.client.jobs.job_call import JobCall
 from metastore.client.jobs.record import Election, StoredRecord, result_of

@@ -26,18 +26,18 @@ from metastore.activity.jobs import (
     recent_runs_prefix,
 )
 from metastore.client import ops
-from metastore.client.admission import exempt
 from metastore.client.arguments import INT64_MAX, to_name
-from metastore.client.callbacks import noop
 from metastore.client.comparisons import mod_revision
 from metastore.client.errors import MetastoreError, RequestRefused
 from metastore.client.jobs.job_call import JobCall
 from metastore.client.leases.lease_state import LeasedKey
+from metastore.client.process.callbacks import noop
 from metastore.client.recipes.backend import Backend, HasBackend, wall_ms
 from metastore.client.recipes.contender import Contender
 from metastore.client.recipes.lock_queue import QueueView
 from metastore.client.recipes.wait import Wait
 from metastore.client.recipes.waiter import Waiter
+from metastore.client.requests.admission import exempt
 from metastore.client.results import RangeResult, TxnResult, decode_only
 from metastore.client.runs.calls import Call, Outcome
 from metastore.client.runs.tracebacks import reason_of, traceback_of

@@ -8,6 +8,8 @@
     closing       decides what is released at close and at interpreter exit
     renewer       owns all leases of a client, and writes keys under them
     background    the thread in which the lease renewer runs
+    cancellation  ends the waits inside a run that is lost, out of time or shut down
+    gate          keeps all but a few of a client's waiters out of the queue of a lock
 
 The objects that applications use, such as Lease and Lock, are in recipes/.
 """

@@ -23,7 +23,7 @@ from metastore.client.leases.lease_state import (
 )
 from metastore.client.leases.sweep import list_keys, reconcile
 from metastore.client.leases.takers import TakerKeys
-from metastore.client.log import LOG
+from metastore.client.process.log import LOG
 from metastore.client.results import BatchResult, KeepAlive, decode_only
 from metastore.transport.protocol.operations import Operation
 

@@ -10,9 +10,9 @@ from itertools import islice
 from metastore.activity.participants import Label
 from metastore.activity.queues import CONSUMERS, NAME_END, TAKER_ROLE, ConsumerRecord
 from metastore.client import ops
-from metastore.client.admission import exempt
 from metastore.client.leases.background import BackgroundEnvironment
 from metastore.client.leases.lease_state import LeaseState
+from metastore.client.requests.admission import exempt
 from metastore.transport.protocol.operations import Operation
 from metastore.transport.protocol.queue_keys import TAKEN
 

@@ -19,8 +19,8 @@ from metastore.client import ops
 from metastore.client.arguments import prefix_range
 from metastore.client.comparisons import mod_revision, value
 from metastore.client.machines.machine import decode, encode
-from metastore.client.paging import read_latest
 from metastore.client.recipes.backend import Backend, EventSource
+from metastore.client.requests.paging import read_latest
 from metastore.client.results import KeyValue
 
 PART_BYTES = 1 << 20  # chunk size of a saved state; a request can hold about 1.5 MB

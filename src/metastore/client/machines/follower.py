@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from metastore.client.errors import Compacted, MachineStopped, MetastoreError
-from metastore.client.log import LOG
 from metastore.client.machines.command_log import CommandLog, SavedState
 from metastore.client.machines.machine import declarations_of, decode, digest_of, encode
+from metastore.client.process.log import LOG
 from metastore.client.recipes.backend import Backend, EventSource
 from metastore.client.results import KeyValue
 

@@ -17,7 +17,6 @@ from datetime import timedelta
 from typing import Any, Literal, TypeVar, get_args
 
 from metastore.client.arguments import check_number, to_seconds
-from metastore.client.coroutine_runner import run
 from metastore.client.errors import (
     ClientMisused,
     InvalidRequest,
@@ -28,7 +27,8 @@ from metastore.client.errors import (
 )
 from metastore.client.machines.follower import MachineFollower
 from metastore.client.machines.machine import Applying, SomeMachine, encode
-from metastore.client.process_bound import AsyncOnly, ForkAware, ProcessBound
+from metastore.client.process.coroutine_runner import run
+from metastore.client.process.process_bound import AsyncOnly, ForkAware, ProcessBound
 from metastore.client.recipes.backend import HasBackend
 
 STALE_S = 5.0  # how long a local copy trusts its watch before checking with the cluster

@@ -6,8 +6,8 @@ from typing import NamedTuple
 from metastore.activity.queues import split_key
 from metastore.client import ops
 from metastore.client.comparisons import mod_revision
-from metastore.client.paging import read_latest
 from metastore.client.recipes.backend import Backend
+from metastore.client.requests.paging import read_latest
 from metastore.client.results import KeyValue
 from metastore.transport.protocol.expiry_summary import Summary
 from metastore.transport.protocol.group_keys import BLOCKED, NAMES

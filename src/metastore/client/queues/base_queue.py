@@ -21,10 +21,9 @@ from metastore.client.arguments import (
     to_timeout,
     unescaped,
 )
-from metastore.client.enqueueing import WORKERS_CHOICE, MessageOptions, to_enqueue
 from metastore.client.errors import InvalidRequest
 from metastore.client.hooks.sending import Sending
-from metastore.client.process_bound import ProcessBound
+from metastore.client.process.process_bound import ProcessBound
 from metastore.client.queues.claimed import Settlement
 from metastore.client.queues.claims import give_back
 from metastore.client.queues.consumer import BaseConsumer, consume
@@ -41,6 +40,7 @@ from metastore.client.queues.options import (
 )
 from metastore.client.queues.taking import Receiver
 from metastore.client.recipes.backend import HasBackend
+from metastore.client.requests.enqueueing import WORKERS_CHOICE, MessageOptions, to_enqueue
 from metastore.client.results import PutResult, RangeResult, decode_only
 from metastore.transport.protocol.group_keys import BLOCKED
 from metastore.transport.protocol.operations import Ending

@@ -24,7 +24,6 @@ from metastore.activity.queues import (
 )
 from metastore.base.values import HasValue
 from metastore.client import ops
-from metastore.client.admission import exempt
 from metastore.client.comparisons import version
 from metastore.client.errors import (
     ClientClosed,
@@ -40,6 +39,7 @@ from metastore.client.queues.retries import Failure
 from metastore.client.queues.streaks import streak_of
 from metastore.client.recipes.backend import Backend, wall_ms
 from metastore.client.recipes.holder import Holder, deletion_of
+from metastore.client.requests.admission import exempt
 from metastore.client.results import BatchResult, ClaimResult, SettleResult
 from metastore.client.runs.dispatcher import LOG
 from metastore.transport.protocol.group_keys import public_group

@@ -12,9 +12,9 @@ from metastore.client import ops
 from metastore.client.activity.reading import RequestReader
 from metastore.client.arguments import prefix_range
 from metastore.client.errors import ResponseTooLarge
-from metastore.client.paging import read_latest
 from metastore.client.queues.attempt_records import read_attempt_record
 from metastore.client.recipes.backend import Backend
+from metastore.client.requests.paging import read_latest
 from metastore.client.results import KeyValue, RangeResult, decode_only
 from metastore.transport.protocol.group_keys import public_group
 from metastore.transport.protocol.properties import PROPERTIES, Properties

@@ -5,12 +5,12 @@ from collections.abc import Callable
 from metastore.activity.participants import Label
 from metastore.activity.queues import ABANDONED, CONSUMER_ROLE, CONSUMERS, ConsumerRecord
 from metastore.client import ops
-from metastore.client.admission import exempt
 from metastore.client.arguments import INT64_MAX
 from metastore.client.leases.lease_state import LeasedKey, LeaseState
 from metastore.client.queues.queue_rules import QueueRules
 from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.holder import Holder
+from metastore.client.requests.admission import exempt
 from metastore.client.results import PutResult, decode_only
 from metastore.transport.protocol.operations import Operation
 

@@ -3,9 +3,9 @@
 from datetime import timedelta
 from typing import Any, NamedTuple
 
+from metastore.base.exception_groups import leaves_of
 from metastore.client.arguments import to_delay_s, to_seconds
 from metastore.client.errors import reduce_error
-from metastore.client.exception_groups import leaves_of
 from metastore.client.runs.tracebacks import reason_of, traceback_of
 
 # A year. A longer delay is probably a timestamp, and would hide the message for decades.

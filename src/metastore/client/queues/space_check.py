@@ -9,11 +9,11 @@ from collections.abc import Sequence
 from enum import Enum, auto
 
 from metastore.client import ops
-from metastore.client.admission import admitted_as
-from metastore.client.coroutine_runner import run
 from metastore.client.errors import RequestRefused
+from metastore.client.process.coroutine_runner import run
 from metastore.client.queues.claimed import ClaimedMessage
 from metastore.client.queues.taking import Receiver
+from metastore.client.requests.admission import admitted_as
 from metastore.client.runs.dispatcher import LOG
 from metastore.transport.protocol.operations import Flag
 

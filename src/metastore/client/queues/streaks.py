@@ -11,10 +11,10 @@ from weakref import WeakKeyDictionary
 from metastore.activity.queues import FAILING_KEY, LATE_FACTOR, LATE_S_MAX, LATE_S_MIN, RETRYING_KEY
 from metastore.activity.reports import FailureReport, first_line
 from metastore.client import ops
-from metastore.client.admission import exempt
 from metastore.client.arguments import TTL_MAX_S
 from metastore.client.leases.renewer import LeaseRenewer
 from metastore.client.queues.yielding import Yielding
+from metastore.client.requests.admission import exempt
 from metastore.transport.protocol.queue_keys import stored_id
 
 # So many messages must have kept failing for so long, which outlasts the usual rate limit window.

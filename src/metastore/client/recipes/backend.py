@@ -11,13 +11,13 @@ from typing import Any, Protocol
 
 from metastore.client import ops
 from metastore.client.arguments import to_level
-from metastore.client.cancellation import CancelScope, TaskCancelScope
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.watch_state import QueueWait
-from metastore.client.gate import Place
 from metastore.client.leases.background import AsyncSignal
+from metastore.client.leases.cancellation import CancelScope, TaskCancelScope
+from metastore.client.leases.gate import Place
 from metastore.client.leases.renewer import LeaseRenewer
-from metastore.client.namespace import Namespace
+from metastore.client.requests.namespace import Namespace
 from metastore.client.results import BatchResult, RangeResult, TxnResult, decode_only
 from metastore.client.watch import Event, Feed
 from metastore.transport.protocol.envelope import ReadLevel

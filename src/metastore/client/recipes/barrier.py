@@ -15,19 +15,19 @@ from typing import cast
 
 from metastore.activity.locks import PREFIX_OF_KIND
 from metastore.client import ops
-from metastore.client.admission import exempt
 from metastore.client.arguments import check_number, to_name, to_timeout, to_ttl
-from metastore.client.cancellation import check_wait
 from metastore.client.comparisons import mod_revision
-from metastore.client.coroutine_runner import run
 from metastore.client.errors import OperationalError
+from metastore.client.leases.cancellation import check_wait
 from metastore.client.leases.lease_state import LeasedKey
-from metastore.client.process_bound import ProcessBound
+from metastore.client.process.coroutine_runner import run
+from metastore.client.process.process_bound import ProcessBound
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.holder import Holder
 from metastore.client.recipes.lock_queue import QueueView
 from metastore.client.recipes.waiter import LATE_ERRORS, Participant, Waiter
+from metastore.client.requests.admission import exempt
 from metastore.client.results import KeyValue, RangeResult
 
 RESERVED = PREFIX_OF_KIND["barrier"]

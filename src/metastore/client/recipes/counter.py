@@ -1,9 +1,9 @@
 """Atomic counters. Each change takes one request, however many clients share the counter."""
 
 from metastore.client import ops
-from metastore.client.coroutine_runner import run
 from metastore.client.errors import InvalidRequest
-from metastore.client.process_bound import ProcessBound
+from metastore.client.process.coroutine_runner import run
+from metastore.client.process.process_bound import ProcessBound
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.results import AddResult, decode_only
 

@@ -17,7 +17,7 @@ from typing import TypeVar
 from metastore.client import ops
 from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost, Unavailable
 from metastore.client.leases.lease_state import LeasedKey, LeaseState, Validity
-from metastore.client.process_bound import AsyncOnly, ProcessBound
+from metastore.client.process.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult, raise_if_refused
 from metastore.transport.protocol.operations import Operation

@@ -10,7 +10,6 @@ from typing import Self
 
 from metastore.client import ops
 from metastore.client.arguments import to_timeout
-from metastore.client.coroutine_runner import run
 from metastore.client.errors import (
     ClientClosed,
     LeaseLost,
@@ -19,7 +18,8 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.leases.lease_state import ENDED, LeasedKey, LeaseState
-from metastore.client.process_bound import AsyncOnly, check_process
+from metastore.client.process.coroutine_runner import run
+from metastore.client.process.process_bound import AsyncOnly, check_process
 from metastore.client.recipes.backend import Backend
 from metastore.client.recipes.holder import Holder
 from metastore.client.results import KeepAlive, LeaseGrant, decode_only

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar, Unpack
 
 from metastore.activity.locks import PREFIX_OF_KIND
 from metastore.client.arguments import check_flag, check_number, to_timeout, to_wait_limit
-from metastore.client.coroutine_runner import run
 from metastore.client.errors import ClientMisused
-from metastore.client.process_bound import AsyncOnly, ProcessBound
+from metastore.client.process.coroutine_runner import run
+from metastore.client.process.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.acquisition import Acquisition, AsyncAcquisition, BaseAcquisition
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import LockOptions

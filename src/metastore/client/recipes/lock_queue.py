@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from metastore.activity.participants import SUFFIX
 from metastore.client.arguments import prefix_range
 from metastore.client.errors import Compacted, LeaseLost, ResponseTooLarge
-from metastore.client.paging import scan_pages
 from metastore.client.recipes.backend import LockQueueBackend
+from metastore.client.requests.paging import scan_pages
 from metastore.client.results import KeyValue
 
 

@@ -17,7 +17,6 @@ from functools import partial
 
 from metastore.activity.locks import PREFIX_OF_KIND, RATE_LIMITS
 from metastore.client import ops
-from metastore.client.admission import exempt
 from metastore.client.arguments import (
     check_number,
     check_positive,
@@ -26,15 +25,16 @@ from metastore.client.arguments import (
     to_timeout,
     to_wait_limit,
 )
-from metastore.client.cancellation import check_wait
-from metastore.client.coroutine_runner import run
+from metastore.client.leases.cancellation import check_wait
 from metastore.client.leases.lease_state import LeasedKey
-from metastore.client.process_bound import AsyncOnly, ProcessBound
+from metastore.client.process.coroutine_runner import run
+from metastore.client.process.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.holder import KeyOwner
 from metastore.client.recipes.wait import Wait
 from metastore.client.recipes.waiter import LATE_ERRORS, Participant, Waiter, naming_permission
+from metastore.client.requests.admission import exempt
 from metastore.client.results import HitResult, decode_only, raise_if_refused
 from metastore.client.watch import Event
 from metastore.transport.protocol.rules import HIT_NAME_BYTES_MAX

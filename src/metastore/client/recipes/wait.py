@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from metastore.client.errors import ClientClosed, LeaseLost, OutcomeUnknown, Unavailable
-from metastore.client.gate import Gate, Place, PlaceState
+from metastore.client.leases.gate import Gate, Place, PlaceState
 from metastore.client.recipes.waiter import Participant
 
 REJOIN_S = 0.1  # delay before a waiter that has lost its position rejoins the queue

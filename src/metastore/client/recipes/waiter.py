@@ -14,15 +14,15 @@ from functools import partial
 
 from metastore.activity.participants import Label
 from metastore.client import ops
-from metastore.client.admission import exempt
 from metastore.client.arguments import to_name
-from metastore.client.callbacks import noop
 from metastore.client.comparisons import create_revision
 from metastore.client.errors import Compacted, OperationalError, PermissionDenied, ResponseTooLarge
 from metastore.client.leases.lease_state import LeasedKey, LeaseState
+from metastore.client.process.callbacks import noop
 from metastore.client.recipes.backend import Backend, wall_ms
 from metastore.client.recipes.lease import BaseLease
 from metastore.client.recipes.lock_queue import LockQueue, QueueView
+from metastore.client.requests.admission import exempt
 from metastore.client.results import (
     BatchResult,
     KeyValue,

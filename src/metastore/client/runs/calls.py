@@ -35,12 +35,12 @@ from contextvars import Context
 from enum import Enum, auto
 from typing import Any, Protocol
 
-from metastore.client.cancellation import CALLING, Cancellable, RunState
+from metastore.base.exception_groups import consists_of
 from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost, TimedOut, told_to_stop
-from metastore.client.exception_groups import consists_of
 from metastore.client.hooks.events import Attempt
 from metastore.client.hooks.registry import HookStack
 from metastore.client.leases.background import AsyncSignal
+from metastore.client.leases.cancellation import CALLING, Cancellable, RunState
 from metastore.client.leases.lease_state import LeasedKey, LeaseInDoubt, Validity
 from metastore.client.runs.function import Function
 from metastore.client.runs.tracebacks import Location

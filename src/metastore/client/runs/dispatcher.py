@@ -17,7 +17,6 @@ from datetime import timedelta
 from typing import TypeVar
 
 from metastore.client.arguments import to_seconds, to_ttl
-from metastore.client.callbacks import noop
 from metastore.client.errors import (
     ClientClosed,
     ClientMisused,
@@ -29,7 +28,8 @@ from metastore.client.errors import (
     Unavailable,
 )
 from metastore.client.leases.background import pause
-from metastore.client.log import SafeLogger
+from metastore.client.process.callbacks import noop
+from metastore.client.process.log import SafeLogger
 from metastore.client.recipes.backend import Backend, HasBackend
 from metastore.client.runs.calls import Call
 from metastore.client.runs.execution import start_call

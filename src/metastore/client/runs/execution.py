@@ -21,10 +21,10 @@ from contextlib import (
 from functools import partial
 from typing import Any, Protocol, TypeAlias
 
-from metastore.client.callbacks import noop
-from metastore.client.cancellation import CALLING, RunState
 from metastore.client.leases.background import AsyncSignal
+from metastore.client.leases.cancellation import CALLING, RunState
 from metastore.client.leases.lease_state import LeaseInDoubt
+from metastore.client.process.callbacks import noop
 from metastore.client.recipes.leader import start_task
 from metastore.client.runs.attempts import finish_hooks, start_hooks
 from metastore.client.runs.calls import AsyncStop, Call

@@ -13,9 +13,9 @@ from typing import Self, TypeVar
 from metastore.base import clock
 from metastore.client.arguments import to_timeout
 from metastore.client.connections.environment import Sleep
-from metastore.client.coroutine_runner import run
 from metastore.client.leases.background import AsyncSignal
-from metastore.client.process_bound import AsyncOnly, ProcessBound
+from metastore.client.process.coroutine_runner import run
+from metastore.client.process.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.leader import start_task
 from metastore.client.runs.dispatcher import Dispatcher
 from metastore.client.runs.servers import start_or_defer

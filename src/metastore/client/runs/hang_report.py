@@ -12,11 +12,11 @@ from contextlib import suppress
 from weakref import WeakSet
 
 from metastore.client import ops
-from metastore.client.admission import exempt
 from metastore.client.errors import MetastoreError
 from metastore.client.leases.background import pause
 from metastore.client.leases.lease_state import KEEP_ALIVES_PER_TTL
 from metastore.client.leases.renewer import LeaseRenewer
+from metastore.client.requests.admission import exempt
 from metastore.client.runs.calls import Call
 
 POLL_S = 1.0  # a call that ends before the first look is never reported, and costs no write

@@ -14,8 +14,8 @@ from metastore.client.connections.watch_state import QueueWait, WatchState
 from metastore.client.errors import ClientClosed
 from metastore.client.leases.background import Background, Work, pause
 from metastore.client.leases.renewer import LeaseRenewer
-from metastore.client.namespace import WHOLE_STORE, Namespace
 from metastore.client.recipes.backend import Backend
+from metastore.client.requests.namespace import WHOLE_STORE, Namespace
 from metastore.client.results import BatchResult
 from metastore.client.runs.threads import Threads
 from metastore.client.watch import Event, Feed, Watch, make_watch_state

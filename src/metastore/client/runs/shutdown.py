@@ -39,15 +39,15 @@ from importlib import import_module
 from typing import NamedTuple, TypeAlias
 
 from metastore.base import clock
-from metastore.client.callbacks import noop
-from metastore.client.cancellation import Cancellable
 from metastore.client.connections.environment import Sleep
-from metastore.client.coroutine_runner import run
 from metastore.client.leases import renewer as renewers
 from metastore.client.leases.background import Signal, pause
+from metastore.client.leases.cancellation import Cancellable
 from metastore.client.leases.closing import IsInUse, in_use_at_exit, in_use_except_by
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.leases.renewer import LeaseRenewer
+from metastore.client.process.callbacks import noop
+from metastore.client.process.coroutine_runner import run
 from metastore.client.runs.calls import Call
 from metastore.client.runs.dispatcher import LOG, dispatchers
 from metastore.client.runs.owner import RunOwner, run_owners

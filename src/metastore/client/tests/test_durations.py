@@ -16,7 +16,7 @@ import pytest
 import metastore
 from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, InvalidRequest, TimedOut, Unavailable, aio, ops
-from metastore.client.coroutine_runner import run
+from metastore.client.process.coroutine_runner import run
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
 

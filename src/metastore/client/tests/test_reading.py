@@ -10,10 +10,10 @@ import pytest
 from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, Compacted, KeyValue, RangeResult, ResponseTooLarge, Unavailable
 from metastore.cli.keys import scan_one_revision
-from metastore.client import paging
 from metastore.client.connections import routing
-from metastore.client.coroutine_runner import run_each
-from metastore.client.paging import scan_pages
+from metastore.client.process.coroutine_runner import run_each
+from metastore.client.requests import paging
+from metastore.client.requests.paging import scan_pages
 from metastore.client.tests.scripted_watches import client_of
 from metastore.transport import limits
 from metastore.transport.protocol import schema

@@ -24,10 +24,10 @@ from dataclasses import dataclass, field
 
 from metastore.base import clock
 from metastore.client import comparisons, errors, ops
-from metastore.client.admission import exempt
 from metastore.client.comparisons import create_revision, mod_revision
 from metastore.client.errors import RequestRefused, WrongVersion
 from metastore.client.recipes.lock_queue import LockQueue, QueueView
+from metastore.client.requests.admission import exempt
 from metastore.client.results import KeyValue, RangeResult, TxnResult
 from metastore.etcd.calls import ApiError, Caller
 from metastore.etcd.node_client import NodeClient

@@ -19,7 +19,7 @@ from metastore.activity.participants import name_or_none
 from metastore.client.arguments import prefix_range
 from metastore.client.client import Client
 from metastore.client.errors import ClientClosed, Compacted, OutcomeUnknown, Unavailable
-from metastore.client.log import LOG
+from metastore.client.process.log import LOG
 from metastore.client.recipes.registry import Registration
 from metastore.client.results import KeyValue
 from metastore.client.watch import Watch

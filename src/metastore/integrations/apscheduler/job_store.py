@@ -20,7 +20,7 @@ from apscheduler.util import iscoroutinefunction_partial as is_coroutine
 from metastore.client.arguments import to_ttl
 from metastore.client.client import Client
 from metastore.client.errors import InvalidRequest, LeaseLost, OutcomeUnknown, Unavailable
-from metastore.client.log import LOG
+from metastore.client.process.log import LOG
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.recipes.leader import Leader
 from metastore.integrations.apscheduler.assignment import Assignment, Permit

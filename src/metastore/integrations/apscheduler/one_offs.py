@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 
 from apscheduler.job import Job
 
-from metastore.client.log import LOG
+from metastore.client.process.log import LOG
 from metastore.integrations.apscheduler.history import History
 from metastore.integrations.apscheduler.names import (
     Fingerprint,

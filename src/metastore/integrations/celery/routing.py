@@ -22,12 +22,12 @@ from urllib.parse import quote, unquote
 import msgspec
 
 from metastore.client import ops
-from metastore.client.admission import exempt
 from metastore.client.arguments import to_queue_prefix
 from metastore.client.client import Client
 from metastore.client.connections.watch_state import Reconnected
 from metastore.client.errors import ClientClosed, Compacted, InvalidRequest, OperationalError
 from metastore.client.recipes.registry import Registration
+from metastore.client.requests.admission import exempt
 from metastore.client.results import KeyValue, raise_if_refused
 from metastore.client.watch import Feed, Watch
 from metastore.integrations.celery import expiring

@@ -13,7 +13,7 @@ import sqlalchemy as sa
 
 from metastore import Leader, aio, ops
 from metastore.client.errors import RequestRefused
-from metastore.client.log import LOG
+from metastore.client.process.log import LOG
 from metastore.client.recipes.leader import LEADERS
 from metastore.integrations.sqlalchemy.protocol import PREFIX, Mover
 from metastore.integrations.sqlalchemy.sweep import Head

@@ -10,11 +10,11 @@ from sqlalchemy import orm
 
 from metastore import Client, Leader, Leadership, aio
 from metastore.client.arguments import NOT_GIVEN, to_value
-from metastore.client.coroutine_runner import run
-from metastore.client.enqueueing import WORKERS_CHOICE, MessageOptions
 from metastore.client.errors import InvalidRequest
 from metastore.client.hooks.sending import Sending
+from metastore.client.process.coroutine_runner import run
 from metastore.client.recipes.leader import AsyncCampaign, ThreadedCampaign
+from metastore.client.requests.enqueueing import WORKERS_CHOICE, MessageOptions
 from metastore.client.runs.frameworks import call_in_workers
 from metastore.client.runs.servers import keep_out_of_reloader
 from metastore.integrations.sqlalchemy import pacing

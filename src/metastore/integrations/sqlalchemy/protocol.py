@@ -19,8 +19,8 @@ from collections.abc import Collection, Mapping, Sequence
 import sqlalchemy as sa
 
 from metastore import TxnResult, mod_revision, ops
-from metastore.client.base_client import AWAITS_UPGRADE
 from metastore.client.comparisons import Comparison
+from metastore.client.core.base_client import AWAITS_UPGRADE
 from metastore.client.errors import InvalidRequest, MetastoreError, RequestRefused
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import PutResult, decode_only

@@ -18,8 +18,13 @@ from sqlalchemy.dialects import mysql
 
 from metastore import ops
 from metastore.client.arguments import to_name
-from metastore.client.enqueueing import WORKERS_CHOICE, MessageOptions, to_enqueue, to_headers
 from metastore.client.errors import InvalidRequest
+from metastore.client.requests.enqueueing import (
+    WORKERS_CHOICE,
+    MessageOptions,
+    to_enqueue,
+    to_headers,
+)
 from metastore.integrations.sqlalchemy.connections import MYSQL
 
 if TYPE_CHECKING:  # this import needs greenlet

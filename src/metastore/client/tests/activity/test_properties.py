@@ -16,7 +16,7 @@ from metastore.activity.queues import ConsumerRecord, extended_queue
 from metastore.client.activity import queue_lookup
 from metastore.client.activity.queue_lookup import PAGE_MESSAGES
 from metastore.client.activity.reading import RequestReader
-from metastore.client.coroutine_runner import run
+from metastore.client.process.coroutine_runner import run
 from metastore.client.tests.failing_requests import keys_of
 from metastore.client.tests.queues.test_one_group import after_each_request, fill, info_of
 from metastore.client.tests.queues.test_queue import take

@@ -18,7 +18,7 @@ from metastore.activity.queues import REASONS_KEPT, AttemptRecord, ConsumerRecor
 from metastore.activity.reports import FailureReport, FailureStreak
 from metastore.client.activity.locks import LockListing
 from metastore.client.activity.reading import read_activity
-from metastore.client.coroutine_runner import run
+from metastore.client.process.coroutine_runner import run
 from metastore.transport.protocol.queue_keys import ready_key, timed_key
 from metastore.transport.protocol.rules import KEY_BYTES_MAX
 

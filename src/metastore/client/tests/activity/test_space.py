@@ -5,7 +5,7 @@ import pytest
 from metastore import ops
 from metastore.activity.space import largest_uses
 from metastore.client.activity.reading import RequestReader
-from metastore.client.coroutine_runner import run
+from metastore.client.process.coroutine_runner import run
 from metastore.transport.protocol.detailed_status import StoreStatus
 
 WRITES = {

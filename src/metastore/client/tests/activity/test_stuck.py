@@ -12,8 +12,8 @@ from metastore.activity.queue_listing import with_messages
 from metastore.activity.queue_problems import BACKLOG_S
 from metastore.activity.queues import LATE_S_MIN, POSTPONEMENTS_USUAL
 from metastore.client.activity.reading import RequestReader
-from metastore.client.coroutine_runner import run
 from metastore.client.leases.takers import UPDATES_MAX
+from metastore.client.process.coroutine_runner import run
 from metastore.client.queues.streaks import REFRESH_S
 from metastore.client.tests.activity.test_properties import PREFIX, consume, info_at
 from metastore.client.tests.failing_requests import keys_of

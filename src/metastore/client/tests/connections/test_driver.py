@@ -5,7 +5,7 @@ import threading
 from typing import Any
 from unittest.mock import Mock
 
-from metastore.client.system_environment import SocketEnvironment
+from metastore.client.core.system_environment import SocketEnvironment
 from metastore.client.tests.scripted_watches import WAIT_S, client_of, put, send_events
 
 

@@ -10,7 +10,7 @@ import pytest
 import zmq
 
 from metastore import BatchError, Client, MetastoreError, OutcomeUnknown, Unavailable
-from metastore.client.system_environment import SocketEnvironment
+from metastore.client.core.system_environment import SocketEnvironment
 
 Wait: TypeAlias = Callable[[], None]
 

@@ -22,7 +22,7 @@ from metastore.client.connections.client_keys import (
 )
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
-from metastore.client.system_environment import SocketEnvironment
+from metastore.client.core.system_environment import SocketEnvironment
 from metastore.client.tests.fake_cluster import FakeCluster
 from metastore.client.tests.fake_node import ARRIVES_S
 from metastore.transport.encryption.curve_keys import Keys, new_keys

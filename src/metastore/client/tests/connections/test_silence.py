@@ -12,7 +12,7 @@ from metastore.client.connections import health, pool, routing
 from metastore.client.connections.connection import FRAMES_MAX, Connection
 from metastore.client.connections.health import PING_TIMEOUT_S, SILENCE_S_MAX, Health
 from metastore.client.connections.request import PendingRequest
-from metastore.client.system_environment import SocketEnvironment
+from metastore.client.core.system_environment import SocketEnvironment
 from metastore.client.tests.fake_node import FakeNode
 from metastore.client.tests.scripted_watches import keys, put, send_events, watches
 from metastore.transport.protocol import envelope, schema

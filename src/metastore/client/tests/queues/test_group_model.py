@@ -23,7 +23,7 @@ from metastore.client.activity.dead_letters import end_dead_letters
 from metastore.client.activity.queue_control import QueueControl
 from metastore.client.activity.queue_lookup import Cursor, QueueLookup
 from metastore.client.activity.reading import RequestReader
-from metastore.client.coroutine_runner import run
+from metastore.client.process.coroutine_runner import run
 from metastore.client.results import decode_result
 from metastore.client.tests.queues.group_model import WAITING, Message, Model
 from metastore.engines.tests.engines_under_test import (

@@ -12,8 +12,8 @@ from integration.simulator.recipes.backend import SimulatedBackend, SimulatedLoo
 from integration.simulator.simulated import SimulatedCluster
 from metastore import ops
 from metastore.client.connections.watch_state import QueueWait
-from metastore.client.namespace import WHOLE_STORE
 from metastore.client.queues.async_queue import AsyncQueue
+from metastore.client.requests.namespace import WHOLE_STORE
 from metastore.client.watch import Watch, open_watch
 from metastore.node.services import queue_line
 from metastore.node.services.queue_line import LAG_S_MAX, PATIENCE_S

@@ -6,7 +6,7 @@ import pytest
 
 from integration.simulator.simulated import SimulatedCluster
 from metastore import DoNotRetry, InvalidRequest, RetryAfter, ops
-from metastore.client.coroutine_runner import run
+from metastore.client.process.coroutine_runner import run
 from metastore.client.queues.advancing import advance_messages
 from metastore.client.tests.failing_requests import count_requests, keys_of
 from metastore.client.tests.queues.test_queue import take

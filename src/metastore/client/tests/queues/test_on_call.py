@@ -9,7 +9,7 @@ from integration.simulator.simulated import SimulatedCluster
 from metastore import DoNotRetry, InvalidRequest, Queue, RetryAfter, ops
 from metastore.activity.queue_problems import BACKLOG_S
 from metastore.client.activity.queue_lookup import PAGE_MESSAGES
-from metastore.client.coroutine_runner import run
+from metastore.client.process.coroutine_runner import run
 from metastore.client.queues.advancing import advance_messages
 from metastore.client.tests.failing_requests import count_requests, keys_of
 from metastore.client.tests.queues.test_queue import take

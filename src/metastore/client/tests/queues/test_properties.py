@@ -9,9 +9,9 @@ import pytest
 from integration.simulator.simulated import SimulatedCluster
 from metastore import DoNotRetry, InvalidRequest, RetryAfter, TimeToLive, ops
 from metastore.activity.queues import AttemptRecord, FailedAttempt
-from metastore.client.enqueueing import HEADERS_BYTES_MAX, MessageOptions
 from metastore.client.leases.sweep import reconcile
 from metastore.client.queues import taking
+from metastore.client.requests.enqueueing import HEADERS_BYTES_MAX, MessageOptions
 from metastore.client.tests.failing_requests import keys_of
 from metastore.client.tests.queues.test_queue import take
 from metastore.transport.protocol import rules

@@ -18,7 +18,7 @@ from metastore import ops, version
 from metastore.activity.queues import AttemptRecord
 from metastore.client.activity.dead_letters import end_dead_letters
 from metastore.client.activity.queue_control import QueueControl
-from metastore.client.coroutine_runner import run
+from metastore.client.process.coroutine_runner import run
 from metastore.client.tests.queues.property_model import Message, Model
 from metastore.client.tests.queues.test_group_model import LEASES, PREFIX, Held, Replicas
 from metastore.engines.tests.engines_under_test import run_internal

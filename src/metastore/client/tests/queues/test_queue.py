@@ -8,9 +8,9 @@ import pytest
 
 from integration.simulator.simulated import SimulatedCluster
 from metastore import ClientMisused, InvalidRequest, LeaseLost, Queue, Unavailable, ops, version
-from metastore.client.coroutine_runner import run
-from metastore.client.paging import PAGE_KEYS_FIRST
+from metastore.client.process.coroutine_runner import run
 from metastore.client.queues.advancing import advance_messages
+from metastore.client.requests.paging import PAGE_KEYS_FIRST
 from metastore.client.tests.failing_requests import count_requests, fail_next, keys_of
 from metastore.transport.protocol.operations import Claim
 

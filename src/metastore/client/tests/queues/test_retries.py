@@ -13,7 +13,7 @@ from metastore.activity.queue_listing import read_queues
 from metastore.activity.queues import AttemptRecord
 from metastore.activity.reader import Page
 from metastore.client.activity.reading import RequestReader
-from metastore.client.coroutine_runner import run
+from metastore.client.process.coroutine_runner import run
 from metastore.client.queues.retries import Failure
 from metastore.transport.protocol.operations import Range
 

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from metastore.client.callbacks import noop
+from metastore.client.process.callbacks import noop
 from metastore.client.runs import threads
 from metastore.testing.waiting import eventually
 

@@ -16,9 +16,9 @@ from integration.simulator.clients.agent import Agent
 from integration.simulator.recipes.backend import SimulatedBackend, SimulatedLoop
 from integration.simulator.simulated import SimulatedCluster
 from metastore import Client, MetastoreError, OperationalError, Unavailable, aio
-from metastore.client.base_client import TIMEOUT_S
-from metastore.client.gate import EXTRA_PLACES_MAX, WAITERS_MAX, Gate, Place
+from metastore.client.core.base_client import TIMEOUT_S
 from metastore.client.jobs.once import Once
+from metastore.client.leases.gate import EXTRA_PLACES_MAX, WAITERS_MAX, Gate, Place
 from metastore.client.recipes.contender import TTL_S
 from metastore.client.tests.aio_running import eventually
 from metastore.client.tests.failing_requests import keys_of

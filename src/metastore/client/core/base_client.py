@@ -11,25 +11,25 @@ from weakref import WeakValueDictionary
 import zmq
 
 from metastore.base import redirection
-from metastore.client.admission import as_accepted_work
 from metastore.client.arguments import (
     to_default_timeout,
     to_timeout,
 )
-from metastore.client.cancellation import CALLING
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.client.connections.discovery import Discovery
 from metastore.client.connections.driver import Driver
 from metastore.client.connections.request import PendingRequest
 from metastore.client.connections.sessions import HEADER_BYTES_MAX
+from metastore.client.core.system_environment import SocketEnvironment
+from metastore.client.core.target import Target, find_target
 from metastore.client.errors import ClientMisused, InvalidRequest
 from metastore.client.leases.background import BackgroundEnvironment
+from metastore.client.leases.cancellation import CALLING
 from metastore.client.leases.renewer import LeaseRenewer
-from metastore.client.namespace import WHOLE_STORE, Namespace
 from metastore.client.ops import Operation
-from metastore.client.process_bound import ProcessBound
-from metastore.client.system_environment import SocketEnvironment
-from metastore.client.target import Target, find_target
+from metastore.client.process.process_bound import ProcessBound
+from metastore.client.requests.admission import as_accepted_work
+from metastore.client.requests.namespace import WHOLE_STORE, Namespace
 from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.envelope import ReadLevel
 

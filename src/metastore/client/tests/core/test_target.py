@@ -22,13 +22,13 @@ from metastore.cli.main import cli
 from metastore.client import ops
 from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.connection import CONNECT_S_MAX
-from metastore.client.errors import Unavailable
-from metastore.client.target import (
+from metastore.client.core.target import (
     ENDPOINTS_VARIABLE,
     SECRET_FILE_VARIABLE,
     URL_VARIABLE,
     find_target,
 )
+from metastore.client.errors import Unavailable
 from metastore.transport.encryption.curve_keys import new_keys
 from metastore.transport.encryption.secret import create_secret_file
 from metastore.transport.encryption.tokens import Token, format_url

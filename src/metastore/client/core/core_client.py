@@ -23,21 +23,21 @@ from metastore.client.arguments import (
     to_operations,
     to_timeout,
 )
-from metastore.client.base_client import BaseClient
-from metastore.client.cancellation import CancelScope, block
 from metastore.client.comparisons import Comparison
 from metastore.client.connections.driver import Predicate
 from metastore.client.connections.request import PendingRequest, results_of
 from metastore.client.connections.watch_state import QueueWait
-from metastore.client.coroutine_runner import SharedIterator, run, run_each
-from metastore.client.gate import Place
+from metastore.client.core.base_client import BaseClient
+from metastore.client.core.raft_status import read_raft_status
+from metastore.client.leases.cancellation import CancelScope, block
 from metastore.client.leases.closing import in_use_except_by
-from metastore.client.namespace import WHOLE_STORE
+from metastore.client.leases.gate import Place
 from metastore.client.ops import Operation
-from metastore.client.paging import scan_pages
 from metastore.client.pipeline import WINDOW_COUNT, Pipeline
-from metastore.client.raft_status import read_raft_status
+from metastore.client.process.coroutine_runner import SharedIterator, run, run_each
 from metastore.client.recipes.backend import Backend
+from metastore.client.requests.namespace import WHOLE_STORE
+from metastore.client.requests.paging import scan_pages
 from metastore.client.results import (
     BatchResult,
     DeleteResult,
@@ -576,7 +576,7 @@ class CoreClient(BaseClient):
 
 class BlockingBackend(Backend):
     """The backend of the recipes and of `admin` for the threaded client. Each call blocks the
-    thread and never suspends the coroutine (see coroutine_runner.py)."""
+    thread and never suspends the coroutine (see process/coroutine_runner.py)."""
 
     def __init__(self, client: CoreClient) -> None:
         self._client = client._origin or client

@@ -31,7 +31,7 @@ from metastore.client.connections.sockets import (
 from metastore.client.errors import ClientClosed, Unavailable
 from metastore.client.leases.background import Background
 from metastore.client.leases.lease_state import LeaseState
-from metastore.client.log import LOG, ShieldedThread
+from metastore.client.process.log import LOG, ShieldedThread
 from metastore.transport.addresses import FOLDER_SOCKET, folder_or_none
 from metastore.transport.encryption.curve_keys import CurveClient
 from metastore.transport.lease_marks import RecordLocksInterface

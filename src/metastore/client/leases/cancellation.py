@@ -71,7 +71,7 @@ class Cancellable:
 
     @property
     def is_accepted_work(self) -> bool:
-        """Whether a full store admits the writes of its function (admission.py)."""
+        """Whether a full store admits the writes of its function (requests/admission.py)."""
         return False
 
     @property

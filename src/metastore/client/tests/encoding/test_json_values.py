@@ -15,7 +15,7 @@ import pytest
 import typing_extensions
 
 from metastore import KeyValue
-from metastore.client.json_values import _is_simple_model, encode_json
+from metastore.client.encoding.json_values import _is_simple_model, encode_json
 
 Color = enum.Enum("Color", "RED")
 Limit = enum.Enum("Limit", {"NONE": math.inf})

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from itertools import islice, takewhile
 
-from metastore.client.callbacks import noop
+from metastore.client.process.callbacks import noop
 
 WAITERS_MAX = 16
 EXTRA_PLACES_MAX = 240

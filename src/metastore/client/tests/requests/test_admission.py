@@ -4,7 +4,7 @@ import pytest
 
 from integration.simulator.simulated import SimulatedCluster
 from metastore import RequestRefused, ops
-from metastore.client.admission import admitted_as
+from metastore.client.requests.admission import admitted_as
 from metastore.transport.protocol.operations import Flag
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from metastore import Client, LeaseLost, aio
-from metastore.client import log
+from metastore.client.process import log
 from metastore.client.tests.fake_cluster import use_real_state
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually

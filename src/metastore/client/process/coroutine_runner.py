@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, Coroutine, Generator, Iterator
 from typing import Any, TypeVar
 
 from metastore.client.errors import ClientMisused
-from metastore.client.process_bound import ForkAware
+from metastore.client.process.process_bound import ForkAware
 
 T = TypeVar("T")
 

@@ -13,7 +13,7 @@ from uuid import UUID
 
 import msgspec
 
-from metastore.client.model_aliases import with_readable_names
+from metastore.client.encoding.model_aliases import with_readable_names
 
 _MASKED = "*" * 10  # how pydantic shows a SecretStr or SecretBytes
 _BINARY = (bytes, bytearray, memoryview)

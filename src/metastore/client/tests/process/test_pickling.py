@@ -18,7 +18,7 @@ import pytest
 import metastore
 from metastore import BatchError, Client, LeaseLost, aio
 from metastore.client.errors import FailedItem
-from metastore.client.process_bound import ProcessBound
+from metastore.client.process.process_bound import ProcessBound
 from metastore.client.results import BatchResult
 
 WAYS: list[Callable[[Any], Any]] = [copy.copy, copy.deepcopy]
