@@ -2,8 +2,8 @@
 
 auth/...                       auth/tables.py
 cursor/HASH                    queues/search.py
-lease/ID                       leases.py
-leased/ID KEY                  leased_keys.py
+lease/ID                       leases/table.py
+leased/ID KEY                  leases/leased_keys.py
 properties                     exists once a queue has used an operation of cluster version 3
 scalars                        revisions, sizes, alarms, quarantined replicas and the timeline
 session/ID  reply/ID SEQUENCE  sessions.py

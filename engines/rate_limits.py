@@ -10,10 +10,10 @@ its index key. A malformed value is treated as missing.
 import re
 from typing import NamedTuple
 
-from metastore.engines.expiry_index import ExpiryIndex
-from metastore.engines.mvcc import KeySpace
+from metastore.engines.mvcc.key_space import KeySpace
 from metastore.engines.records import KEY, VALUE, KeyValue, Sliced
-from metastore.engines.writable_keys import WritableKeys
+from metastore.engines.writing.expiry_index import ExpiryIndex
+from metastore.engines.writing.writable_keys import WritableKeys
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import EXPIRY_INDEX, Hit, Put

@@ -1,7 +1,7 @@
 """The interface through which an engine stores every version of every key.
 
 A *record* is one version of one key, as the tuple that results.py calls Row. A *tombstone* is the
-record of a deletion and has version 0. The semantics of etcd (mvcc.py and the modules that it uses)
+record of a deletion and has version 0. The semantics of etcd (mvcc/ and the modules that it uses)
 are written once, on top of this protocol. So an engine only has to store records.
 """
 

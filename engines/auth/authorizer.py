@@ -13,10 +13,10 @@ from functools import partial
 from typing import Final
 
 from metastore.engines.auth.tables import AuthTables, User
-from metastore.engines.leases import Leases
+from metastore.engines.leases.table import Leases
 from metastore.engines.records import NO_END
 from metastore.engines.sessions import SessionTable
-from metastore.engines.validation import NO_KEY, put_refusal, txn_refusal
+from metastore.engines.writing.validation import NO_KEY, put_refusal, txn_refusal
 from metastore.transport.protocol.auth_ops import (
     ROOT,
     CallerHeader,

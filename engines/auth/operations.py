@@ -22,7 +22,7 @@ from metastore.engines.auth.tables import (
     StoredToken,
     User,
 )
-from metastore.engines.mvcc import KeySpace
+from metastore.engines.mvcc.key_space import KeySpace
 from metastore.transport.protocol.auth_ops import (
     ROOT,
     AuthChange,

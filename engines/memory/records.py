@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from sortedcontainers import SortedList
 
-from metastore.engines.leased_keys import Attached
+from metastore.engines.leases.leased_keys import Attached
 from metastore.engines.records import (
     KEY,
     MOD,

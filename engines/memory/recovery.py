@@ -24,8 +24,8 @@ from metastore.engines.contract import (
     SnapshotMeta,
     StorageDamaged,
 )
-from metastore.engines.durable_log import recovered_log
-from metastore.engines.files import UNFINISHED, Files
+from metastore.engines.disk.durable_log import recovered_log
+from metastore.engines.disk.files import UNFINISHED, Files
 from metastore.engines.memory.segments import (
     RecordKind,
     SegmentRecord,

@@ -18,10 +18,10 @@ from metastore.engines.contract import (
     StorageDamaged,
     StorageFailed,
 )
-from metastore.engines.costs import SnapshotSize
-from metastore.engines.files import Files
+from metastore.engines.disk.costs import SnapshotSize
+from metastore.engines.disk.files import Files
 from metastore.engines.memory.records import MemoryRecords
-from metastore.engines.mvcc import KeySpace
+from metastore.engines.mvcc.key_space import KeySpace
 from metastore.engines.records import KeyValue
 from metastore.engines.snapshots.background import THROTTLE_S, BackgroundWork, Pace, Work
 from metastore.engines.snapshots.directory import SnapshotDirectory, snapshot_name

@@ -4,7 +4,7 @@
     search      finds the free index keys, and the index key of a given message
     settling    Settle
     cancelling  Cancel and ExtendedCancel
-    arrivals    TaggedEnqueue, ExtendedEnqueue and Requeue; transactions.py stores the body
+    arrivals    TaggedEnqueue, ExtendedEnqueue and Requeue; mvcc/transactions.py stores the body
     ending      ends a message, and deletes all its keys
     groups      gives the slots of a group to its messages
     names       decides whether a message is a duplicate, and finds the messages with a name

@@ -10,8 +10,8 @@ from metastore.engines.queues.groups import Groups
 from metastore.engines.queues.keys import QueueKeys, new_index
 from metastore.engines.queues.names import Names
 from metastore.engines.records import Sliced
-from metastore.engines.validation import queue_refusal
-from metastore.engines.writable_keys import WritableKeys
+from metastore.engines.writing.validation import queue_refusal
+from metastore.engines.writing.writable_keys import WritableKeys
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.group_keys import (
     TAGS,

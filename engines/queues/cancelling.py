@@ -13,8 +13,8 @@ from metastore.engines.queues.keys import QueueKeys
 from metastore.engines.queues.names import Names
 from metastore.engines.queues.search import find_index_key
 from metastore.engines.records import LEASE, KeyValue, Sliced
-from metastore.engines.validation import queue_refusal
-from metastore.engines.writable_keys import WritableKeys
+from metastore.engines.writing.validation import queue_refusal
+from metastore.engines.writing.writable_keys import WritableKeys
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.group_keys import Tag, bypassed_key, digest
 from metastore.transport.protocol.operations import Cancel, CancelFlag, ExtendedCancel, Put

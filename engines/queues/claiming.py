@@ -13,7 +13,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from metastore.engines.alarms import Alarms
-from metastore.engines.leases import Leases
+from metastore.engines.leases.table import Leases
 from metastore.engines.meter import Meter
 from metastore.engines.queues.arrivals import rejoin
 from metastore.engines.queues.ending import end_message
@@ -22,8 +22,8 @@ from metastore.engines.queues.keys import QueueKeys, claims_and_note
 from metastore.engines.queues.names import Names
 from metastore.engines.queues.search import Cursors, FreeIndexKey, Search, count_claims
 from metastore.engines.records import KEY, VALUE, Sliced
-from metastore.engines.validation import NO_SUCH_LEASE, queue_refusal
-from metastore.engines.writable_keys import WritableKeys
+from metastore.engines.writing.validation import NO_SUCH_LEASE, queue_refusal
+from metastore.engines.writing.writable_keys import WritableKeys
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.group_keys import Blocked, Tag
 from metastore.transport.protocol.operations import Alarm, Claim, Put

@@ -1,7 +1,7 @@
 """Reads and writes the keys of one queue."""
 
 from metastore.engines.records import KEY, VALUE, KeyValue, Sliced
-from metastore.engines.writable_keys import WritableKeys
+from metastore.engines.writing.writable_keys import WritableKeys
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.group_keys import TAGS, Tag
 from metastore.transport.protocol.operations import Put

@@ -12,10 +12,10 @@ No method raises, and each change has a revision of its own.
 
 from collections.abc import Iterator
 
-from metastore.engines.expiry_index import ExpiryIndex
 from metastore.engines.queues.groups import Groups
 from metastore.engines.queues.keys import QueueKeys
 from metastore.engines.records import KEY, VALUE, Sliced
+from metastore.engines.writing.expiry_index import ExpiryIndex
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.group_keys import NAMES, Name, Tag, bypassed_key
 from metastore.transport.protocol.operations import Put, prefix_end

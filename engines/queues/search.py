@@ -25,7 +25,7 @@ from metastore.engines.records import (
     next_page_keys,
     total_bytes,
 )
-from metastore.engines.writable_keys import WritableKeys
+from metastore.engines.writing.writable_keys import WritableKeys
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.operations import prefix_end
 from metastore.transport.protocol.queue_keys import (

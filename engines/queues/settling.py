@@ -4,8 +4,8 @@ from metastore.engines.queues.ending import end_message
 from metastore.engines.queues.groups import Groups
 from metastore.engines.queues.keys import QueueKeys, claims_and_note
 from metastore.engines.records import CREATE, KEY, LEASE, VALUE, KeyValue, Sliced
-from metastore.engines.validation import queue_refusal
-from metastore.engines.writable_keys import WritableKeys
+from metastore.engines.writing.validation import queue_refusal
+from metastore.engines.writing.writable_keys import WritableKeys
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Ending, Put, Settle

@@ -1,6 +1,6 @@
 """Reads ranges of keys: selects, filters, sorts, limits and counts records.
 
-Used by mvcc.py and transactions.py. This module never writes. The caller must check the key and the
+Used by mvcc/. This module never writes. The caller must check the key and the
 revision first.
 """
 

@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
-from metastore.engines.files import Files
-from metastore.engines.leased_keys import LEASED_ROW, LEASED_ROWS_END, leased_row
+from metastore.engines.disk.files import Files
+from metastore.engines.leases.leased_keys import LEASED_ROW, LEASED_ROWS_END, leased_row
 from metastore.engines.records import KEY, LEASE, MOD, KeyValue, is_tombstone, mark_newest
 from metastore.engines.rocksdb.binding import Binding, Row, Write
 from metastore.engines.rocksdb.encoding import (

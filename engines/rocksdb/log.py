@@ -24,7 +24,7 @@ from metastore.engines.contract import (
     SnapshotMeta,
     StorageDamaged,
 )
-from metastore.engines.durable_log import DurableLog, TermRuns, recovered_log
+from metastore.engines.disk.durable_log import DurableLog, TermRuns, recovered_log
 from metastore.engines.rocksdb.binding import Binding, Write
 from metastore.engines.rocksdb.write_chain import LOG_CHAIN, WriteChain
 

@@ -29,7 +29,7 @@ from rocksdict import (
 )
 
 from metastore.base import system
-from metastore.engines.files import with_descriptor
+from metastore.engines.disk.files import with_descriptor
 from metastore.engines.rocksdb import binding
 from metastore.engines.rocksdb.binding import (
     DEFAULT_FAMILY,

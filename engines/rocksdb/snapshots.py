@@ -15,7 +15,7 @@ from threading import Lock
 
 from metastore.base.private_files import share_directory
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
-from metastore.engines.files import UNFINISHED, Files
+from metastore.engines.disk.files import UNFINISHED, Files
 from metastore.engines.rocksdb.binding import Binding, OpenIterator, Row
 from metastore.engines.rocksdb.loading import stored_generation
 from metastore.engines.rocksdb.records import RocksRecords, family_names

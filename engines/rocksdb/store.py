@@ -5,7 +5,7 @@ After a crash, the database contains either the whole write or nothing of it. No
 applied twice or left out. The store does not sync this write. The Raft log syncs the same
 write-ahead log before any other part depends on the write. Only the tables, such as leases and
 sessions, and the records of the last puts are kept in memory. The keys of a lease are read from the
-database unless they are few (leased_keys.py).
+database unless they are few (leases/leased_keys.py).
 
 A large delete does not fit one write. Its slices are written without the applied index, and the
 next start undoes them if the last write is missing.
@@ -27,8 +27,8 @@ from metastore.engines.contract import (
     StorageDamaged,
     StorageFailed,
 )
-from metastore.engines.costs import SnapshotSize
-from metastore.engines.files import Files
+from metastore.engines.disk.costs import SnapshotSize
+from metastore.engines.disk.files import Files
 from metastore.engines.meta_rows import MetaRow
 from metastore.engines.records import KeyValue, Sliced
 from metastore.engines.rocksdb.binding import (

@@ -21,7 +21,7 @@ from msgspec import Struct
 from metastore.engines.contract import SnapshotMeta, StorageDamaged, StorageFailed
 from metastore.engines.meta_rows import SCALARS_ROW, MetaRow, Scalars, decode_scalars
 from metastore.engines.records import KeyValue, visible
-from metastore.engines.validation import COMPACTED_AWAY, IN_THE_FUTURE
+from metastore.engines.writing.validation import COMPACTED_AWAY, IN_THE_FUTURE
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.results import HashOk
 from metastore.transport.protocol.schema import encode_results

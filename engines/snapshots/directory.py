@@ -10,7 +10,7 @@ from pathlib import Path
 from threading import Lock
 
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
-from metastore.engines.files import UNFINISHED, Files
+from metastore.engines.disk.files import UNFINISHED, Files
 from metastore.engines.snapshots.snapshot_format import check_bytes
 
 _NAME = re.compile(r"snapshot-[0-9a-f]{16}-[0-9a-f]{16}(\.state)?")

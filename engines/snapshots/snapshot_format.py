@@ -36,8 +36,8 @@ from msgspec.msgpack import Decoder
 from metastore.base.decoding import DECODE_ERRORS, describe, pack
 from metastore.base.trusted_paths import open_to_read
 from metastore.engines.contract import FromLaterRelease, SnapshotMeta, StorageDamaged, check_format
-from metastore.engines.files import Files
-from metastore.engines.leased_keys import LEASED_ROW
+from metastore.engines.disk.files import Files
+from metastore.engines.leases.leased_keys import LEASED_ROW
 from metastore.engines.meta_rows import MetaRow
 from metastore.engines.records import KEY, KeyValue, record_bytes, total_bytes, visible
 

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from metastore.engines.contract import StorageDamaged
-from metastore.engines.files import Files
-from metastore.engines.leased_keys import Attached
+from metastore.engines.disk.files import Files
+from metastore.engines.leases.leased_keys import Attached
 from metastore.engines.records import mark_newest
 from metastore.engines.snapshots.snapshot_format import (
     BLOCK_ITEMS_MAX,

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from metastore.engines.tests.test_queue_tags import Tagged
-from metastore.engines.tests.test_queues import LEASE, QUEUE
+from metastore.engines.tests.queues.test_queue_tags import Tagged
+from metastore.engines.tests.queues.test_queues import LEASE, QUEUE
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import (
     CancelFlag,

@@ -2,10 +2,10 @@
 
 from collections.abc import Generator
 
-from metastore.engines.leases import Leases
+from metastore.engines.leases.table import Leases
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.meta_rows import Scalars
-from metastore.engines.mvcc import KeySpace
+from metastore.engines.mvcc.key_space import KeySpace
 from metastore.engines.records import KeyValue, at_once
 from metastore.transport.protocol.operations import Range
 from metastore.transport.protocol.results import Result

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from integration.support.hardware.open_directories import copy_open_directory
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
 from metastore.engines.rocksdb.binding import Binding, OnTombstones, Row, Write
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.store import RocksStore

@@ -9,7 +9,7 @@ import pytest
 from metastore.base.decoding import unpack
 from metastore.engines import state as state_module
 from metastore.engines.contract import EntryUnreadable, StorageDamaged
-from metastore.engines.leased_keys import LEASED_ROW
+from metastore.engines.leases.leased_keys import LEASED_ROW
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.meta_rows import SCALARS_ROW, MetaRow
 from metastore.engines.state import State

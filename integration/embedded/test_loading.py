@@ -25,7 +25,7 @@ if "metastore.embedded.launcher" in sys.orig_argv:
         print("a warning", file=sys.stderr)
         while os.path.exists(frozen):
             time.sleep(0.05)
-    from metastore.engines.lease_operations import LeaseOperations
+    from metastore.engines.leases.operations import LeaseOperations
     from metastore.node import opening
     from metastore.node.runtime.effects import Effects
     from metastore.node.runtime.loop import NodeLoop

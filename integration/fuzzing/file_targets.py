@@ -20,7 +20,7 @@ from integration.fuzzing.client_targets import KV, REQUESTS
 from integration.fuzzing.mutation import Parts
 from integration.fuzzing.targets import Target, each, of_one
 from metastore.engines.contract import FromLaterRelease, SnapshotMeta, StorageDamaged
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
 from metastore.engines.memory import segments
 from metastore.engines.memory.recovery import read_segments
 from metastore.engines.memory.segments import RecordKind, SegmentStart

@@ -18,7 +18,7 @@ from integration.simulator.simulation import SimulatedProcess, Violation
 from metastore.client.client import Client
 from metastore.client.errors import Compacted, LeaseLost
 from metastore.engines.contract import SnapshotMeta
-from metastore.engines.durable_log import DurableLog
+from metastore.engines.disk.durable_log import DurableLog
 from metastore.engines.snapshots.snapshot_format import SnapshotReader
 from metastore.engines.store import Store
 from metastore.node.member_record import membership_of

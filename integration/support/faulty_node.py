@@ -24,8 +24,8 @@ from typing import Any, TypeVar
 
 from integration.support.node_changes import CHANGES
 from metastore.engines.contract import StorageFailed
-from metastore.engines.durable_log import DurableLog
-from metastore.engines.files import Files
+from metastore.engines.disk.durable_log import DurableLog
+from metastore.engines.disk.files import Files
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.binding import Binding, Write

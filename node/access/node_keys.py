@@ -17,7 +17,7 @@ from typing import Any, Protocol
 
 import zmq
 
-from metastore.engines.files import UNFINISHED, Files
+from metastore.engines.disk.files import UNFINISHED, Files
 from metastore.node import logs
 from metastore.node.access.audit import user_name
 from metastore.node.settings.schema import Settings

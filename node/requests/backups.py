@@ -14,7 +14,7 @@ from typing import TypeAlias
 from msgspec import Struct, field
 
 from metastore.engines.contract import SnapshotMeta
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
 from metastore.engines.snapshots.background import BackgroundWork
 from metastore.engines.snapshots.snapshot_format import SnapshotReader
 from metastore.engines.store import Store

@@ -1,7 +1,7 @@
 """Serves the watches of this node's clients.
 
 The loop passes requests of clients to this module and calls it in every turn.
-engines/watches.py decides which events each watch gets. WatchClients records
+engines/watches/delivery.py decides which events each watch gets. WatchClients records
 which clients have capacity for more frames. Each client gets events as fast as it can take them.
 
 Every frame with events costs one credit. A watch falls behind if it has no credit or its client has
@@ -18,10 +18,10 @@ from typing import Final, TypeAlias
 
 from metastore.base.clock import now
 from metastore.engines.store import Store
-from metastore.engines.watch_frames import Position, View
-from metastore.engines.watched_ranges import Range, normal_range_or_none
-from metastore.engines.watches import PendingEvents, WatchTable
-from metastore.engines.watches import WatchCursor as TableWatch
+from metastore.engines.watches.delivery import PendingEvents, WatchTable
+from metastore.engines.watches.delivery import WatchCursor as TableWatch
+from metastore.engines.watches.frames import Position, View
+from metastore.engines.watches.watched_ranges import Range, normal_range_or_none
 from metastore.health.capacities import Limit, is_crowded
 from metastore.node.services.queue_waits import QueueWaits
 from metastore.transport.client_socket import Delivery

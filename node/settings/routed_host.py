@@ -8,7 +8,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
 
-from metastore.engines.files import UNFINISHED, Files
+from metastore.engines.disk.files import UNFINISHED, Files
 
 ROUTED_HOST_FILE = "routed-host"
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from metastore.engines.files import UNFINISHED, Files
+from metastore.engines.disk.files import UNFINISHED, Files
 from metastore.node import logs
 from metastore.node.storage.identity import DataDirectory, RemovedFromCluster
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from metastore.engines.contract import SnapshotMeta, StorageFailed
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
 from metastore.engines.store import Store
 from metastore.node.codec import MalformedMessage, unpack_snapshot_metadata
 from metastore.node.raft.messages import InstallSnapshot

@@ -7,7 +7,7 @@ from queue import Queue
 from typing import Any, NamedTuple
 
 from metastore.engines.contract import SnapshotMeta
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.snapshots.background import Pace
 from metastore.node.raft.messages import InstallSnapshot

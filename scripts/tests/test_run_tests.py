@@ -8,7 +8,7 @@ import pytest
 
 from integration import ROOT
 
-DEFAULT_FILE = "engines/tests/test_leases.py"  # the example in CONTRIBUTING.md
+DEFAULT_FILE = "engines/tests/leases/test_leases.py"  # the example in CONTRIBUTING.md
 STATUS_PAGE = (ROOT / "docs/operations/raft-status.md").read_text("utf-8")
 STATUS_FILES = STATUS_PAGE.partition("scripts/run_tests.py ")[2].splitlines()[0]
 

@@ -1,4 +1,4 @@
-"""The summary of an expiry index, which engines/expiry_index.py keeps and a test clock ages."""
+"""The summary of an expiry index, which the engines keep and a test clock ages."""
 
 import re
 from typing import NamedTuple, Self

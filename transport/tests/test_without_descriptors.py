@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from metastore.engines import files
+from metastore.engines.disk import files
 from metastore.testing.waiting import eventually
 from metastore.transport.peers.peer_connection import DIAL_TIMEOUT_S
 from metastore.transport.peers.peer_transport import PeerTransport

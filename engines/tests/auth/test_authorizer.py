@@ -10,10 +10,9 @@ from hypothesis import strategies as st
 from msgspec import structs
 
 from metastore.base.decoding import unpack
-from metastore.engines import validation
 from metastore.engines.auth import authorizer
 from metastore.engines.auth.authorizer import KeySet
-from metastore.engines.leases import Leases
+from metastore.engines.leases.table import Leases
 from metastore.engines.sessions import SessionTable
 from metastore.engines.tests.auth_machine import (
     DISABLE,
@@ -30,6 +29,7 @@ from metastore.engines.tests.auth_machine import (
     revision_of,
 )
 from metastore.engines.tests.state_machine import SEEN, Machine, read_at_once
+from metastore.engines.writing import validation
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.auth_ops import (
     AuthStatus,

@@ -7,10 +7,11 @@ from typing import Any
 import pytest
 
 from integration.support.store_contents import items_of
-from metastore.engines import leased_keys, mvcc
 from metastore.engines.contract import LogRecord
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
+from metastore.engines.leases import leased_keys
 from metastore.engines.memory.store import load_state
+from metastore.engines.mvcc import key_space as mvcc
 from metastore.engines.records import Sliced
 from metastore.engines.tests.engines_under_test import ALL, TERM, export, read, run, save
 from metastore.transport.protocol import rules, schema

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from metastore.engines.contract import LogRecord, SnapshotMeta
-from metastore.engines.durable_log import DurableLog
+from metastore.engines.disk.durable_log import DurableLog
 from metastore.engines.memory.segments import records
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.log import RocksLog

@@ -220,7 +220,7 @@ def test_recovery_refuses_an_entry_that_the_snapshot_already_contains(
     log, _ = open_log(disk)
     log.append([entry(1), entry(2), entry(3)], None, None)
     log.compact(SnapshotMeta(2, 1))
-    monkeypatch.setattr("metastore.engines.durable_log.check_order", lambda *_: None)
+    monkeypatch.setattr("metastore.engines.disk.durable_log.check_order", lambda *_: None)
     log.append([entry(2)], None, None)
     log.sync()
     with pytest.raises(StorageDamaged, match="covered by snapshot"):
@@ -253,7 +253,7 @@ def test_recovery_refuses_entries_with_a_gap_or_a_decreasing_term(
     disk: Any, monkeypatch: pytest.MonkeyPatch, second: LogRecord
 ) -> None:
     log, _ = open_log(disk)
-    monkeypatch.setattr("metastore.engines.durable_log.check_order", lambda *_: None)
+    monkeypatch.setattr("metastore.engines.disk.durable_log.check_order", lambda *_: None)
     log.append([entry(1), second], None, None)
     log.sync()
     with pytest.raises(StorageDamaged, match=f"entry {second.index}"):

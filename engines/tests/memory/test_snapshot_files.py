@@ -15,9 +15,10 @@ from typing import Any, TypeVar
 import pytest
 
 from metastore.base.decoding import unpack
-from metastore.engines import leases, sessions
+from metastore.engines import sessions
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged, StorageFailed
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
+from metastore.engines.leases import table as leases
 from metastore.engines.memory import records as records_module
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.memory.store import (

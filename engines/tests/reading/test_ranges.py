@@ -2,7 +2,7 @@
 
 import pytest
 
-from metastore.engines.mvcc import KeySpace
+from metastore.engines.mvcc.key_space import KeySpace
 from metastore.engines.tests.key_spaces import empty_keys, range_of
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Compact, Operation, SortOrder, SortTarget

@@ -12,7 +12,7 @@ import pytest
 from integration.support.hardware.open_directories import copy_open_directory
 from integration.support.store_contents import items_of
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageFailed
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
 from metastore.engines.rocksdb import loading
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.store import RocksStore

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from metastore.engines import leased_keys
-from metastore.engines.files import Files
-from metastore.engines.leased_keys import CACHED_KEYS_MAX, LEASED_ROW
+from metastore.engines.disk.files import Files
+from metastore.engines.leases import leased_keys
+from metastore.engines.leases.leased_keys import CACHED_KEYS_MAX, LEASED_ROW
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.rocksdb.overlay import OverlaidFamily
 from metastore.engines.rocksdb.store import RocksStore

@@ -208,7 +208,7 @@ def test_recovery_refuses_an_intact_entry_that_is_stored_under_another_index(
 
 
 def test_terms_that_go_down_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("metastore.engines.durable_log.check_order", lambda *_: None)
+    monkeypatch.setattr("metastore.engines.disk.durable_log.check_order", lambda *_: None)
     with opened(tmp_path) as binding:
         log, _ = recovered(binding)
         log.append([entry(1, term=3), entry(2, term=2)], None, None)

@@ -9,7 +9,7 @@ import pytest
 
 from integration.support.store_contents import items_of
 from metastore.engines.contract import StorageDamaged, StorageFailed
-from metastore.engines.files import UNFINISHED, Files
+from metastore.engines.disk.files import UNFINISHED, Files
 from metastore.engines.records import record_bytes
 from metastore.engines.rocksdb.opening import open_database
 from metastore.engines.rocksdb.records import family_names

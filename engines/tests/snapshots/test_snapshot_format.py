@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
 from metastore.engines.records import KeyValue, record_bytes, tombstone
 from metastore.engines.snapshots import snapshot_format
 from metastore.engines.snapshots.snapshot_format import (

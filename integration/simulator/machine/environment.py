@@ -28,8 +28,8 @@ from integration.simulator.snapshot_network import (
     SnapshotNetwork,
 )
 from metastore.base.system import MemoryLimit
-from metastore.engines.durable_log import DurableLog
-from metastore.engines.files import Files
+from metastore.engines.disk.durable_log import DurableLog
+from metastore.engines.disk.files import Files
 from metastore.node.access.node_keys import NodeSecurity
 from metastore.node.membership.registration import (
     DECISION_S_MAX,

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from integration.simulator.machine.rocks_database import RocksDatabase
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
 
 
 class PowerLost(BaseException):
@@ -35,7 +35,7 @@ class PowerLost(BaseException):
 
 class DiskFaults:
     """`is_quiet` is True if no fault is planned; then callers can skip `before`. Operations have
-    the names of the methods in engines/files.py and engines/rocksdb/binding.py."""
+    the names of the methods in engines/disk/files.py and engines/rocksdb/binding.py."""
 
     def __init__(self) -> None:
         self.is_quiet = True

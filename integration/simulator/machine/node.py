@@ -21,7 +21,7 @@ from integration.simulator.machine.environment import (
 from integration.simulator.network import ProcessorConditions, machine_of
 from integration.simulator.options import draw_node_settings
 from integration.simulator.simulation import SimulatedProcess, Simulation
-from metastore.engines.durable_log import DurableLog
+from metastore.engines.disk.durable_log import DurableLog
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.store import RocksStore

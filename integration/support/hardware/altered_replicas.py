@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from integration.support.node_processes import NodeProcesses
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.rocksdb.encoding import decode_record, encode_record
 from metastore.engines.rocksdb.store import RocksStore

@@ -12,7 +12,7 @@ import pytest
 
 from integration.support.store_contents import items_of
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
-from metastore.engines.durable_log import DurableLog
+from metastore.engines.disk.durable_log import DurableLog
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.store import Store
 from metastore.node.member_record import Membership

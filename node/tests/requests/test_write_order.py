@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.node.raft.messages import Heartbeat, RequestVote, StorageAppend
 from metastore.node.runtime.effects import Effects

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from metastore.engines.mvcc import EVENTS_MAX
+from metastore.engines.mvcc.key_space import EVENTS_MAX
 from metastore.engines.queues.claiming import Outlook
 from metastore.node.services import queue_waits, watch_service
 from metastore.node.services.queue_waits import LOOKS_S_PER_TURN, REST_FACTOR, REST_S_MAX

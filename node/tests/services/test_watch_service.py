@@ -5,8 +5,8 @@ import tracemalloc
 
 import pytest
 
-from metastore.engines import watches
 from metastore.engines.tests.engines_under_test import run
+from metastore.engines.watches import delivery as watches
 from metastore.node.services import watch_service
 from metastore.node.tests.watchers import Bench
 from metastore.transport.protocol.envelope import WatchFlag

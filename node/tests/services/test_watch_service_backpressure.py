@@ -4,9 +4,10 @@ from collections.abc import Callable, Iterator, Sequence
 
 import pytest
 
-from metastore.engines import mvcc, watch_frames
 from metastore.engines.contract import Event, LogRecord
+from metastore.engines.mvcc import key_space as mvcc
 from metastore.engines.records import MOD, at_once
+from metastore.engines.watches import frames as watch_frames
 from metastore.node.services import watch_service
 from metastore.node.tests.watchers import PLENTY, PROGRESS_TICKS, Bench, commit
 from metastore.transport.protocol.envelope import encode_event_list

@@ -12,10 +12,11 @@ from typing import Any, cast
 
 import pytest
 
-from metastore.engines import mvcc, watch_frames
 from metastore.engines.memory.store import MemoryStore
+from metastore.engines.mvcc import key_space as mvcc
 from metastore.engines.records import MOD
-from metastore.engines.watched_ranges import is_in_range
+from metastore.engines.watches import frames as watch_frames
+from metastore.engines.watches.watched_ranges import is_in_range
 from metastore.node.services import watch_service
 from metastore.node.tests.watchers import PROGRESS_TICKS, Bench, commit, install
 from metastore.transport.protocol.envelope import (

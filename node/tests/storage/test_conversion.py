@@ -19,8 +19,8 @@ from integration.simulator.machine.disk import PowerLost, SimulatedDisk
 from integration.simulator.machine.rocks import SimulatedBinding
 from integration.support.store_contents import items_of
 from metastore.engines.contract import LogRecord, StorageDamaged, StorageFailed
-from metastore.engines.durable_log import DurableLog
-from metastore.engines.files import UNFINISHED
+from metastore.engines.disk.durable_log import DurableLog
+from metastore.engines.disk.files import UNFINISHED
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.rocksdb.store import RocksStore

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from integration.support.hardware.directory_syncs import durable_names
-from metastore.engines.files import UNFINISHED
+from metastore.engines.disk.files import UNFINISHED
 from metastore.node.exit_codes import describe
 from metastore.node.storage.identity import (
     CopiedDirectory,

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from metastore.engines.costs import ENTRY_DISK_BYTES, ENTRY_MEMORY_BYTES
+from metastore.engines.disk.costs import ENTRY_DISK_BYTES, ENTRY_MEMORY_BYTES
 from metastore.engines.snapshots.background import Pace
 from metastore.node.raft.model import Entry
 from metastore.node.storage.snapshot_policy import OVERDUE, WRITE_AMPLIFICATION_MAX

@@ -24,7 +24,7 @@ import metastore
 import metastore.integrations.celery
 from integration.support.opened_folders import kill_nodes_below, node_of
 from metastore import ops
-from metastore.engines.files import UNFINISHED
+from metastore.engines.disk.files import UNFINISHED
 from metastore.integrations.celery.stores import KEYS
 from metastore.integrations.expiry import PERIODS
 

@@ -15,7 +15,7 @@ from typing import Any, BinaryIO, NamedTuple, Protocol, TypeAlias
 
 from metastore.base.trusted_paths import open_from_start
 from metastore.engines.contract import RecoveredLog, SnapshotMeta, StorageDamaged
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
 from metastore.engines.memory.recovery import read_segments
 from metastore.engines.memory.store import empty_state, load_state
 from metastore.engines.snapshots.directory import find_snapshots, snapshot_name

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from metastore.base import clock
 from metastore.base.trusted_paths import open_to_read
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
-from metastore.engines.durable_log import DurableLog
-from metastore.engines.files import Files
+from metastore.engines.disk.durable_log import DurableLog
+from metastore.engines.disk.files import Files
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.memory.store import MemoryStore
 from metastore.engines.memory.wal import WriteAheadLog

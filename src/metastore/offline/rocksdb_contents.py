@@ -16,7 +16,7 @@ from typing import TypeAlias
 from metastore.base.private_files import temporary_folder
 from metastore.base.system import link_target
 from metastore.engines.contract import RecoveredLog, SnapshotMeta, StorageDamaged, StorageFailed
-from metastore.engines.files import UNFINISHED
+from metastore.engines.disk.files import UNFINISHED
 from metastore.engines.rocksdb.binding import Binding, OnTombstones, Row, Write
 from metastore.engines.rocksdb.loading import META, Generations, open_state, stored_generation
 from metastore.engines.rocksdb.log import RocksLog

@@ -16,7 +16,7 @@ from metastore.engines.contract import (
     SnapshotMeta,
     StorageDamaged,
 )
-from metastore.engines.durable_log import DurableLog
+from metastore.engines.disk.durable_log import DurableLog
 from metastore.engines.records import KEY, LEASE, MOD, KeyValue, is_tombstone, mark_newest
 from metastore.engines.snapshots.digests import hash_versions
 from metastore.engines.state import State, decode_entry

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from integration.simulator.machine.disk import SimulatedDisk
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
 
 HERE = Path("/data/here")
 

@@ -1,8 +1,7 @@
 """Interfaces to the environment of a client: time, random numbers, connections and waiting.
 
 core/system_environment.py implements these interfaces with real sockets and clocks. The simulator
-has
-its own implementation, and uses the rest of the client unchanged.
+has its own implementation, and uses the rest of the client unchanged.
 """
 
 import threading

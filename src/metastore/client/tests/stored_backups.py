@@ -7,7 +7,7 @@ def write_backup(path: Path) -> None:
     """Writes a backup of a store with two keys. Node 7 was removed from the cluster."""
     # Imported here, as in the offline commands, because the client does not depend on the engines.
     from metastore.engines.contract import SnapshotMeta
-    from metastore.engines.files import Files
+    from metastore.engines.disk.files import Files
     from metastore.engines.meta_rows import SCALARS_ROW, Scalars
     from metastore.engines.snapshots.snapshot_format import SnapshotHeader, write_snapshot
     from metastore.node.member_record import Membership

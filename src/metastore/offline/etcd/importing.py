@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError
 from metastore.activity.queues import extended_queue, tagged_queue
 from metastore.base.external_sort import ExternalSorter
 from metastore.engines.contract import SnapshotMeta, StorageDamaged
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.meta_rows import MetaRow
 from metastore.engines.records import (

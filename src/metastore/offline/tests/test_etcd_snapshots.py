@@ -11,7 +11,7 @@ from metastore.base.decoding import unpack
 from metastore.base.external_sort import ExternalSorter
 from metastore.engines.auth.tables import User
 from metastore.engines.contract import LogRecord, SnapshotMeta, StorageDamaged
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.records import KeyValue, record_bytes
 from metastore.engines.snapshots.snapshot_format import (

@@ -13,8 +13,8 @@ from metastore.base.decoding import unpack
 from metastore.engines.auth.authorizer import DENIED
 from metastore.engines.auth.tables import TOKEN_ROW, AuthTables, StoredToken, User
 from metastore.engines.contract import LogRecord, RecoveredLog, StorageDamaged
-from metastore.engines.files import Files
-from metastore.engines.leases import LEASE_ROW
+from metastore.engines.disk.files import Files
+from metastore.engines.leases.table import LEASE_ROW
 from metastore.engines.memory.wal import WriteAheadLog
 from metastore.engines.meta_rows import SCALARS_ROW, decode_scalars
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_snapshot

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
 from metastore.engines.snapshots.snapshot_format import SnapshotReader, write_snapshot
 from metastore.node.member_record import MemberRecord, Membership, first_membership
 from metastore.node.raft.model import ConfigurationState

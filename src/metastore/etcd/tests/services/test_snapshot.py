@@ -12,7 +12,7 @@ import pytest
 
 from metastore.client.errors import PermissionDenied, Unavailable
 from metastore.engines.contract import SnapshotMeta
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
 from metastore.engines.memory.records import MemoryRecords
 from metastore.engines.snapshots.snapshot_format import SnapshotHeader, write_snapshot
 from metastore.engines.state import State

@@ -1,4 +1,4 @@
-"""The interface of mvcc.KeySpace for the modules that mvcc.py itself imports."""
+"""The interface of KeySpace for the modules that mvcc/key_space.py itself imports."""
 
 from typing import Protocol
 

@@ -4,7 +4,7 @@ everything is written at once.
 
 import pytest
 
-from metastore.engines.mvcc import KeySpace
+from metastore.engines.mvcc.key_space import KeySpace
 from metastore.engines.records import at_once
 from metastore.engines.tests.key_spaces import (
     LEASE,

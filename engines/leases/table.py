@@ -1,4 +1,4 @@
-"""The table of leases with their attached keys. lease_operations.py has the operations on it.
+"""The table of leases with their attached keys. operations.py has the operations on it.
 
 This module uses no clock, so its state is the same on every replica. The leader measures the time
 and proposes a log entry when a lease has expired.
@@ -15,8 +15,8 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from metastore.engines.contract import FromLaterRelease, LeaseChange, StorageDamaged
-from metastore.engines.key_listing import KeyListing
-from metastore.engines.leased_keys import (
+from metastore.engines.leases.key_listing import KeyListing
+from metastore.engines.leases.leased_keys import (
     KEY_OFFSET,
     LEASE_ID,
     LEASED_ROW,

@@ -1,14 +1,14 @@
-"""The operations on leases: validates them, changes the table in leases.py, and builds results."""
+"""The operations on leases: validates them, changes table.py, and builds results."""
 
 from typing import Protocol
 
 from msgspec import structs
 
-from metastore.engines.key_listing import KeyListing
-from metastore.engines.leases import Leases
+from metastore.engines.leases.key_listing import KeyListing
+from metastore.engines.leases.table import Leases
 from metastore.engines.meter import Meter
 from metastore.engines.records import Sliced
-from metastore.engines.validation import NO_SUCH_LEASE, TOO_MANY_LEASES, TTL_TOO_LARGE
+from metastore.engines.writing.validation import NO_SUCH_LEASE, TOO_MANY_LEASES, TTL_TOO_LARGE
 from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import (

@@ -11,8 +11,8 @@ from metastore.engines.tests.extended_messages import (
     settlements,
     stop,
 )
-from metastore.engines.tests.test_queue_tags import grouped, named
-from metastore.engines.tests.test_queues import LEASE, QUEUE, add, ending
+from metastore.engines.tests.queues.test_queue_tags import grouped, named
+from metastore.engines.tests.queues.test_queues import LEASE, QUEUE, add, ending
 from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.group_keys import BACKOFF, BYPASSED, bypassed_key, digest
 from metastore.transport.protocol.operations import Claim, Ending

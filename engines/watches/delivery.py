@@ -21,8 +21,15 @@ from typing import Any, Final, NamedTuple
 
 from metastore.engines.contract import Event, KeySpan
 from metastore.engines.records import KEY, MOD, NO_END
-from metastore.engines.watch_frames import EventPiece, Position, View, cut, event_bytes, read_slice
-from metastore.engines.watched_ranges import Range, WatchedRanges, overlaps
+from metastore.engines.watches.frames import (
+    EventPiece,
+    Position,
+    View,
+    cut,
+    event_bytes,
+    read_slice,
+)
+from metastore.engines.watches.watched_ranges import Range, WatchedRanges, overlaps
 
 TOGETHER_MAX: Final = 1_024  # maximum number of watches that share one read of the history
 # Once a call of `publish` exceeds this many comparisons of keys with watched ranges and prefixes,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from metastore.engines import mvcc
-from metastore.engines.mvcc import KeySpace
+from metastore.engines.mvcc import key_space as mvcc
+from metastore.engines.mvcc.key_space import KeySpace
 from metastore.engines.records import at_once, record_bytes, tombstone
 from metastore.engines.tests.key_spaces import (
     LEASE,

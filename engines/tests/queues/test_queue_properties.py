@@ -17,8 +17,8 @@ from metastore.engines.tests.extended_messages import (
     settlements,
     stop,
 )
-from metastore.engines.tests.test_queue_tags import DAY_MS, grouped, named
-from metastore.engines.tests.test_queues import LEASE, QUEUE, add, ending
+from metastore.engines.tests.queues.test_queue_tags import DAY_MS, grouped, named
+from metastore.engines.tests.queues.test_queues import LEASE, QUEUE, add, ending
 from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.group_keys import (

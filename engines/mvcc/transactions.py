@@ -1,6 +1,6 @@
 """Executes transactions: all checks are complete before the first write.
 
-Used by mvcc.py. A transaction is executed in three steps, as in etcd:
+Used by key_space.py. A transaction is executed in three steps, as in etcd:
 
 1. Check that the operation is well formed, independently of the state.
 2. Select the branches, and resolve their atomic operations into puts. Both
@@ -23,7 +23,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from msgspec import structs
 
-from metastore.engines.leases import Leases
+from metastore.engines.leases.table import Leases
 from metastore.engines.meter import OPERATION_PACE, Meter
 from metastore.engines.queues.arrivals import Arrivals, is_indexed_later
 from metastore.engines.reading.local import LocalRecords
@@ -32,7 +32,7 @@ from metastore.engines.reading.preview import Preview
 from metastore.engines.reading.range_counts import OldCounts
 from metastore.engines.reading.ranges import read_range
 from metastore.engines.records import CREATE, LEASE, MOD, VALUE, VERSION, Sliced
-from metastore.engines.validation import (
+from metastore.engines.writing.validation import (
     COMPACTED_AWAY,
     IGNORES,
     IN_THE_FUTURE,
@@ -46,7 +46,7 @@ from metastore.engines.validation import (
     txn_refusal,
     writes_twice,
 )
-from metastore.engines.writable_keys import WritableKeys
+from metastore.engines.writing.writable_keys import WritableKeys
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.group_keys import TAGS
 from metastore.transport.protocol.operations import (

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from metastore.engines.files import Files
+from metastore.engines.disk.files import Files
 
 
 class Syncing(Files):

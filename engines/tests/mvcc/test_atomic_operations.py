@@ -7,7 +7,7 @@ from msgspec import structs
 
 from metastore.client import ops
 from metastore.engines.tests.state_machine import SEEN, Machine
-from metastore.engines.validation import (
+from metastore.engines.writing.validation import (
     KEY_TWICE,
     NO_SUCH_LEASE,
     NOT_A_NUMBER,

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from metastore.base.decoding import unpack
-from metastore.engines import key_listing
+from metastore.engines.leases import key_listing
 from metastore.engines.meter import BudgetExceeded, Meter
 from metastore.engines.records import at_once
 from metastore.engines.tests.engines_under_test import read, run

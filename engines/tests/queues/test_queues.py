@@ -15,7 +15,7 @@ from metastore.engines.records import at_once
 from metastore.engines.state import State
 from metastore.engines.tests.engines_under_test import run
 from metastore.engines.tests.state_machine import Machine
-from metastore.engines.validation import NO_SUCH_LEASE
+from metastore.engines.writing.validation import NO_SUCH_LEASE
 from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.operations import (
     Cancel,

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from metastore.engines.meta_rows import TAGS_ROW
-from metastore.engines.tests.test_queues import LEASE, QUEUE, Timed, add, ending
+from metastore.engines.tests.queues.test_queues import LEASE, QUEUE, Timed, add, ending
 from metastore.transport.protocol import rules, schema
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.group_keys import BLOCKED, GROUPS, NAMES, TAGS, Name, Tag, digest

@@ -7,12 +7,19 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from metastore.engines import watch_frames, watched_ranges, watches
 from metastore.engines.contract import Event
 from metastore.engines.records import tombstone
-from metastore.engines.watch_frames import EventPiece, Position, View, cut, read_slice
-from metastore.engines.watched_ranges import Range, WatchedRanges, is_in_range, normal_range_or_none
-from metastore.engines.watches import PendingEvents, WatchTable
+from metastore.engines.watches import delivery as watches
+from metastore.engines.watches import frames as watch_frames
+from metastore.engines.watches import watched_ranges
+from metastore.engines.watches.delivery import PendingEvents, WatchTable
+from metastore.engines.watches.frames import EventPiece, Position, View, cut, read_slice
+from metastore.engines.watches.watched_ranges import (
+    Range,
+    WatchedRanges,
+    is_in_range,
+    normal_range_or_none,
+)
 
 EVERYTHING: Range = (b"\0", b"\0")
 

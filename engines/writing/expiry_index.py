@@ -15,7 +15,7 @@ import re
 from abc import ABC, abstractmethod
 
 from metastore.engines.records import KEY, VALUE, Sliced
-from metastore.engines.writable_keys import WritableKeys
+from metastore.engines.writing.writable_keys import WritableKeys
 from metastore.transport.protocol import rules
 from metastore.transport.protocol.expiry_summary import Summary
 from metastore.transport.protocol.operations import EXPIRY_INDEX, Put, prefix_end

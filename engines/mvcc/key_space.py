@@ -8,11 +8,11 @@ writes while the alarm NOSPACE is set.
 from collections.abc import Iterator
 from operator import itemgetter
 
-from metastore.engines import transactions
 from metastore.engines.contract import Event, KeySpan, StorageDamaged
-from metastore.engines.leases import Leases
+from metastore.engines.leases.table import Leases
 from metastore.engines.meta_rows import Scalars
 from metastore.engines.meter import Meter
+from metastore.engines.mvcc import transactions
 from metastore.engines.reading.metered import MeteredRecords
 from metastore.engines.reading.ranges import read_range
 from metastore.engines.reading.replicated import ReplicatedRecords
@@ -28,7 +28,7 @@ from metastore.engines.records import (
     record_bytes,
     total_bytes,
 )
-from metastore.engines.validation import (
+from metastore.engines.writing.validation import (
     COMPACTED_AWAY,
     IGNORES,
     IN_THE_FUTURE,
