@@ -3,6 +3,7 @@
 apscheduler/       a job store whose jobs run in only one of many processes
 celery/            a broker, a result backend, and a scheduler for `celery beat` on every machine
 celery_plugin      registers the scheme metastore:// with Celery, also for the command `celery`
+celery_prefetch/   takes and acknowledges the tasks of a Celery worker
 last_runs          the part that both schedulers share: the election, and the times of the last runs
 django             a backend for its tasks
 sqlalchemy/        an outbox: a message is sent if an SQL transaction commits

@@ -26,8 +26,6 @@ from metastore.client.leases.lease_state import LeaseState, Validity
 from metastore.client.process.coroutine_runner import run
 from metastore.client.queues.claimed import ClaimedMessage, Settlement
 from metastore.client.queues.claims import ClaimRequest, give_back
-from metastore.client.queues.prefetch_machine import HELD, SENT, UNSENT, Event, Outcome, State
-from metastore.client.queues.prefetcher import DELIVERY_LIMIT, Prefetcher
 from metastore.client.queues.presence import Presence
 from metastore.client.queues.queue_rules import QueueRules
 from metastore.client.queues.queue_set import QueueSet
@@ -35,6 +33,15 @@ from metastore.client.queues.taking import Receiver
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import RangeResult, decode_only
 from metastore.client.runs.dispatcher import LOG
+from metastore.integrations.celery_prefetch.prefetch_machine import (
+    HELD,
+    SENT,
+    UNSENT,
+    Event,
+    Outcome,
+    State,
+)
+from metastore.integrations.celery_prefetch.prefetcher import DELIVERY_LIMIT, Prefetcher
 from metastore.transport.protocol.operations import Ending
 from metastore.transport.protocol.queue_keys import BODIES, stored_id
 

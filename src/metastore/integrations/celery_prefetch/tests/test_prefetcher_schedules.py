@@ -23,13 +23,13 @@ from metastore.activity.queues import ConsumerRecord
 from metastore.client.connections.driver import Predicate
 from metastore.client.connections.watch_state import QueueWait
 from metastore.client.core.core_client import BlockingBackend
-from metastore.client.queues import prefetch_loop, prefetcher
 from metastore.client.queues.claimed import ClaimedMessage
-from metastore.client.queues.prefetch_loop import PrefetchLoop
-from metastore.client.queues.prefetch_machine import Outcome, State
-from metastore.client.queues.prefetcher import Prefetcher
 from metastore.client.queues.taking import Receiver
 from metastore.client.watch import Feed
+from metastore.integrations.celery_prefetch import prefetch_loop, prefetcher
+from metastore.integrations.celery_prefetch.prefetch_loop import PrefetchLoop
+from metastore.integrations.celery_prefetch.prefetch_machine import Outcome, State
+from metastore.integrations.celery_prefetch.prefetcher import Prefetcher
 from metastore.transport.protocol.operations import Settle
 
 MESSAGES, STEPS, TTL_S = 30, 600, 4

@@ -14,7 +14,8 @@ from typing import NamedTuple
 
 from metastore.client.queues.claimed import ClaimedMessage, Settlement
 from metastore.client.queues.poison import StrictIsolation
-from metastore.client.queues.prefetch_machine import (
+from metastore.client.queues.taking import Receiver
+from metastore.integrations.celery_prefetch.prefetch_machine import (
     AWAITED,
     HELD,
     SENT,
@@ -24,8 +25,7 @@ from metastore.client.queues.prefetch_machine import (
     PrefetchMachine,
     State,
 )
-from metastore.client.queues.space_check import SpaceCheck
-from metastore.client.queues.taking import Receiver
+from metastore.integrations.celery_prefetch.space_check import SpaceCheck
 from metastore.transport.protocol.operations import Operation
 
 # Delivery limit for a message that keeps killing its worker, as in RabbitMQ's quorum queues.
