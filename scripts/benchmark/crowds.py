@@ -32,17 +32,15 @@ RECIPES: dict[str, Recipe] = {
 }
 
 
-def measure(engines: Sequence[str], rounds: int) -> dict[str, Samples]:
-    """Prints the rows of each engine, and returns their samples."""
-    found = {}
+def measure(engines: Sequence[str], rounds: int) -> None:
+    """Prints the rows of each engine."""
     for engine in engines:
         with tempfile.TemporaryDirectory(prefix="metastore-bench-") as parent:
             folder = str(Path(parent, "store").resolve())
-            found[engine] = asyncio.run(_measure(folder, engine, rounds))
+            found = asyncio.run(_measure(folder, engine, rounds))
         print(f"{engine}, CPU time of a call")
-        for name, values in found[engine].items():
+        for name, values in found.items():
             print(f"    {name:46} {statistics.median(values):5.2f}", flush=True)
-    return found
 
 
 async def _measure(folder: str, engine: Any, rounds: int) -> Samples:

@@ -52,20 +52,14 @@ class Writer(NamedTuple):
         self.program.call("put_until_acknowledged")
 
 
-def measure(system: str, kills: int, only: str) -> dict[str, list[float]]:
-    """Measures the rows whose name contains `only`, and prints the results. Returns the
-    milliseconds of each kill, by row."""
-    results = {}
+def measure(system: str, kills: int, only: str) -> None:
+    """Measures the rows whose name contains `only`, and prints the milliseconds of each kill."""
     for client in (ETCD_API,) if system == "etcd" else (OUR_CLIENT, ETCD_API):
         if failures := [one for one in FAILURES if only in f"{one.name}, {client}"]:
-            results |= _measure_client(system, client, failures, kills)
-    return results
+            _measure_client(system, client, failures, kills)
 
 
-def _measure_client(
-    system: str, client: str, failures: Sequence[Failure], kills: int
-) -> dict[str, list[float]]:
-    results = {}
+def _measure_client(system: str, client: str, failures: Sequence[Failure], kills: int) -> None:
     with ExitStack() as stack:
         nodes = MetaStore if client == OUR_CLIENT else Gateways
         cluster = stack.enter_context(Etcd() if system == "etcd" else nodes(system))
@@ -79,9 +73,7 @@ def _measure_client(
         for failure in failures:
             paced = (load, _half_of_peak(system, load)) if failure.has_load else None
             samples = [pauses_ms(cluster, failure.signal, [writer], paced)[0] for _ in range(kills)]
-            results[f"{failure.name}, {client}"] = samples
             print(_line(system, failure, client, samples), flush=True)
-    return results
 
 
 def pauses_ms(

@@ -1,7 +1,8 @@
 """Measures the CPU time that groups and unique names cost, in the client and the folder's node.
 
 The queues that are compared take turns in one store. Ordinary messages also run in a second store,
-which has never had a group.
+which has never had a group. A message is sent in a batch, and consumed by an empty function. A
+claim includes a `put` and a `done`, so that the queue keeps its size.
 """
 
 import itertools
@@ -43,8 +44,7 @@ class Store:
         return (cpu_s(self._node) - before_s) * 1e6 / count
 
     def send(self, operations: Iterable[ops.Operation]) -> None:
-        rest = iter(operations)
-        while batch := list(itertools.islice(rest, BATCH)):
+        for batch in itertools.batched(operations, BATCH, strict=False):
             self.client.batch(batch)
 
     def add(self, queue: str, count: int, groups: int) -> None:
@@ -53,18 +53,16 @@ class Store:
         self.send(ops.enqueue(queue, "", group=name) for name in names)
 
 
-def measure(engines: Sequence[str], rounds: int) -> dict[str, Samples]:
-    """Prints the rows of each engine, and returns their samples."""
-    found = {}
+def measure(engines: Sequence[str], rounds: int) -> None:
+    """Prints the rows of each engine."""
     for engine in engines:
         with _store(engine) as plain, _store(engine) as store:
-            found[engine] = _messages(plain, store, rounds) | _claims(store, rounds)
+            found = _messages(plain, store, rounds) | _claims(store, rounds)
         with _store(engine) as store:
-            found[engine] |= _names(store)
+            found |= _names(store)
         print(f"{engine}, CPU time")
-        for name, values in found[engine].items():
+        for name, values in found.items():
             print(f"    {name:68} {statistics.median(values):7.2f}", flush=True)
-    return found
 
 
 @contextmanager

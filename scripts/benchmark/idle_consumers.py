@@ -23,8 +23,9 @@ LIMIT_S = 600.0
 PROCESSES = multiprocessing.get_context("forkserver")
 
 
-def measure(engine: str, rounds: int, seconds: float) -> dict[str, list[float]]:
-    """Prints the rows, and returns their samples."""
+def measure(engine: str, rounds: int, seconds: float) -> None:
+    """Prints the rows. The CPU time is what a message adds to the node and all consumers, and the
+    delay counts from `put` to the start of the function."""
     PROCESSES.set_forkserver_preload([__name__, "metastore.embedded.opening"])
     samples: dict[str, list[float]] = defaultdict(list)
     with ExitStack() as stack:
@@ -39,7 +40,6 @@ def measure(engine: str, rounds: int, seconds: float) -> dict[str, list[float]]:
     print(f"{engine}, one message at a time")
     for name, values in samples.items():
         print(f"    {name:46} {statistics.median(values):4.1f}", flush=True)
-    return samples
 
 
 class Crowd:

@@ -20,6 +20,7 @@ IDLE_S = 10.0
 MANY_KEYS_ROUNDS = 21
 RESUMING_S = 0.5  # for a cluster that was paused
 BEHIND = 20_000  # keys that a follower has to catch up with
+EMPTY_MB = "empty node, MB"
 PUTS = Row("puts", "put", CLIENTS, 1)
 
 Measured = dict[str, float]  # result by name
@@ -38,8 +39,9 @@ def run(seconds: float, keys: int, engines: tuple[str, ...]) -> dict[str, Measur
     return results
 
 
-def starts(system: str, rounds: int) -> Samples:
-    """Measures new clusters of etcd or of one engine. Returns the milliseconds, by row."""
+def starts(system: str, rounds: int) -> None:
+    """Measures new clusters of etcd or of one engine. Prints the milliseconds from the start of
+    the processes until every node serves and has caught up."""
     found: Samples = defaultdict(list)
     for _ in range(rounds):
         with Etcd() if system == "etcd" else MetaStore(system) as cluster:
@@ -50,7 +52,6 @@ def starts(system: str, rounds: int) -> Samples:
                 found["three new nodes with gateways"].append(gateways.start_s * 1000)
     for name, samples in found.items():
         print(f"{system:8} {name:36} median {statistics.median(samples):6,.0f} ms", flush=True)
-    return found
 
 
 def _measure_idle(system: Comparable) -> Measured:
@@ -60,7 +61,7 @@ def _measure_idle(system: Comparable) -> Measured:
     time.sleep(IDLE_S)
     idle = (system.cpu_seconds() - before) / IDLE_S
     found["idle node, % of a core"] = idle * 100
-    found["empty node, MB"] = system.resident_bytes() / 1e6
+    found[EMPTY_MB] = system.resident_bytes() / 1e6
     return found
 
 
@@ -99,7 +100,7 @@ def _puts(system: Comparable, other: Comparable, seconds: float) -> float:
 def _gateway() -> Measured:
     with Gateways() as gateways:
         gateways.measure(Row("", "put", CLIENTS, 1, is_grpc=True), 1.0)
-        return {"empty node, MB": _children_bytes(gateways.processes[0].pid) / 1e6}
+        return {EMPTY_MB: _children_bytes(gateways.processes[0].pid) / 1e6}
 
 
 def _children_bytes(pid: int) -> int:

@@ -2,6 +2,15 @@
 
 CPU time is that of the client and the folder's node together. The cases are coroutines, so that one
 implementation serves both clients. Each case raises an error unless its work was really done.
+If the ratio of the two sizes is 1, ten times the size costs ten times as much.
+
+* Messages are empty. They are sent in batches, and consumed by an empty function. The outbox uses
+  SQLite, the ORM and the threaded client.
+* Tracing uses the SDK of OpenTelemetry with spans and metrics, but exports nothing.
+* Rows with expired messages and with retries omit the sending. The retries become due at once
+  through `retry_all_now`, and another tenant's message is sent behind them.
+* The long calls all run at once in one consumer, until `cancel(running=True)` stops each of them.
+* The node's CPU time has a resolution of 10 ms, so the idle figures are rough.
 """
 
 import asyncio
@@ -25,7 +34,7 @@ import sqlalchemy as sa
 from benchmark.comparison import Samples
 from benchmark.crowds import cpu_s
 from benchmark.groups import BATCH, LIMIT_S
-from benchmark.pages.tables import property_cells
+from benchmark.pages import tables
 from benchmark.servers import node_of_folder
 from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
@@ -271,23 +280,20 @@ CASES = {
 }
 
 
-def measure(engines: Sequence[str], rounds: int, only: str) -> dict[str, dict[str, Samples]]:
-    """Prints the rows of each engine, and returns their "small" and "large" samples."""
+def measure(engines: Sequence[str], rounds: int, only: str) -> None:
+    """Prints the rows of each engine."""
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or else each start would compile the node
     logging.getLogger("metastore").setLevel(logging.ERROR)  # expiry and retries are logged
-    found: dict[str, dict[str, Samples]] = {}
     for engine in engines:
         print(f"{engine}: a tenth of the size, the whole size, and their ratio", flush=True)
-        found[engine] = {}
         for title, case in CASES.items():
             for route in case.routes:
                 if only in (name := f"{case.size:,} {title}, {route}"):
                     rows = asyncio.run(_measure(engine, case, route, rounds))
                     for unit, samples in rows.items():
-                        found[engine][row := f"{name}: {unit}"] = samples
-                        cells = (f"{cell:>24}" for cell in property_cells(samples))
+                        row = f"{name}: {unit}"
+                        cells = (f"{cell:>24}" for cell in _cells(samples))
                         print(f"    {row:72}", *cells, flush=True)
-    return found
 
 
 async def _measure(engine: str, case: Case, name: str, rounds: int) -> dict[str, Samples]:
@@ -327,3 +333,12 @@ def _end_node(folder: str) -> None:
         (node := node_of_folder(folder)).kill()
         while node.status() != psutil.STATUS_ZOMBIE:
             time.sleep(0.01)
+
+
+def _cells(samples: Samples) -> list[str]:
+    """Returns the small and the large figure of a row, and their ratio."""
+    sizes = samples["small"], samples["large"]
+    figures = [(statistics.median(one), min(one), max(one)) for one in sizes]
+    cells = ["{} ({} to {})".format(*map(tables.number, one)) for one in figures]
+    small, large = map(statistics.median, sizes)
+    return [*cells, f"{large / small:.2f}" if small else ""]

@@ -30,15 +30,14 @@ CONSUME = f"a consumer with `concurrency={CONCURRENCY}`"
 BEHIND = f"the same behind {DELAYED:,} delayed messages"
 
 
-def measure(engines: Sequence[str], rounds: int, seconds: float) -> dict[str, Any]:
-    """Prints the rows of each engine, and returns their samples."""
-    return {
-        engine: _measure(engine, rounds, seconds) | idle_consumers.measure(engine, rounds, seconds)
-        for engine in engines
-    }
+def measure(engines: Sequence[str], rounds: int, seconds: float) -> None:
+    """Prints the rows of each engine."""
+    for engine in engines:
+        _measure(engine, rounds, seconds)
+        idle_consumers.measure(engine, rounds, seconds)
 
 
-def _measure(engine: Any, rounds: int, seconds: float) -> dict[str, list[float]]:
+def _measure(engine: Any, rounds: int, seconds: float) -> None:
     samples: dict[str, list[float]] = {TAKE: [], CONSUME: [], BEHIND: []}
     with (
         tempfile.TemporaryDirectory(prefix="metastore-bench-") as folder,
@@ -53,7 +52,6 @@ def _measure(engine: Any, rounds: int, seconds: float) -> dict[str, list[float]]
     print(f"{engine}, messages per second")
     for name, values in samples.items():
         print(f"    {name:42} {statistics.median(values):8,.0f}", flush=True)
-    return samples
 
 
 def _add(store: Client, count: int, delay_s: float = 0) -> None:

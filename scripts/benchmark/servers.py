@@ -7,7 +7,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self
 
 import psutil
 
@@ -16,8 +16,6 @@ from metastore.testing.waiting import eventually
 
 LOOPBACK = "127.0.0.1"
 WAIT_S = 120.0
-
-T = TypeVar("T")
 
 
 def node_of_folder(folder: str) -> psutil.Process:
@@ -132,7 +130,7 @@ class Servers:
         times = [psutil.Process(one.pid).cpu_times() for one in self.processes.values()]
         return sum(used.user + used.system for used in times) / len(times)
 
-    def _wait_for(self, what: str, condition: Callable[[], T | None]) -> T:
+    def _wait_for[T](self, what: str, condition: Callable[[], T | None]) -> T:
         def look() -> T | None:
             found = condition()
             for process in () if found else self.processes.values():

@@ -1,13 +1,13 @@
 """Measures how long puts take while some disks are slow.
 
 Each fault has two rows. The slowest put alone would not distinguish a cluster that pauses once from
-a cluster that stays slow. Each sample has a new cluster, because nodes remember slow disks.
+a cluster that stays slow. Each sample has a new cluster, because nodes remember slow disks. The
+load is too light to cause a snapshot, which would stop a RocksDB node for about 30 syncs.
 """
 
 import random
 import statistics
 import time
-from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import NamedTuple
@@ -21,7 +21,7 @@ from integration.support.hardware.slow_syncs import slow_syncs
 
 EARLY_S, LATE_S = 15.0, 10.0  # the two periods in which puts begin
 PACE_S = 0.05  # between an acknowledgement and the next put
-GIVE_UP_MS = 60_000  # also the stored figure of a put that was not acknowledged
+GIVE_UP_MS = 60_000  # also the figure of a put that was not acknowledged
 
 
 class Fault(NamedTuple):
@@ -36,19 +36,16 @@ FAULTS = (
 )
 
 
-def measure(systems: Sequence[str], rounds: int) -> dict[str, dict[str, list[float]]]:
-    """Prints the results, and returns the milliseconds of each round, by system and row."""
-    results: dict[str, dict[str, list[float]]] = {name: defaultdict(list) for name in systems}
+def measure(systems: Sequence[str], rounds: int) -> None:
+    """Prints the milliseconds of each round."""
     for fault in FAULTS * rounds:
         for system in systems:
             for figure, took_ms in _sample(system, fault).items():
                 row = f"{fault.name}: {figure}"
-                results[system][row].append(took_ms)
-                print(f"{system:8} {row:80} {shown(took_ms):>11} ms", flush=True)
-    return results
+                print(f"{system:8} {row:80} {_shown(took_ms):>11} ms", flush=True)
 
 
-def shown(took_ms: float) -> str:
+def _shown(took_ms: float) -> str:
     return f"{took_ms:,.0f}" if took_ms < GIVE_UP_MS else f"over {GIVE_UP_MS:,}"
 
 

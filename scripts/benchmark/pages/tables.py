@@ -6,9 +6,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmark import comparison, crowds, slow_disks
+from benchmark import comparison, incidents
 from benchmark.comparison import Samples
-from benchmark.failover import ELECTION_TIMEOUT_MS
 from benchmark.programs import rows as programs
 from benchmark.programs.libraries import ATTEMPT_S
 from benchmark.rivals import rows as rivals
@@ -17,7 +16,13 @@ from benchmark.rivals.libraries import SLOTS
 Results = Mapping[str, Any]
 
 TIE_SHARE = 0.1  # short rounds cannot rank figures that differ by less
-TITLES = {"memory": "memory", "rocksdb": "RocksDB", "etcd": "etcd"}
+TITLES = {
+    "memory": "memory",
+    "rocksdb": "RocksDB",
+    "etcd": "etcd",
+    "redis": "Redis with `appendfsync always`",
+}
+ROWS_OF_PROGRAMS = ("puts, 1 client", "gets, 1 client")  # of `speed`; their rates would stand twice
 README_TITLES = {  # by the name of the servers
     "folder": "MetaStore folder",
     "syncing Redis": "Redis, syncing",
@@ -50,7 +55,7 @@ minutes. Compare the systems within a row, and not the figures of different rows
 ## What a Python program gets
 
 {programs_context}
-Versions: {versions}.
+Versions: {programs_versions}.
 
 ![The rows of the table as bars](programs.svg)
 
@@ -58,7 +63,7 @@ Versions: {versions}.
 
 The best figure of the replicated systems is bold, and so is that of the single servers, but only if
 its worst round beats the best one of the others, and its median leads by more than a tenth.
-{skipped}
+{programs_skipped}
 * The replicated systems have three nodes. MetaStore uses the memory engine, and `metastore.open`
   has one node. All servers have their default settings, except the Redis that syncs. Each system is
   warmed up, the JVM longest.
@@ -86,81 +91,17 @@ its worst round beats the best one of the others, and its median leads by more t
   smaller lead is not bold.
 * A silent leader is stopped with SIGSTOP. The default timeout for this is 1 s in MetaStore and in
   etcd, and 10 s in ZooKeeper.
-{rivals}{calls}{queues}{groups}{properties}{crowds}{age}
-## Failover
 
-{failover_context}
-
-The milliseconds from a signal to the leader until the next acknowledged write, with the default
-election timeout of {timeout_ms:,} ms. The range of all failures is in brackets.
-
-{failover}
-
-Our client uses nodes without gateways. The client of etcd is aetcd, at a member that survives. Half
-load is half of the puts per second that 64 tasks of a Python program get from this system.
-
-## Slow disks
-
-{disks_context}
-
-The milliseconds that a put takes, with its retries, while strace delays each `fsync` and
-`fdatasync` of some nodes. The range of all rounds is in brackets.
-
-{disks}
-
-* One program puts one value after the other for 25 s, and the fault lasts until its last put ends.
-  The slowest put is the longest pause. The typical put is the median of the last 10 s, and shows
-  whether the cluster stays slow. The program gives up a put after 60 s, for example if no leader
-  is elected.
-* Each round has three new nodes with default timeouts. The load is too light to cause a snapshot,
-  which would stop a RocksDB node for about 30 syncs.
-* The client of etcd is aetcd, at a follower. If the leader is slow, it begins another attempt after
-  each 100 ms without a reply. If the followers are slow, that would make etcd slower, so it repeats
-  a put only after an error. The program with our asyncio client always waits for an error.
-
-## Starting and catching up
-
-{starts_context}
-
-The milliseconds from the start of the processes until every node serves and has caught up.
-
-{starts}
-
-## Speed under load generators
-
-{speed_context}
-
-Each system has three nodes. Every write is synced, except by PySyncObj. The figures are requests
-per second. The systems take turns, and the ratios are medians of the rounds.
-
-![Speed compared with etcd](ratios.svg)
-
-{speed}
-
-## Size
-
-{size_context}
-
-{size}
-
-The process of one gateway has {gateway_mb:.0f} MB.
-
-## The machine
-
-{machines}
-"""
-
-RIVALS = """
 ## Task queues
 
-{context}
-Versions: {versions}.
+{rivals_context}
+Versions: {rivals_versions}.
 
 One program sends tasks, and one worker process runs up to {slots} of them at once. The tasks
 are empty unless a row says otherwise, and every system syncs each write.
 
-{table}
-{skipped}
+{rivals}
+{rivals_skipped}
 * Only MetaStore and procrastinate can keep an order per key, and only the three nodes replicate.
 * dramatiq prefetches two tasks for each thread, so a task can wait behind a slow one while another
   worker is idle. An idle worker polls Redis, as huey's threads poll SQLite.
@@ -170,86 +111,25 @@ are empty unless a row says otherwise, and every system syncs each write.
   Its worker also runs the relay, and its backlog begins in the table.
 * procrastinate and pgqueuer use Postgres, and run coroutines. pgqueuer has asyncpg and uvloop.
   dramatiq and huey use threads, and Redis has `appendfsync always`.
-"""
 
-CALLS = """
 ## Everyday calls
 
-{context}
+{calls_context}
 
 The milliseconds of CPU time in the program, the processes that it starts and its folder's node
 together. Rows that mostly wait show the elapsed time instead. Modules are compiled. The tests use
 the default cluster of the pytest plugin in both columns.
 
-{table}
-"""
+{calls}
 
-QUEUES = """
-## Queues
+## Memory and restart time
 
-{context}
+{age_context}
 
-The empty messages per second that one program processes with `metastore.open`.
-Rows with idle consumers show one message at a time instead: the CPU time that it adds to the node
-and all consumer processes, and the median delay from `put` to the start of its function.
+A folder's node after Celery has used it, with default settings.
 
-{table}
-"""
-
-GROUPS = """
-## Groups and unique names
-
-{context}
-
-The CPU time in the client and the folder's node together. A message is sent in a batch, and
-consumed by an empty function. A claim includes a `put` and a `done`, so that the queue keeps its
-size. The ratios are medians of the rounds.
-
-{table}
-"""
-
-PROPERTIES = """
-## Options of a message
-
-{context}
-
-Each row runs at the size in its name, and at a tenth of that size. If the ratio of the two is 1,
-ten times the size costs ten times as much. CPU time is that of the client and the folder's node
-together. The range of all rounds is in brackets.
-
-{table}
-
-* Messages are empty. They are sent in batches, and consumed by an empty function with
-  `concurrency=16`. The outbox uses SQLite, the ORM and the threaded client.
-* Rows with groups have 20 of them, and the `group_limit` is 3.
-* Tracing uses the SDK of OpenTelemetry with spans and metrics, but exports nothing.
-* Rows with expired messages and with retries omit the sending. The retries become due at once
-  through `retry_all_now`, and another tenant's message is sent behind them.
-* The long calls all run at once in one consumer, until `cancel(running=True)` stops each of them.
-* The node's CPU time has a resolution of 10 ms, so the idle figures are rough.
-"""
-
-CROWDS = """
-## Crowds
-
-{context}
-
-The CPU time of one call, in the client and the folder's node together, when many asyncio tasks of
-one process use the same name at once. Each task enters `async with` once, with an empty block. The
-rate limit allows {permits_per_s:,} permits per second. The ratios are medians of the rounds.
-
-{table}
-"""
-
-AGE = """
-## Age
-
-{context}
-
-The restart time and the memory of a folder's node after Celery has used it, with default settings.
-
-{table}
-{skipped}
+{age}
+{age_skipped}
 * A restart lasts from the start of the process until the first answered read. For MetaStore, that
   is `metastore.open` and a `get`, including the start of Python, with compiled bytecode. The files
   are in the page cache.
@@ -266,35 +146,56 @@ The restart time and the memory of a folder's node after Celery has used it, wit
 * Redis syncs each write, because with its default settings it loses data when it is killed.
 * The last row comes from one run of a real worker, with results, on a new store. It is
   `write_bytes` of the server process, which counts at least a whole page for each sync.
+
+{size_context}
+
+One of three nodes, beside a member of etcd. The process of a gateway adds {gateway_mb:.0f} MB.
+
+{size}
+
+## Speed under load generators
+
+{speed_context}
+
+The requests per second that three nodes serve if no client library slows them down. With "x 16",
+each client keeps 16 requests in flight. The systems take turns, and the ratios are medians of the
+rounds.
+
+![Speed compared with etcd](ratios.svg)
+
+{speed}
+
+For the rates of one client, see [what a Python program gets](#what-a-python-program-gets). One
+client of PySyncObj makes {pysyncobj} puts per second, which are not synced.
+
+## The machine
+
+{machines}
+
+`scripts/bench --help` lists further benchmarks, which are for developers.
 """
 
 
 def write(results: Results, root: Path) -> None:
     """Writes both pages in the project at `root`."""
-    size = results["size"]["systems"]
+    size, speed = results["size"]["systems"], results["speed"]["rows"]
+    fields = {}
+    for part, measured in results.items():
+        fields[f"{part}_context"] = _context(part, measured)
+        fields[f"{part}_versions"] = ", ".join(measured.get("versions", ()))
+        fields[f"{part}_skipped"] = "".join(f"\n{one}\n" for one in measured.get("skipped", ()))
     page = PAGE.format(
-        **{f"{part}_context": _context(part, results[part]) for part in results},
+        **fields,
         programs=_programs(results["programs"]["rows"]),
-        versions=", ".join(results["programs"]["versions"]),
-        skipped="".join(f"{sentence}\n" for sentence in results["programs"]["skipped"]),
-        rivals=_rivals(results["rivals"]),
+        rivals=_rivals(results["rivals"]["rows"]),
+        slots=SLOTS,
+        calls=_calls(results["calls"]["rows"]),
+        age=_medians(results["age"]["systems"]),
+        size=_size(size),
+        gateway_mb=size["gateway"][incidents.EMPTY_MB],
+        speed=_speed(speed),
+        pysyncobj=number(statistics.median(speed[ROWS_OF_PROGRAMS[0]]["pysyncobj"])),
         machines=_machines(results),
-        calls=_calls(results["calls"]) if "calls" in results else "",
-        queues=_queues(results["queues"]) if "queues" in results else "",
-        groups=_groups(results["groups"]) if "groups" in results else "",
-        properties=_properties(results["properties"]) if "properties" in results else "",
-        crowds=_crowds(results["crowds"]) if "crowds" in results else "",
-        age=_age(results["age"]) if "age" in results else "",
-        timeout_ms=ELECTION_TIMEOUT_MS,
-        failover=_with_ranges(results["failover"]["systems"]),
-        disks=_disks(results["disks"]["systems"]),
-        starts=_with_ranges(results["starts"]["systems"]),
-        speed=_speed(results["speed"]["rows"]),
-        size=_table(
-            TITLES.values(),
-            ([name, *(number(size[system][name]) for system in TITLES)] for name in size["etcd"]),
-        ),
-        gateway_mb=size["gateway"]["empty node, MB"],
     )
     (root / "docs" / "benchmarks" / "README.md").write_text(page)
     readme = root / "README.md"
@@ -305,15 +206,6 @@ def write(results: Results, root: Path) -> None:
 def number(value: float) -> str:
     """Returns a number with three significant digits at most."""
     return f"{float(f'{value:.3g}'):,.0f}" if value >= 100 else f"{value:.3g}"
-
-
-def property_cells(samples: Samples) -> list[str]:
-    """Returns the small and the large figure of a row of `properties`, and their ratio."""
-    sizes = samples["small"], samples["large"]
-    figures = [(statistics.median(one), min(one), max(one)) for one in sizes]
-    cells = ["{} ({} to {})".format(*map(number, one)) for one in figures]
-    small, large = map(statistics.median, sizes)
-    return [*cells, f"{large / small:.2f}" if small else ""]
 
 
 def _context(part: str, measured: Results) -> str:
@@ -404,39 +296,15 @@ def _readme_table(rows: Mapping[str, Samples], backlog: Samples) -> str:
     return _table((README_TITLES[column[0].servers] for column in columns), lines)
 
 
-def _with_ranges(systems: Mapping[str, Samples]) -> str:
-    """Returns a table of the medians, with the range of the samples in brackets."""
-
-    def cell(samples: Sequence[float] | None) -> str:
-        if samples is None:
-            return ""
-        return f"{statistics.median(samples):,.0f} ({min(samples):,.0f} to {max(samples):,.0f})"
-
-    lines = [[row, *(cell(systems[name].get(row)) for name in TITLES)] for row in systems["memory"]]
-    counts = [str(min(map(len, systems[name].values()))) for name in TITLES]
-    return _table(TITLES.values(), [*lines, ["samples in each row", *counts]])
-
-
-def _disks(systems: Mapping[str, Samples]) -> str:
-    def cell(samples: Sequence[float]) -> str:
-        # The mean of two middle rounds could turn a put that never ended into a duration.
-        figures = statistics.median_high(samples), min(samples), max(samples)
-        return "{} ({} to {})".format(*map(slow_disks.shown, figures))
-
-    lines = [[row, *(cell(systems[name][row]) for name in TITLES)] for row in systems["memory"]]
-    return _table(TITLES.values(), lines)
-
-
-def _medians(systems: Mapping[str, Samples], titles: Mapping[str, str]) -> str:
+def _medians(systems: Mapping[str, Samples]) -> str:
     lines = (
         [row, *(number(statistics.median(rows[row])) for rows in systems.values())]
         for row in next(iter(systems.values()))
     )
-    return _table([titles[name] for name in systems], lines)
+    return _table([TITLES[name] for name in systems], lines)
 
 
-def _rivals(measured: Results) -> str:
-    rows = measured["rows"]
+def _rivals(rows: Mapping[str, Samples]) -> str:
     lines = (
         [
             peer,
@@ -444,69 +312,30 @@ def _rivals(measured: Results) -> str:
         ]
         for peer in rows[rivals.SEND]
     )
-    return RIVALS.format(
-        context=_context("rivals", measured),
-        versions=", ".join(measured["versions"]),
-        slots=SLOTS,
-        table=_table(rows, lines),
-        skipped="".join(f"\n{sentence}\n" for sentence in measured["skipped"]),
-    )
+    return _table(rows, lines)
 
 
-def _calls(measured: Results) -> str:
-    rows = measured["rows"]
+def _calls(rows: Mapping[str, Samples]) -> str:
     engines = next(iter(rows.values()))
-    table = _medians({one: {row: rows[row][one] for row in rows} for one in engines}, TITLES)
-    return CALLS.format(context=_context("calls", measured), table=table)
+    return _medians({one: {row: rows[row][one] for row in rows} for one in engines})
 
 
-def _queues(measured: Results) -> str:
-    table = _medians(measured["systems"], TITLES)
-    return QUEUES.format(context=_context("queues", measured), table=table)
-
-
-def _groups(measured: Results) -> str:
-    table = _medians(measured["systems"], TITLES)
-    return GROUPS.format(context=_context("groups", measured), table=table)
-
-
-def _properties(measured: Results) -> str:
-    systems = measured["systems"]
-    titles = (
-        title for one in systems for title in (f"{TITLES[one]}, a tenth", TITLES[one], "ratio")
-    )
-    lines = (
-        [row, *(cell for rows in systems.values() for cell in property_cells(rows[row]))]
-        for row in next(iter(systems.values()))
-    )
-    return PROPERTIES.format(context=_context("properties", measured), table=_table(titles, lines))
-
-
-def _crowds(measured: Results) -> str:
-    return CROWDS.format(
-        context=_context("crowds", measured),
-        permits_per_s=crowds.PERMITS_PER_S,
-        table=_medians(measured["systems"], TITLES),
-    )
-
-
-def _age(measured: Results) -> str:
-    systems = measured["systems"]
-    titles = TITLES | {"redis": "Redis with `appendfsync always`"}
-    return AGE.format(
-        context=_context("age", measured),
-        table=_medians(systems, titles),
-        skipped="".join(f"\n{sentence}\n" for sentence in measured["skipped"]),
-    )
+def _size(systems: Mapping[str, incidents.Measured]) -> str:
+    """Omits the empty node and the restart, which the table of `age` has."""
+    names = [n for n in systems["etcd"] if n != incidents.EMPTY_MB and not n.startswith("restart")]
+    shown = ("memory", "rocksdb", "etcd")
+    lines = ([name, *(number(systems[one][name]) for one in shown)] for name in names)
+    return _table((TITLES[one] for one in shown), lines)
 
 
 def _speed(rows: Mapping[str, Samples]) -> str:
-    systems = ("memory", "rocksdb", "gateway", "etcd", "pysyncobj")
+    systems = ("memory", "rocksdb", "gateway", "etcd")
     lines = []
     for name, samples in rows.items():
         own = comparison.column_of(samples)
         ratios = [comparison.ratio_or_none(samples, one, "etcd") for one in (own, "rocksdb")]
-        cells = [f"{statistics.median(samples[s]):,.0f}" if s in samples else "" for s in systems]
+        rates = {} if name in ROWS_OF_PROGRAMS else samples
+        cells = [number(statistics.median(rates[s])) if s in rates else "" for s in systems]
         lines.append([name, *cells, *("" if r is None else f"{r:.2f}" for r in ratios)])
-    titles = ("memory", "RocksDB", "gateway", "etcd", "PySyncObj")
+    titles = ("memory", "RocksDB", "gateway", "etcd")
     return _table((*titles, "memory or gateway : etcd", "RocksDB : etcd"), lines)

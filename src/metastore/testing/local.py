@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Self
 
 import zmq
 
@@ -35,8 +35,6 @@ from metastore.transport.protocol.detailed_status import (
 
 REPLY_S_MAX = 0.5
 _HTTP_S_MAX = 2.0
-
-T = TypeVar("T")
 
 
 START_S_MAX = 60.0
@@ -275,7 +273,7 @@ class LocalCluster(Nodes):
 
     # Waiting
 
-    def wait_for(
+    def wait_for[T](
         self, what: str, condition: Callable[[], T | None], timeout_s: float = WAIT_S
     ) -> T:
         """Waits until the condition returns a true value, and returns this value.
