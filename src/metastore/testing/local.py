@@ -260,11 +260,14 @@ class LocalCluster(Nodes):
 
     def serves_etcd(self, node_id: int) -> bool:
         """Returns whether the etcd gateway of the node reports that it is healthy."""
+        return self._gateway_has(node_id, "/health")
+
+    def _gateway_has(self, node_id: int, page: str) -> bool:
         connection = http.client.HTTPConnection(
             LOOPBACK, self._ports[node_id].ports["etcd"], timeout=_HTTP_S_MAX
         )
         try:
-            connection.request("GET", "/health")
+            connection.request("GET", page)
             return connection.getresponse().status == http.HTTPStatus.OK
         except OSError, http.client.HTTPException:
             return False
@@ -341,8 +344,10 @@ class LocalCluster(Nodes):
 
         self.wait_for(f"nodes {sorted(left)} have started", all_reply, timeout_s)
         if self._has_etcd:
+            # A gateway cannot be healthy without a quorum.
+            page = "/health" if len(self.running) * 2 > len(self.node_ids) else "/version"
             for node_id in node_ids:
-                served = partial(self.serves_etcd, node_id)
+                served = partial(self._gateway_has, node_id, page)
                 self.wait_for(f"the gateway of node {node_id} is serving", served, timeout_s)
 
     def stop(self, *node_ids: int) -> None:

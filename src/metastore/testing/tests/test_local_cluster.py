@@ -357,3 +357,13 @@ def test_a_cluster_with_a_secret_serves_only_its_own_clients() -> None:
 def test_the_files_in_settings_do_not_depend_on_a_later_working_directory() -> None:
     settings = checked_settings({"etcd_cert_file": "cert.pem", "sync": "never"})
     assert settings == {"etcd_cert_file": Path.cwd() / "cert.pem", "sync": "never"}
+
+
+@pytest.mark.extended
+def test_a_node_with_a_gateway_starts_without_a_quorum() -> None:
+    with LocalCluster(3, etcd=True) as cluster:
+        cluster.kill(1, 2, 3)
+        cluster.start(1)
+        assert not cluster.serves_etcd(1)
+        cluster.start(2)
+        assert cluster.serves_etcd(2)
