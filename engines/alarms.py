@@ -10,7 +10,7 @@ The quarantined replica still applies all entries, like the others.
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from metastore.transport.protocol.failures import Reason
 from metastore.transport.protocol.operations import Alarm, Operation
@@ -18,8 +18,8 @@ from metastore.transport.protocol.results import Result
 
 # Returns a Result, or None for an operation that the leader itself proposed. An operation that can
 # delete keys returns this value through records.Sliced.
-Execute: TypeAlias = Callable[[Any], Any]
-Table: TypeAlias = Mapping[type[Operation], Execute]
+type Execute = Callable[[Any], Any]
+type Table = Mapping[type[Operation], Execute]
 
 
 class Alarms:

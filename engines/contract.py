@@ -4,7 +4,7 @@ Engines import nothing from `node`. The types of the node match these protocols 
 """
 
 from collections.abc import Sequence
-from typing import Protocol, TypeAlias, runtime_checkable
+from typing import Protocol, runtime_checkable
 
 from msgspec import Struct
 
@@ -122,10 +122,10 @@ class Applied(Struct, frozen=True):
     replies: Sequence[bytes]
 
 
-Event: TypeAlias = tuple[KeyValue, KeyValue | None]
+type Event = tuple[KeyValue, KeyValue | None]
 """(new version, previous live version or None). After a delete, the new version is a tombstone."""
 
-KeySpan: TypeAlias = tuple[bytes, bytes]
+type KeySpan = tuple[bytes, bytes]
 """The keys from the first to the last one, both included."""
 
 

@@ -6,17 +6,15 @@ are written once, on top of this protocol. So an engine only has to store record
 """
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from typing import Final, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from metastore.transport.protocol import rules
 
-T = TypeVar("T")
-
-Sliced: TypeAlias = Generator[None, None, T]
+type Sliced[T] = Generator[None, None, T]
 """Work that may take long. Each `next` carries out one slice. The generator returns the result,
 which does not depend on the size of the slices."""
 
-ChangePosition: TypeAlias = tuple[int, int]
+type ChangePosition = tuple[int, int]
 """A position in the list of changes: (revision, number of earlier changes of this revision)."""
 
 KeyValue: TypeAlias = tuple[bytes, bytes, int, int, int, int]

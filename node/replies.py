@@ -7,7 +7,7 @@ contains the node id of the leader, so that the client can send its request ther
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from itertools import groupby
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from msgspec import Struct
 
@@ -18,7 +18,7 @@ from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode
 from metastore.transport.protocol.operations import Operation
 
-Waiter: TypeAlias = tuple[bytes, int]
+type Waiter = tuple[bytes, int]
 """A request that waits for its reply: (id of the client's connection, request id)."""
 ANSWERED: Waiter = (b"", 0)  # the placeholder for a request that was already answered
 # The start of the identity of another node's client. Only libzmq creates ids that begin with a zero

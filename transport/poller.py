@@ -13,13 +13,11 @@ import math
 import select
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property
-from typing import TypeAlias, TypeVar, cast
+from typing import cast
 
 import zmq
 
 from metastore.transport.sockets import Socket, has_message, send_frames
-
-T = TypeVar("T")
 
 WAIT_S_MAX = 3600.0  # caps the timeout, because the system call rejects very large values
 
@@ -58,7 +56,7 @@ class PolledSocket:
         self.was_used = result or self.awaits_capacity
         return result
 
-    def receive_all(self, receive_one: Callable[[Socket], T]) -> Iterator[T]:
+    def receive_all[T](self, receive_one: Callable[[Socket], T]) -> Iterator[T]:
         """Yields the result of `receive_one(socket)` for each message that has arrived. The caller
         may stop early; the next wait then ends at once."""
         self.was_used = True
@@ -73,7 +71,7 @@ class PolledSocket:
         self.was_used = self.awaits_capacity
 
 
-Source: TypeAlias = PolledSocket | int  # a socket, or a file descriptor
+type Source = PolledSocket | int  # a socket, or a file descriptor
 
 
 class Poller:

@@ -12,7 +12,7 @@ from metastore.transport.limits import (
 )
 
 OTHER_REASON = "other"
-Counts = dict[str, dict[str, int]]
+type Counts = dict[str, dict[str, int]]
 
 LOG = escaping_logger("metastore.transport.handshakes")
 

@@ -11,7 +11,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import zmq
 
@@ -39,8 +39,8 @@ from metastore.transport.sockets import (
 FRAME_BYTES_MAX = 1 << 20  # ample for the largest reply between nodes, the member list
 QUEUE_MAX = 16
 
-Reply: TypeAlias = envelope.NodeFrame | NodeBackupFrame
-Wait: TypeAlias = Callable[[zmq.Poller, float], bool]
+type Reply = envelope.NodeFrame | NodeBackupFrame
+type Wait = Callable[[zmq.Poller, float], bool]
 """(poller, seconds) -> whether a socket of the poller became ready in this time."""
 
 

@@ -12,7 +12,7 @@ import zmq
 
 from metastore.transport.sockets import Context, Socket, close_router, inproc_address
 
-Died = Callable[[BaseException], None]
+type Died = Callable[[BaseException], None]
 """Called once, from the thread, if an exception ends the thread."""
 
 

@@ -9,7 +9,6 @@ import os
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TypeAlias
 
 import zmq
 
@@ -19,9 +18,9 @@ from metastore.transport.dialing import connect_socket
 from metastore.transport.encryption.curve_keys import CurveClient, CurveServer, Keys
 from metastore.transport.errors import ListenFailed
 
-Socket: TypeAlias = "zmq.Socket[bytes]"
-Context: TypeAlias = "zmq.Context[zmq.Socket[bytes]]"
-MonitorHook: TypeAlias = "Callable[[Socket], None] | None"
+type Socket = zmq.Socket[bytes]
+type Context = zmq.Context[zmq.Socket[bytes]]
+type MonitorHook = Callable[[Socket], None] | None
 
 # Plain ints, because combining pyzmq's enum flags costs a microsecond per frame on the hot path.
 NOBLOCK = int(zmq.NOBLOCK)

@@ -29,7 +29,7 @@ _ALLOWED, _REFUSED, _FAILED = b"200", b"400", b"500"
 _REQUEST_FRAMES = 8  # the number of frames before the credentials in a ZAP request
 _TEXT_BYTES_MAX = 255
 
-Allow = Callable[[str, str], str]
+type Allow = Callable[[str, str], str]
 """(domain, public key in Z85) -> "" if the key is allowed, else the reason of the refusal. The
 handler's thread calls this function, so it must not block."""
 

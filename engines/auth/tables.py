@@ -4,7 +4,7 @@ A change of a user or a role rewrites one row. This module does not check whethe
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import msgpack
 
@@ -22,10 +22,10 @@ SCALARS_ROW = AUTH_ROW + b"scalars"
 TOKEN_ROW = AUTH_ROW + b"token/"
 USER_ROW = AUTH_ROW + b"user/"
 
-Grant: TypeAlias = tuple[int, bytes, bytes]
+type Grant = tuple[int, bytes, bytes]
 """(permission, key, range_end)"""
 
-Role: TypeAlias = tuple[Grant, ...]
+type Role = tuple[Grant, ...]
 """The permissions of a role by ascending (key, range_end). Each (key, range_end) occurs once."""
 
 

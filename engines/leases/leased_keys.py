@@ -8,7 +8,7 @@ memory of a node do not grow with the number of leased keys.
 import struct
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Protocol, TypeAlias, TypeVar
+from typing import Protocol
 
 from sortedcontainers import SortedList
 
@@ -26,14 +26,12 @@ LISTED_KEYS_MAX = 20_000
 CACHED_KEYS_MAX = 8
 LOADED_AT_ONCE = 64  # the page size that `first_rows` uses for leases with few keys
 
-KeyList: TypeAlias = list[bytes] | SortedList
+type KeyList = list[bytes] | SortedList
 """Keys in ascending order. A plain list needs less memory, but an insertion moves all later
 keys."""
 
-Attached: TypeAlias = Iterable[tuple[int, list[bytes]]]
+type Attached = Iterable[tuple[int, list[bytes]]]
 """Leases with their keys in ascending order, as found in the records of a snapshot."""
-
-Handle = TypeVar("Handle")
 
 
 class LeasedRows(Protocol):
@@ -56,7 +54,7 @@ def leased_row(lease: int, key: bytes = b"") -> bytes:
     return LEASED_ROW + LEASE_ID.pack(lease) + key
 
 
-class LeasedKeys(Protocol[Handle]):
+class LeasedKeys[Handle](Protocol):
     """Stores the keys of all leases.
 
     The table of leases keeps a *handle* with each lease, which only these methods interpret. The

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from threading import Lock
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from metastore.engines.contract import (
     RaftNode,
@@ -86,8 +86,6 @@ def _load(reader: SnapshotReader) -> Loaded:
     state.keys.size_bytes = reader.footer.version_bytes
     return Loaded(header.meta, records, state)
 
-
-T = TypeVar("T")
 
 _RECLAIMER = "reclaimer"
 
@@ -247,7 +245,7 @@ class MemoryStore(Store):
                 return
         before.free_incrementally()
 
-    def _start(self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None:
+    def _start[T](self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None:
         """Starts background work on records that have just been frozen. Pauses compaction until the
         work ends, because compacted versions would be missing from the frozen records."""
         keys = self._state.keys

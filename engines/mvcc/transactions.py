@@ -205,7 +205,7 @@ class Resolver:
 
 
 PlainOperation: TypeAlias = Put | DeleteRange | Range
-_Step: TypeAlias = "PlainOperation | Resolved | _Branch"
+type _Step = PlainOperation | Resolved | _Branch
 
 
 class _Branch(NamedTuple):

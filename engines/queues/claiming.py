@@ -46,7 +46,7 @@ from metastore.transport.protocol.results import ClaimOk, ExtendedClaimOk, Group
 # A peek cannot pause, so its budget is small. It is enough to count QUEUE_LIMIT_MAX claims.
 PEEK_WORK_MAX = 16 << 20
 
-_Messages = list[tuple[bytes, int, bytes, bytes]]  # see ClaimOk.messages
+type _Messages = list[tuple[bytes, int, bytes, bytes]]  # see ClaimOk.messages
 
 
 class Outlook(NamedTuple):

@@ -8,7 +8,7 @@ whatever its engine, its caches and the progress of its compaction.
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from metastore.engines.meter import LOOKUP_PACE, SEARCH_PACE, Meter
 from metastore.engines.records import (
@@ -24,7 +24,7 @@ from metastore.engines.records import (
 )
 from metastore.transport.protocol import rules
 
-Pages: TypeAlias = Iterator[list[KeyValue]]
+type Pages = Iterator[list[KeyValue]]
 """Records in key order. The caller should pause between pages, which can be empty."""
 
 

@@ -9,14 +9,13 @@ from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from itertools import chain
 from operator import itemgetter
-from typing import TypeAlias
 
 from msgspec import Struct
 
 from metastore.engines.records import Sliced, next_page_keys
 from metastore.transport.protocol import rules
 
-Read: TypeAlias = Callable[[bytes, bytes | None, int], list[tuple[bytes, bytes]]]
+type Read = Callable[[bytes, bytes | None, int], list[tuple[bytes, bytes]]]
 """Returns the first rows from a start to an end, at most a given number."""
 
 RANGES_MAX = 16

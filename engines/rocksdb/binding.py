@@ -12,17 +12,17 @@ from itertools import islice
 from pathlib import Path
 from threading import Lock
 from time import sleep
-from typing import Protocol, TypeAlias, TypeVar, cast
+from typing import Protocol, cast
 from weakref import WeakSet
 
 from metastore.base.system import free_disk_bytes
 from metastore.engines.contract import StorageDamaged, StorageFailed
 from metastore.engines.rocksdb.wal_check import find_lost_record_or_none
 
-Row: TypeAlias = tuple[bytes, bytes]
-Write: TypeAlias = tuple[str, bytes, bytes | None]
+type Row = tuple[bytes, bytes]
+type Write = tuple[str, bytes, bytes | None]
 """(family, key, value). The key is deleted if the value is None."""
-OnTombstones: TypeAlias = Callable[[bytes, bytes], None]
+type OnTombstones = Callable[[bytes, bytes], None]
 """Receives (start, end) of a key range without rows in which many rows were deleted. RocksDB visits
 each deleted row again in every scan until RocksDB has merged its files. A binding is allowed to
 report no tombstone ranges."""
@@ -60,8 +60,6 @@ WAL_LIMITS = (
 )
 ITERATOR_WAIT_S = 0.001
 DEFAULT_FAMILY = "default"  # every RocksDB database has this column family; it holds no user data
-
-T = TypeVar("T")
 
 
 class EngineMissing(Exception):
@@ -171,7 +169,7 @@ def translated(doing: str, error: Exception) -> StorageDamaged | StorageFailed:
     return StorageDamaged(text) if "Corruption" in str(error) else StorageFailed(text)
 
 
-Opener: TypeAlias = Callable[[Path, bool, int, int], Binding]
+type Opener = Callable[[Path, bool, int, int], Binding]
 """(path, read_only, cache_bytes, write_buffer_bytes)."""
 
 
@@ -293,7 +291,7 @@ def end_iterators(iterators: Sequence[Generator[Row]]) -> None:
                 sleep(ITERATOR_WAIT_S)
 
 
-class OpenIterator(Iterator[T]):
+class OpenIterator[T](Iterator[T]):
     """Yields the items of `source`. Releases `source` at its end, after an error, or when the
     iterator is closed."""
 
@@ -331,9 +329,9 @@ class OpenIterators:
     def __init__(self) -> None:
         self._open: WeakSet[OpenIterator[object]] = WeakSet()
 
-    def start(self, source: Iterator[T]) -> OpenIterator[T]:
+    def start[T](self, source: Iterator[T]) -> OpenIterator[T]:
         iterator = OpenIterator(source)
-        self._open.add(iterator)  # type: ignore[arg-type]  # the set mixes item types
+        self._open.add(iterator)
         return iterator
 
     def close(self) -> None:

@@ -14,7 +14,7 @@ encoding of the whole tuple, including the key, so the value alone is enough to 
 import struct
 from collections.abc import Callable, Sequence
 from operator import itemgetter
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import msgspec
 
@@ -31,7 +31,7 @@ _pack: Callable[[object], bytes] = msgspec.msgpack.Encoder().encode
 _unpack_record: Callable[[bytes], KeyValue] = msgspec.msgpack.Decoder(KeyValue).decode
 
 
-Change: TypeAlias = tuple[int, int, bytes, int, int, bool]
+type Change = tuple[int, int, bytes, int, int, bool]
 """(revision, position in the revision, key, older_revision, older_bytes, is_tombstone).
 
 With the last three fields, compaction does not have to read versions. `older_revision` is the

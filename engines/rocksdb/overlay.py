@@ -10,7 +10,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import chain, islice, repeat
 from operator import itemgetter
-from typing import TypeAlias
 
 from sortedcontainers import SortedDict, SortedList
 
@@ -21,7 +20,7 @@ MANY = 100  # the minimum number of rows for which `set_all` uses a bulk update
 # range that it skips.
 TOMBSTONE_RANGES_MAX = 64
 
-Piece: TypeAlias = tuple[bytes, bytes | None]
+type Piece = tuple[bytes, bytes | None]
 """[start, end). If the end is None, the piece has no upper limit."""
 
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import groupby, islice, repeat, takewhile
 from operator import itemgetter
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from metastore.engines.contract import StorageDamaged
 from metastore.engines.reading.range_counts import RangeCounts
@@ -118,7 +118,7 @@ class ChangeList:
         added.clear()
 
 
-_Version: TypeAlias = tuple[bytes, int, bytes]
+type _Version = tuple[bytes, int, bytes]
 """(key, mod_revision, encoded record). A live version has _NEWEST instead of its revision, which is
 known only after the record is decoded."""
 

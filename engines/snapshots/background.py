@@ -9,14 +9,12 @@ from collections import Counter
 from collections.abc import Callable
 from enum import IntEnum
 from threading import Event, Lock, Thread, local
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 GIVE_WAY_S_MAX = 0.001
 # The pause after each block of a throttled snapshot. A block takes at most about a millisecond, so
 # the writer leaves more than nine tenths of the time to the loop.
 THROTTLE_S = 0.012
-
-T = TypeVar("T")
 
 
 class Pace(IntEnum):
@@ -32,7 +30,7 @@ class Work(Protocol):
 
     See BackgroundWork for the methods without a docstring."""
 
-    def start(self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None: ...
+    def start[T](self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None: ...
     def count(self, name: str) -> int: ...
     def is_closing(self) -> bool: ...
     def pause(self, seconds: float) -> None: ...
@@ -52,7 +50,7 @@ class BackgroundWork:
         self._threads: list[Thread] = []
         self._step = local()  # `began_s` is the CPU time of the thread after its last pause
 
-    def start(self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None:
+    def start[T](self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None:
         """Runs `work` on a new thread with this name. The same thread calls `done` with the result.
 
         When `done` is called, `count` no longer includes this work, so `done` can request more."""
@@ -87,7 +85,7 @@ class BackgroundWork:
         for thread in self._threads:
             thread.join()
 
-    def _run(self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None:
+    def _run[T](self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None:
         try:
             result = work()
         finally:

@@ -28,7 +28,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from itertools import chain
 from pathlib import Path
-from typing import Annotated, Any, BinaryIO, Self, TypeAlias, TypeVar
+from typing import Annotated, Any, BinaryIO, Self, TypeAlias
 
 from msgspec import Meta, Struct
 from msgspec.msgpack import Decoder
@@ -64,8 +64,6 @@ _OrderPart: TypeAlias = Annotated[list[int | bytes], Meta(max_length=1 + BLOCK_I
 _ORDER_PARTS: Decoder[list[list[Any]]] = Decoder(Annotated[list[_OrderPart], _BLOCK_LENGTH])
 _HEADER_FIELDS = Decoder(tuple[int, int, bytes, int, int])
 _FOOTER_FIELDS = Decoder(tuple[int, int, int])
-
-T = TypeVar("T")
 
 
 def encode_blocks(contents: Iterable[tuple[int, object]]) -> Iterator[bytes]:
@@ -122,14 +120,14 @@ class BlockReader:
             yield payload
             self._next = self._block()
 
-    def decoded(self, payload: bytes, decoder: Decoder[T], item: str) -> T:
+    def decoded[T](self, payload: bytes, decoder: Decoder[T], item: str) -> T:
         """Returns the content of a block. `item` names its items in the error message."""
         try:
             return decoder.decode(payload)
         except DECODE_ERRORS as error:
             raise self.damaged(f"invalid {item}: {describe(error)}") from None
 
-    def one(self, kind: int, decoder: Decoder[T]) -> T:
+    def one[T](self, kind: int, decoder: Decoder[T]) -> T:
         """Returns the content of the next block. Raises StorageDamaged unless the block has this
         kind, and the decoder accepts its content."""
         if self._next is None or self._next[0] != kind:
@@ -171,7 +169,7 @@ class BlockReader:
         return data
 
 
-Order: TypeAlias = tuple[int, Sequence[bytes]]
+type Order = tuple[int, Sequence[bytes]]
 """A revision with several changes, and the changed keys in the order of the changes."""
 
 

@@ -24,7 +24,7 @@ from metastore.engines.rocksdb.encoding import encode_record
 from metastore.engines.tests.record_changes import delete, put, versions
 from metastore.engines.tests.rocks_records import PlainRecords, SearchingRecords, rocks_records
 
-Maker = Callable[[], AbstractContextManager[Records]]
+type Maker = Callable[[], AbstractContextManager[Records]]
 
 MAKERS: dict[str, Maker] = {"memory": lambda: nullcontext(MemoryRecords())}
 # 0: no change is written to the database. 1: every change is written. 3: some changes are written.

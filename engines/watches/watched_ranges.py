@@ -2,11 +2,11 @@
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from metastore.engines.records import NO_END
 
-Range: TypeAlias = tuple[bytes, bytes]
+type Range = tuple[bytes, bytes]
 """(key, range_end), as in the operation Range."""
 
 PREFIX_BYTES_MAX: Final = 256  # maximum length of an indexed prefix; bounds the lookups per key

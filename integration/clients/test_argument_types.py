@@ -32,7 +32,7 @@ from metastore.transport.encryption.curve_keys import new_keys
 
 CLIENTS = {"threads": Client, "asyncio": aio.Client}
 PUTS = (ops.put("a", "1"), ops.put("b", "2"))
-Row = Callable[..., Any]
+type Row = Callable[..., Any]
 
 
 @pytest.fixture(scope="module")

@@ -9,7 +9,7 @@ import pytest
 from integration.support.node_processes import NodeProcesses
 
 WAIT_S = 60.0
-Shell = Callable[..., "subprocess.CompletedProcess[str]"]
+type Shell = Callable[..., subprocess.CompletedProcess[str]]
 
 
 def command(cluster: NodeProcesses, *arguments: str) -> list[str]:

@@ -41,7 +41,7 @@ NEWS = "news"  # the value that the peer writes to wake a call
 TIMEOUT_S = 0.1
 TTL_S = 600  # so that no expiry hides a key that was left behind
 
-Action = Callable[[], Any]
+type Action = Callable[[], Any]
 
 
 async def result_of(value: Any) -> Any:

@@ -17,7 +17,7 @@ from metastore.embedded.files import read_last_start
 from metastore.node.storage.identity import IDENTITY_FILE, read_identity
 from metastore.testing.waiting import eventually
 
-MakeCluster = Callable[..., NodeProcesses]
+type MakeCluster = Callable[..., NodeProcesses]
 
 
 def voters(client: Client) -> dict[int, int]:

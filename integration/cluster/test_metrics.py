@@ -25,7 +25,7 @@ from metastore.testing.waiting import eventually
 MONITORING = ROOT / "deploy" / "monitoring"
 PAGE = ROOT / "docs/operations/metrics.md"
 SUFFIXES = ("_bucket", "_count", "_sum")  # of the samples of a histogram
-Samples = Mapping[tuple[str, frozenset[tuple[str, str]]], float]
+type Samples = Mapping[tuple[str, frozenset[tuple[str, str]]], float]
 
 
 def read(url: str) -> str:

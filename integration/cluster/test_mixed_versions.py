@@ -19,10 +19,10 @@ from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.schema import code_of
 from metastore.transport.protocol.versions import CLUSTER_VERSION_MAX
 
-MakeCluster = Callable[..., NodeProcesses]
+type MakeCluster = Callable[..., NodeProcesses]
 
 
-Release = tuple[str, ...]  # the arguments of faulty_node.py
+type Release = tuple[str, ...]  # the arguments of faulty_node.py
 TODAY: Release = ()
 NEXT: Release = ("--change", "next release")
 

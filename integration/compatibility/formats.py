@@ -69,7 +69,7 @@ class Example(NamedTuple):
         return ({"fields": self.fields} if self.fields else {}) | {"hex": self.data.hex()}
 
 
-Examples = Iterator[Example]
+type Examples = Iterator[Example]
 
 
 class Format(NamedTuple):

@@ -36,7 +36,7 @@ from metastore.transport.protocol.schema import (
 from metastore.transport.protocol.versions import CLUSTER_VERSION_MAX
 
 RESULTS_FILE = GOLDEN / "log" / f"cluster-{CLUSTER_VERSION_MAX}-digest-{DIGEST_FORMAT}.json"
-Entries = Iterator[bytes]
+type Entries = Iterator[bytes]
 
 _KEYS = (b"k/", b"k0")
 _QUEUE = b"q/"
@@ -470,7 +470,7 @@ _RESTORED = {
     "restored backup": Timeline(7, is_pending=True),
     "restored snapshot of etcd": Timeline(7, is_pending=True, keeps_revision=True),
 }
-_Parts = dict[str, Callable[[], Entries]]
+type _Parts = dict[str, Callable[[], Entries]]
 ORDINARY: _Parts = {
     "every operation": lambda: (entry.data for entry in history.first_version_entries()),
     "keys": _keys,

@@ -43,7 +43,7 @@ sys.modules.update(dict.fromkeys(extras))  # an import of them then fails
 from metastore.cli.main import main
 main()
 """
-Sender = Callable[[LocalCluster, str], Callable[..., tuple[int, Any]]]
+type Sender = Callable[[LocalCluster, str], Callable[..., tuple[int, Any]]]
 
 
 def ask(url: str, path: str, body: Any = None, **headers: str) -> tuple[int, Any]:

@@ -12,7 +12,16 @@ from collections.abc import Callable, Iterator
 from datetime import timedelta
 from functools import cache
 from pathlib import Path
-from typing import Any, TypeVar, Unpack, get_args, get_origin, get_overloads, get_type_hints
+from typing import (
+    Any,
+    TypeAliasType,
+    TypeVar,
+    Unpack,
+    get_args,
+    get_origin,
+    get_overloads,
+    get_type_hints,
+)
 
 import pytest
 
@@ -43,7 +52,9 @@ def is_ours(thing: object) -> bool:
 
 def parts_of(hint: object) -> Iterator[object]:
     """Yields a type and all types within it."""
-    yield get_origin(hint) or hint
+    yield (origin := get_origin(hint) or hint)
+    if isinstance(origin, TypeAliasType):
+        yield from parts_of(origin.__value__)
     inner = hint if isinstance(hint, list) else get_args(hint)
     for part in (hint.__bound__,) if isinstance(hint, TypeVar) else inner:
         yield from parts_of(part)

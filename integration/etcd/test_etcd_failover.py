@@ -35,7 +35,7 @@ PREFIX = b"w/"
 LOCK = b"mutex"
 TTL_S = 4
 BEFORE, AFTER = 40, 40  # acknowledged writes
-System = tuple[list[str], Callable[[], None], Callable[[], None]]
+type System = tuple[list[str], Callable[[], None], Callable[[], None]]
 
 
 @pytest.fixture

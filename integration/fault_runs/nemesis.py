@@ -30,7 +30,7 @@ FREE_BYTES_MAX = 30_000  # left on a disk that counts as full
 # A node can exit this long after a failed write, because another fault can pause it meanwhile.
 LATE_EXIT_S = 30.0
 
-Undo = Callable[[], object]
+type Undo = Callable[[], object]
 
 
 def _nothing() -> None:

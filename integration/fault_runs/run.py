@@ -44,7 +44,7 @@ PACE_S = 0.05
 STOP_S = 90.0  # for clients to finish their work
 PROGRESS_INTERVAL_S = 10.0
 
-ShowProgress = Callable[[str], None]
+type ShowProgress = Callable[[str], None]
 _SPAWN = multiprocessing.get_context("spawn")
 
 

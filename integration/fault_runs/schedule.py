@@ -115,7 +115,7 @@ def _weighted(rng: random.Random, weights: dict[str, int]) -> str:
     return rng.choices(list(weights), list(weights.values()))[0]
 
 
-Pair = tuple[int, int]
+type Pair = tuple[int, int]
 
 
 def cut_pairs(kind: str, nodes: Sequence[int], leader: int, draw: float) -> set[Pair]:

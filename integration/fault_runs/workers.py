@@ -15,7 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from integration.fault_runs.records import (
     END_KEY,
@@ -284,8 +284,6 @@ AUDITOR = "auditor"
 ATTEMPT_S = 5.0
 RETRY_S = 0.2
 
-T = TypeVar("T")
-
 
 class Auditor(threading.Thread):
     """Ends rounds: reads their keys, deletes them, and marks the end for the watchers.
@@ -352,7 +350,7 @@ class Auditor(threading.Thread):
         self._until_done(lambda: self._client.delete_range(start, end, timeout_s=ATTEMPT_S))
         self._until_done(lambda: self._client.put(END_KEY, str(number), timeout_s=ATTEMPT_S))
 
-    def _until_done(self, call: Callable[[], T]) -> T:
+    def _until_done[T](self, call: Callable[[], T]) -> T:
         while True:
             try:
                 return call()

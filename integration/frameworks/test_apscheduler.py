@@ -68,7 +68,7 @@ class Process:
         self.scheduler.shutdown()
 
 
-Start = Callable[..., Process]
+type Start = Callable[..., Process]
 
 
 @pytest.fixture(scope="module")

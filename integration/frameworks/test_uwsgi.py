@@ -39,7 +39,7 @@ def application(environ, start_response):
     return []
 """
 
-Start = Callable[..., "subprocess.Popen[str]"]
+type Start = Callable[..., subprocess.Popen[str]]
 
 
 @pytest.fixture

@@ -41,7 +41,7 @@ _READY = b"\x05READY\x0bSocket-Type\0\0\0\x06DEALER\x08Identity\0\0\0\0"
 _PLAIN = _GREETING + b"NULL".ljust(20, b"\0") + bytes(32) + bytes((4, len(_READY))) + _READY
 _CURVE = _GREETING + b"CURVE".ljust(20, b"\0") + bytes(32) + b"\x04\xc8" + b"\x05HELLO" + bytes(194)
 
-Context = zmq.Context[zmq.Socket[bytes]]
+type Context = zmq.Context[zmq.Socket[bytes]]
 
 
 class Hostility:

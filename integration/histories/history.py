@@ -36,7 +36,7 @@ class Delete:
     key: str
 
 
-Step = Get | Put | Delete
+type Step = Get | Put | Delete
 
 
 class Target(StrEnum):
@@ -76,7 +76,7 @@ class Txn:
     failure: tuple[Step, ...] = ()
 
 
-Call = Step | Txn
+type Call = Step | Txn
 
 
 def steps_of(call: Call) -> tuple[Step, ...]:
@@ -126,7 +126,7 @@ class Existed:
     is_true: bool
 
 
-StepResult = Found | Existed | None  # None if the result of this step is unknown
+type StepResult = Found | Existed | None  # None if the result of this step is unknown
 
 
 @dataclass(frozen=True, slots=True)

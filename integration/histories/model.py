@@ -14,7 +14,7 @@ version). A negative number means: unknown, but at least its absolute value.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from integration.histories.history import (
     Call,
@@ -43,8 +43,8 @@ class KeyState(NamedTuple):
     version: int
 
 
-Entries: TypeAlias = tuple[KeyState | None, ...]
-State: TypeAlias = tuple[int, Entries]
+type Entries = tuple[KeyState | None, ...]
+type State = tuple[int, Entries]
 
 
 @dataclass(frozen=True, slots=True)

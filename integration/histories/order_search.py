@@ -22,7 +22,7 @@ from bisect import bisect_right
 from collections import defaultdict, deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from integration.histories.history import Item
 from integration.histories.model import KeyState, State, outcomes
@@ -161,7 +161,7 @@ def _some_are_left(readers: list[int], place: SearchState) -> bool:
     return False
 
 
-Chain: TypeAlias = "tuple[Task, Chain] | None"  # the placed operations, the last one first
+type Chain = tuple[Task, Chain] | None  # the placed operations, the last one first
 
 
 @dataclass(slots=True)

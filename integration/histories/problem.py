@@ -9,7 +9,6 @@ import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import TypeAlias
 
 from integration.histories.history import (
     Call,
@@ -76,9 +75,7 @@ def is_relevant(operation: Operation) -> bool:
     return operation.outcome is Outcome.OK or not operation.changes_nothing
 
 
-KeyAndValue: TypeAlias = tuple[
-    str, str | None
-]  # a key and its value; None if the key does not exist
+type KeyAndValue = tuple[str, str | None]  # a key and its value; None if the key does not exist
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,7 +34,7 @@ LEADERS = ["lead", "lead_in_background"]
 NAME = "work"
 TTL_S = 600  # so that no key disappears because its lease expires
 
-Callback = Callable[..., Any]
+type Callback = Callable[..., Any]
 
 
 @dataclass

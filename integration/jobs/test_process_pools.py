@@ -62,7 +62,7 @@ SKIPPED = f"{SKIPPED_WARNING}: name='report'"
 INHERITED = f"{INHERITED_WARNING}: name='report'"
 REIMPORTED = f"{REIMPORTED_WARNING}: name='report'"
 
-Run = Callable[..., list[str]]
+type Run = Callable[..., list[str]]
 
 
 @pytest.fixture

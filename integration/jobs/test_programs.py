@@ -41,7 +41,7 @@ class Note(NamedTuple):
     time: float
 
 
-Start = Callable[..., "subprocess.Popen[str]"]
+type Start = Callable[..., subprocess.Popen[str]]
 
 
 @pytest.fixture

@@ -26,7 +26,7 @@ from integration.mutations.trying import (
 
 ALL_CAUGHT, SOME_SURVIVED, WRONG_LIST = 0, 1, 2
 
-Tried = tuple[Fault, Outcome]
+type Tried = tuple[Fault, Outcome]
 
 
 def chosen(faults: Sequence[Fault], name: str, file: str) -> Sequence[Fault]:

@@ -15,7 +15,7 @@ PAGE = RULES.parents[2] / "docs" / "operations" / "metrics.md"
 UP = {("up", node, ""): "1x300" for node in "abc"}
 STALLED = 'rule="stalled",severity="error",nodes="2,3"'
 NO_LEADER = 'rule="no_leader",severity="error",nodes="2,3"'
-Series = dict[tuple[str, str, str], str]  # values by metric, instance and further labels
+type Series = dict[tuple[str, str, str], str]  # values by metric, instance and further labels
 
 
 def available(*values: int) -> Series:

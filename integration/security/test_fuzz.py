@@ -25,7 +25,7 @@ DEADLINE_MS = 10_000
 SEED = int(os.environ.get("METASTORE_FUZZ_SEED", "1"))
 
 pytestmark = pytest.mark.timeout(400 + 2 * SECONDS)
-MakeCluster = Callable[..., NodeProcesses]
+type MakeCluster = Callable[..., NodeProcesses]
 
 
 def target(cluster: NodeProcesses, name: str, node_id: int = 1, **more: object) -> Target:

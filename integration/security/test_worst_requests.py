@@ -52,7 +52,7 @@ QUEUE = b"g/_queues/q/#"
 WRITE_S_MAX = {"memory": 10, "rocksdb": 30}
 PRODUCTION = {"heartbeat_ms": 100, "election_timeout_ms": 1000}
 
-Request = tuple[str, Sequence[Operation]]
+type Request = tuple[str, Sequence[Operation]]
 
 
 def place(number: int) -> bytes:

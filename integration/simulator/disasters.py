@@ -27,7 +27,7 @@ from metastore.node.settings.values import ListedMember
 from metastore.offline import recover, restore
 from metastore.transport.peers.peer_header import RESTORED_DIRECTORY_ID_MAX
 
-Backup = tuple[SnapshotMeta, bytes]
+type Backup = tuple[SnapshotMeta, bytes]
 NOTICE_S_MAX = 7.0  # for an idle program, after the new timeline has served another one
 _SOURCE, _NEW_STATE = Path("/backup/source"), Path("/backup/new")
 

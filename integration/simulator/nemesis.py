@@ -10,7 +10,6 @@ Every fault has a number, so that a run can leave it out and become smaller.
 import errno
 import random
 from collections.abc import Callable, Collection, Sequence
-from typing import TypeAlias
 
 from integration.simulator.cluster import SimulatedNodes
 from integration.simulator.machine.node import SimulatedNode
@@ -23,7 +22,7 @@ from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.member_ops import MoveLeader, Remove, Role, member_change
 from metastore.transport.protocol.operations import Operation
 
-Mend: TypeAlias = Callable[[], None] | None
+type Mend = Callable[[], None] | None
 
 
 class Harm:

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache, partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from integration.simulator.simulation import Simulation
 from metastore.transport import limits
@@ -285,7 +285,7 @@ def machine_of(address: str) -> int:
 
 
 # Gets the size in bytes of a message between peers, and sends the message now, later or never.
-Shape: TypeAlias = Callable[[int, Callable[[], None]], None]
+type Shape = Callable[[int, Callable[[], None]], None]
 
 
 class Links:

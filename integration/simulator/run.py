@@ -7,7 +7,6 @@ run, step for step.
 import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace
-from typing import TypeAlias
 from unittest.mock import patch
 
 from integration.simulator.checkers import Violation
@@ -32,7 +31,7 @@ from metastore.engines.contract import StorageDamaged
 from metastore.engines.records import KeyValue
 from metastore.node.raft.model import RaftRole
 
-AnyOptions: TypeAlias = Options | LifecycleOptions | GrayOptions
+type AnyOptions = Options | LifecycleOptions | GrayOptions
 
 
 def check_replicas(cluster: SimulatedNodes) -> None:

@@ -21,8 +21,8 @@ from metastore.transport.peers.peer_header import (
 
 STALL_S = 3.0  # seconds until a sender gives up if the receiver does not respond
 
-Prepare = Callable[[int, dict[str, Any], Path], None]
-OnReceived = Callable[[int, dict[str, Any], Path], None]
+type Prepare = Callable[[int, dict[str, Any], Path], None]
+type OnReceived = Callable[[int, dict[str, Any], Path], None]
 
 
 class FileSpace(Protocol):

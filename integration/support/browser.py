@@ -11,7 +11,7 @@ NO_GPU = ("--disable-gpu", "--disable-software-rasterizer")  # an emulated one i
 CHROMIUM = next(filter(None, map(shutil.which, NAMES)), None)
 WAIT_MS = 45_000
 
-Open = Callable[..., Any]  # the fixture `open_page`, which returns a Page of Playwright
+type Open = Callable[..., Any]  # the fixture `open_page`, which returns a Page of Playwright
 
 
 @contextmanager

@@ -20,7 +20,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from integration.support.node_changes import CHANGES
 from metastore.engines.contract import StorageFailed
@@ -41,8 +41,6 @@ from metastore.transport.snapshots.partial_file import IncomingFile
 SLOW_S = 0.02
 STALL_S = 1.5  # long enough for a warning of the node
 UNFINISHED = ".unfinished"
-
-T = TypeVar("T")
 
 
 class Faults:
@@ -78,7 +76,7 @@ class Faults:
                 name, _, number = place.partition(":")
                 self._planned.append((action, name, int(number or 0)))
 
-    def step(self, name: str, work: Callable[[], T]) -> T:
+    def step[T](self, name: str, work: Callable[[], T]) -> T:
         if not self.is_armed:
             return work()
         self._counts[name] += 1

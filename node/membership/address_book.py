@@ -9,7 +9,7 @@ newer voters from the registrations of these voters.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from metastore.node.member_record import MemberRecord
 from metastore.node.membership.own_membership import OwnMembership
@@ -20,7 +20,7 @@ from metastore.transport.protocol import versions
 from metastore.transport.protocol.envelope import MemberAddresses
 from metastore.transport.protocol.member_ops import JoinRequest, MemberInfo, MemberState
 
-_Member: TypeAlias = MemberRecord | MemberInfo | JoinRequest
+type _Member = MemberRecord | MemberInfo | JoinRequest
 
 
 def to_record(member: ListedMember) -> MemberRecord:

@@ -102,7 +102,7 @@ class Probed(Struct, frozen=True):
 
 
 FinalOutcome: TypeAlias = Registered | Enrolled | PermanentRefusal
-Report: TypeAlias = FinalOutcome | RoundFailed | Probed
+type Report = FinalOutcome | RoundFailed | Probed
 
 
 class _Redirect(Struct, frozen=True):
@@ -116,8 +116,8 @@ class _OwnAddress:
     """This node itself listens at the address, so the reply contains no new information."""
 
 
-Retryable: TypeAlias = _Redirect | NotAccepted | _OwnAddress
-Outcome: TypeAlias = FinalOutcome | Retryable
+type Retryable = _Redirect | NotAccepted | _OwnAddress
+type Outcome = FinalOutcome | Retryable
 
 
 class _Task(Enum):

@@ -4,7 +4,6 @@ Any process may listen at a former address of the cluster, so the replies are no
 """
 
 from collections.abc import Sequence
-from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -33,8 +32,7 @@ from metastore.transport.protocol.member_ops import (
     Role,
     member_change,
 )
-from metastore.transport.protocol.operations import Success
-from metastore.transport.protocol.results import Code, Failure
+from metastore.transport.protocol.results import Code, Failure, Ok
 
 _PREFIX = "metastore: "
 TEXT_CHARACTERS_MAX = 1000  # text from other nodes is truncated to this length in logs and errors
@@ -119,7 +117,7 @@ class EnrollmentRequest(Struct, frozen=True):
         return enrolled or _UNDECODABLE
 
 
-RegistrationRequest: TypeAlias = MemberRequest | EnrollmentRequest
+type RegistrationRequest = MemberRequest | EnrollmentRequest
 
 
 def encode_change(change: MemberChange) -> bytes:
@@ -152,7 +150,7 @@ def decode_result_or_none(data: bytes) -> Registered | Failure | None:
     return found
 
 
-def _result_or_none(kind: type[Success], data: bytes) -> Success | Failure | None:
+def _result_or_none[Success: Ok](kind: type[Success], data: bytes) -> Success | Failure | None:
     try:
         return schema.decode_only_result(kind, data)
     except schema.MalformedResults:

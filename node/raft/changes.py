@@ -19,7 +19,7 @@ from metastore.node.raft.model import (
 )
 from metastore.node.raft.progress import Inflights, Progress
 
-Outcome = tuple[Configuration, dict[int, Progress]]
+type Outcome = tuple[Configuration, dict[int, Progress]]
 
 
 class ChangeRefusal(StrEnum):

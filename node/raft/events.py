@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from enum import Enum, unique
-from typing import Any, TypeAlias
+from typing import Any
 
 
 @unique
@@ -63,6 +63,6 @@ class EventKind(Enum):
     DROPPED = "message dropped"
 
 
-Tracer: TypeAlias = Callable[[EventKind, dict[str, Any]], None]
+type Tracer = Callable[[EventKind, dict[str, Any]], None]
 """A function that receives every event. It must not call the core, and must not keep the fields,
 because some are objects that the core goes on changing. Without a tracer, events are discarded."""

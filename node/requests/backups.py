@@ -9,7 +9,6 @@ import hashlib
 import os
 from collections.abc import Callable
 from functools import partial
-from typing import TypeAlias
 
 from msgspec import Struct, field
 
@@ -33,7 +32,7 @@ PIECES_MAX = 8  # maximum number of concurrent chunk reads per backup
 IDLE_MS_MAX = 60_000  # the node abandons a backup after this long without a FETCH request
 _HASH_BYTES = 1 << 20
 
-Name: TypeAlias = tuple[bytes, int]
+type Name = tuple[bytes, int]
 """Identifies a backup: (id of the client's connection, request id of the BACKUP)."""
 
 

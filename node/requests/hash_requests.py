@@ -16,7 +16,7 @@ _CHECK = PermissionCheck(Need.ADMIN, b"", b"")  # a hash covers all keys, so onl
 
 # (requested revision, last_applied at the start of the computation). Equal keys have the same
 # reply.
-HashKey = tuple[int, int]
+type HashKey = tuple[int, int]
 
 
 class Hashed(Struct, frozen=True):

@@ -43,7 +43,7 @@ CHECKPOINT_TTL_MIN_S = 10
 CHECKPOINT_SHARE = 0.9
 LEASES_EXAMINED_MAX = 5_000  # maximum number of leases that one `checkpoints` call examines
 _QUEUE_SLACK = 1_024
-_Queue = list[tuple[float, int]]  # a heap of (deadline, lease); items can be outdated
+type _Queue = list[tuple[float, int]]  # a heap of (deadline, lease); items can be outdated
 
 
 class _LeaseTimes(Struct):

@@ -7,7 +7,7 @@ woken worker does not claim, and a wait can move to another node at any time.
 """
 
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 from metastore.engines.queues.claiming import NO_MESSAGES, Outlook
 from metastore.engines.store import Store
@@ -21,8 +21,6 @@ LAG_S_MAX: Final = 1.0
 LAG_POLL_S: Final = 0.01
 # While a message is delayed, the clock of the leader can jump, or another node can become leader.
 CLOCK_CHECK_S: Final = 60.0
-
-Owner = TypeVar("Owner")
 
 
 class Wait[Owner]:

@@ -14,7 +14,7 @@ queue_waits.py decides when to wake it.
 
 import math
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from metastore.base.clock import now
 from metastore.engines.store import Store
@@ -45,7 +45,7 @@ REPLIES_WAITING_MAX: Final = 40_000  # maximum number of replies queued for one 
 SEND_FRAMES_MAX: Final = 1_024  # maximum number of event frames per publish or flush
 SEND_BYTES_MAX: Final = 16 << 20
 
-Reply: TypeAlias = Callable[[bytes, Sequence[bytes]], Delivery]
+type Reply = Callable[[bytes, Sequence[bytes]], Delivery]
 WATCHES_MAX: Final = 40_000
 WATCHES_PER_CLIENT_MAX: Final = 20_000  # high, because an etcd gateway multiplexes many clients
 RANGE_BYTES_MAX: Final = 64 << 20  # maximum total size of the keys and range ends of all watches

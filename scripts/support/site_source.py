@@ -28,7 +28,7 @@ LISTING = "docs/README.md"
 _LINK = re.compile(r"(?<!!)\[([^\]]+)\]\((?!https?:|mailto:|#)([^)#\s]+)[^)\s]*\)")
 _ENTRY = re.compile(r"^\* \[([^\]]+)\]\(([^)#\s]+)\)", re.MULTILINE)
 
-Entries = Mapping[str, "str | Entries"]  # title -> path of the page, or the entries below it
+type Entries = Mapping[str, str | Entries]  # title -> path of the page, or the entries below it
 
 
 def write(root: Path, folder: Path) -> None:

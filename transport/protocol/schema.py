@@ -48,11 +48,10 @@ from metastore.transport.protocol.operations import (
     SessionHeader,
     SortOrder,
     SortTarget,
-    Success,
     Txn,
     TxnStep,
 )
-from metastore.transport.protocol.results import Failure, Result, StoreOk, TxnOk
+from metastore.transport.protocol.results import Failure, Ok, Result, StoreOk, TxnOk
 from metastore.transport.protocol.rules import NESTING_MAX, OPERATIONS_MAX
 
 PROBLEM_CHARACTERS_MAX = 200  # validation messages are truncated, as they may quote a long value
@@ -456,7 +455,7 @@ def decode_results(operations: Sequence[Operation], data: bytes) -> list[Result]
         raise MalformedResults(str(error)) from None
 
 
-def decode_only_result(kind: type[Success], data: bytes) -> Success | Failure:
+def decode_only_result[Success: Ok](kind: type[Success], data: bytes) -> Success | Failure:
     """Returns the result of a request with one operation that is not a transaction. Raises
     MalformedResults, and no other exception."""
     try:
@@ -481,7 +480,7 @@ def _result_of(operation: Operation, encoded: Raw) -> Result:
     return TxnOk(found.revision, found.succeeded, results)
 
 
-def _decode_result(encoded: Raw, kind: type[Success]) -> Success | Failure:
+def _decode_result[Success: Ok](encoded: Raw, kind: type[Success]) -> Success | Failure:
     try:
         return _decoder_of(kind).decode(encoded)  # type: ignore[no-any-return]
     except ValidationError as error:

@@ -13,7 +13,7 @@ An OFFER is acknowledged, too. With `rewind`, the sender must continue at the of
 """
 
 from enum import IntEnum
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import msgpack
 
@@ -62,8 +62,8 @@ class Completed(NamedTuple):
     transfer_id: int
 
 
-SenderFrame: TypeAlias = Offer | Chunk
-ReceiverFrame: TypeAlias = Acknowledged | Declined | Completed
+type SenderFrame = Offer | Chunk
+type ReceiverFrame = Acknowledged | Declined | Completed
 
 _SHAPES: dict[int, tuple[type, ...]] = {
     FrameKind.OFFER: (int, int, bytes, bytes),

@@ -12,7 +12,7 @@ NOWHERE = "tcp://127.0.0.1:1"
 CLUSTER = 9
 DIRECTORY = 77
 
-Opener = Callable[..., PeerTransport]
+type Opener = Callable[..., PeerTransport]
 
 
 def collect(drain: Callable[[], list[Any]], count: int) -> list[Any]:

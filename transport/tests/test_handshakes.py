@@ -255,7 +255,7 @@ def test_a_refusal_without_an_address_is_not_logged_after_one_with_an_address(
 
 
 NOT_KNOWN = "its key is not known"
-Start = Callable[..., ZapHandler]
+type Start = Callable[..., ZapHandler]
 
 
 def known_only(domain: str, key: str) -> str:

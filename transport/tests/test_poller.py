@@ -14,7 +14,7 @@ from metastore.transport.poller import PolledSocket, Poller
 from metastore.transport.protocol.envelope import Hello
 from metastore.transport.sockets import inproc_address, receive
 
-Pair = tuple[PolledSocket, Any]
+type Pair = tuple[PolledSocket, Any]
 
 
 class CountingSocket(zmq.Socket[bytes]):

@@ -468,7 +468,7 @@ def test_an_operation_that_declares_no_permission_needs_the_role_root() -> None:
 
 ENDS = (b"", b"\x00", b"a", b"a\x00", b"a\x00\x00", b"aa", b"ab", b"b", b"\xff", b"\xff\xff")
 POINTS = sorted({*ENDS, *(end + b"\x00" for end in ENDS)})
-Span = tuple[bytes, bytes]
+type Span = tuple[bytes, bytes]
 
 ranges = st.tuples(st.sampled_from(ENDS), st.sampled_from(ENDS))
 grants = st.lists(st.tuples(st.sampled_from(list(Permission)), *[st.sampled_from(ENDS)] * 2))

@@ -10,7 +10,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from threading import Event, current_thread
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -60,7 +60,7 @@ DIRECTORY = Path("/state")
 RECEIVED = Path("/received/snapshot")
 OLD, NEW = SnapshotMeta(5, 1, b"members"), SnapshotMeta(9, 2, b"others")
 REVISION = 77
-Answers = queue.Queue[Any]
+type Answers = queue.Queue[Any]
 
 
 def write(
@@ -263,9 +263,6 @@ def test_the_size_of_a_restored_store_excludes_compacted_versions(disk: Any) -> 
     assert (again.size_bytes, again.live_bytes) == (store.size_bytes, store.live_bytes)
 
 
-T = TypeVar("T")
-
-
 class HeldFiles(Files):
     """Stops the snapshot writer before an operation until the test sets `go_on`."""
 
@@ -310,7 +307,7 @@ class WorkForLater(BackgroundWork):
         super().__init__()
         self.kept: list[Callable[[], object]] = []
 
-    def start(self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None:
+    def start[T](self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None:
         self.kept.append(work)
 
 

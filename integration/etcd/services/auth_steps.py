@@ -15,7 +15,7 @@ LIAR = "liar"  # sends a token that was never issued
 READ, WRITE, READWRITE = 0, 1, 2
 _EMPTY = b"\0"
 
-Step = tuple[str, str, Any]
+type Step = tuple[str, str, Any]
 
 
 def everything() -> list[Step]:

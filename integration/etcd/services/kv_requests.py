@@ -22,7 +22,7 @@ UNKNOWN_LEASE = 9
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 MANY = 1300  # more keys than one page of the gateway contains
 
-Request = tuple[str, Any]
+type Request = tuple[str, Any]
 
 
 class Drawing:

@@ -15,7 +15,7 @@ from integration.etcd.services.lock_scenarios import LOCKS
 from integration.etcd.services.watch_scenarios import WATCHES
 from integration.etcd.services.watch_systems import System
 
-Scenario = Callable[[System], Awaitable[Any]]
+type Scenario = Callable[[System], Awaitable[Any]]
 
 
 @pytest.fixture(scope="module")

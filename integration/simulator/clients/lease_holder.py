@@ -22,8 +22,8 @@ PREFIX = b"lease/"
 TIMEOUT_S = 2.0
 STEP_S = 0.4  # average seconds between two steps
 
-Step = Callable[[], None]
-Then = Callable[[CallResult], None]
+type Step = Callable[[], None]
+type Then = Callable[[CallResult], None]
 
 
 class LeaseHolder(Agent):

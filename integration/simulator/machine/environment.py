@@ -10,7 +10,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from integration.simulator.machine.files import SimulatedFiles
 from integration.simulator.network import (
@@ -537,8 +537,6 @@ class SimulatedEnvironment:
         """Does nothing, because closing the parts releases everything."""
 
 
-T = TypeVar("T")
-
 WORK_S_MAX = 0.2
 
 
@@ -551,7 +549,7 @@ class SimulatedWork:
         self._running: Counter[str] = Counter()
         self._is_closing = False
 
-    def start(self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None:
+    def start[T](self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None:
         self._running[name] += 1
 
         def run() -> None:

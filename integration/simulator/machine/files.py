@@ -345,7 +345,7 @@ class Directory:
         return list(found.values())
 
 
-Node = SimulatedFile | Directory
+type Node = SimulatedFile | Directory
 
 
 class FileTree:

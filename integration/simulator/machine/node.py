@@ -54,7 +54,7 @@ class QuietLogger(Logger):
     info = warning = error = exception = partialmethod(_add, True)
 
 
-OpenEngine = Callable[["SimulatedNode", SimulatedProcess], tuple[Store, DurableLog]]
+type OpenEngine = Callable[[SimulatedNode, SimulatedProcess], tuple[Store, DurableLog]]
 
 
 class Watchers(Protocol):

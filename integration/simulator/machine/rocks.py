@@ -7,7 +7,6 @@ threads and no locks, and never waits.
 
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from integration.simulator.machine.files import DiskFaults, disk_full
 from integration.simulator.machine.rocks_database import (
@@ -25,8 +24,6 @@ from metastore.engines.rocksdb.binding import (
     Write,
     translated,
 )
-
-T = TypeVar("T")
 
 LIMITS = ("this is a simulated disk",)
 

@@ -112,7 +112,7 @@ def _rows_then_error(rows: list[Row], problem: StorageDamaged | None) -> Iterato
         raise problem
 
 
-Change = tuple[Family, bytes, bytes | None]
+type Change = tuple[Family, bytes, bytes | None]
 """(family, key, value). The value is None if the key is deleted."""
 
 ROW_BYTES = 24  # about the space in bytes that RocksDB needs for a row besides its key and value

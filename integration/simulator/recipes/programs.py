@@ -27,7 +27,7 @@ CALLER_S_MAX = 5.0
 TIDY_S_MAX = 20.0
 
 # Runs the simulation until the condition holds. Returns False after so many seconds.
-RunUntil = Callable[[Callable[[], bool], float], bool]
+type RunUntil = Callable[[Callable[[], bool], float], bool]
 
 
 class Programs:

@@ -9,7 +9,7 @@ import errno
 import random
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from integration.simulator.machine.disk import PowerLost, SimulatedDisk
 from metastore.base.decoding import unpack
@@ -30,8 +30,6 @@ from metastore.transport.protocol.schema import (
     range_,
 )
 
-T = TypeVar("T")
-
 DATA = Path("/data")
 COUNTER = b"counter"
 SEGMENT_BYTES_MAX = 3000
@@ -41,7 +39,7 @@ STEPS_MAX = 40
 class WorkAtOnce:
     """Runs background work immediately."""
 
-    def start(self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None:
+    def start[T](self, name: str, work: Callable[[], T], done: Callable[[T], None]) -> None:
         done(work())
 
     def count(self, name: str) -> int:

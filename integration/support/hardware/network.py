@@ -21,7 +21,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import zmq
 
@@ -34,7 +34,6 @@ _DESTINATION = slice(16, 20)  # in an IPv4 header
 _SUBNET = bytes((10, 77, 0))
 _QUEUED_MAX = 20_000  # packets in transit; if the switch is too slow, it drops the rest
 
-T = TypeVar("T")
 _names = itertools.count(1)
 
 
@@ -97,7 +96,7 @@ class Network:
 
         return self.on(host, make)
 
-    def on(self, host: int, function: Callable[[], T]) -> T:
+    def on[T](self, host: int, function: Callable[[], T]) -> T:
         """Runs the function in a thread inside the host's namespace and returns its result."""
         results: list[T] = []
         errors: list[BaseException] = []

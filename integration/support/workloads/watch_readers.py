@@ -22,7 +22,7 @@ class Change(NamedTuple):
     previous: bytes | None
 
 
-Seen = list[tuple[int, list[Change]]]  # (revision, changes) in order of arrival
+type Seen = list[tuple[int, list[Change]]]  # (revision, changes) in order of arrival
 
 
 class Written:

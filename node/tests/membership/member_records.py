@@ -15,7 +15,7 @@ from metastore.transport.protocol.member_ops import (
     Remove,
 )
 
-Addresses = tuple[str, str, str, str]
+type Addresses = tuple[str, str, str, str]
 
 
 def places(node_id: int, host: str = "here") -> Addresses:

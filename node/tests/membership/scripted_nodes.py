@@ -28,7 +28,7 @@ INFO = MemberInfo(
 )
 REPORT_S = 20.0  # a test fails if an expected report does not arrive in this time
 
-Answer = Callable[[int], bytes]
+type Answer = Callable[[int], bytes]
 """Returns the reply frame for a request id."""
 
 

@@ -13,7 +13,7 @@ from metastore.node.membership.follower_reports import (
 from metastore.node.tests.driven_node import Runtime
 from metastore.node.tests.leader_messages import append, normal, put
 
-MakeRuntime = Callable[..., Runtime]
+type MakeRuntime = Callable[..., Runtime]
 TIMEOUT_TICKS = 10
 
 

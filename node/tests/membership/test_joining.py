@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from queue import Queue
-from typing import TypeAlias
 
 import pytest
 
@@ -36,7 +35,7 @@ from metastore.node.tests.restarts import entries, entry, indexes
 from metastore.offline.restore import opened_engine
 
 LEADERS = bootstrapped_by(1, 2, 3)
-Opened: TypeAlias = AbstractContextManager[tuple[Store, DurableLog]]
+type Opened = AbstractContextManager[tuple[Store, DurableLog]]
 
 
 @pytest.fixture(params=ENGINES)

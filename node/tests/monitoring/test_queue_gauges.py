@@ -29,7 +29,7 @@ OMITTED = "metastore_queues_omitted"
 MAILS = queue_prefix(b"", b"mails")
 LEASE = 7
 ROCKSDB = pytest.param("rocksdb", marks=pytest.mark.rocksdb)
-Samples = dict[tuple[str, ...], float]  # by the metric's name, the namespace, queue and state
+type Samples = dict[tuple[str, ...], float]  # by the metric's name, the namespace, queue and state
 
 
 @pytest.fixture

@@ -9,15 +9,14 @@ differ only in the numbering. The exceptions are nodes with a special role, whic
 
 from collections.abc import Iterator
 from itertools import combinations, permutations
-from typing import TypeAlias
 
 IDS = (1, 2, 3, 4, 5)
 LINKS = tuple(combinations(IDS, 2))
 QUORUMS = tuple(combinations(IDS, 3))
 
-Link: TypeAlias = tuple[int, int]  # the lower id first
-Graph: TypeAlias = frozenset[Link]
-Marked: TypeAlias = tuple[Graph, frozenset[int]]
+type Link = tuple[int, int]  # the lower id first
+type Graph = frozenset[Link]
+type Marked = tuple[Graph, frozenset[int]]
 
 GRAPHS: tuple[Graph, ...] = tuple(
     frozenset(link for place, link in enumerate(LINKS) if number >> place & 1)

@@ -7,7 +7,7 @@ from metastore.node.raft.log import RaftLog
 from metastore.node.raft.model import NO_LIMIT, ConfigurationState, Entry, Snapshot
 from metastore.node.raft.storage import MemoryStorage, SnapshotOutOfDate
 
-Terms = tuple[int, ...]
+type Terms = tuple[int, ...]
 
 
 def entries(first: int, *terms: int) -> tuple[Entry, ...]:

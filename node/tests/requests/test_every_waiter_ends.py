@@ -24,7 +24,7 @@ from metastore.node.tests.snapshot_keeping import Node, received_from
 from metastore.transport.protocol import envelope
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 
-MakeRuntime = Callable[..., Runtime]
+type MakeRuntime = Callable[..., Runtime]
 THREE = (1, 2, 3)
 SEEDS = 40
 REVEALING_SEED = 17

@@ -17,7 +17,7 @@ from metastore.transport.protocol.envelope import (
 )
 from metastore.transport.protocol.operations import Hash
 
-MakeRuntime = Callable[..., Runtime]
+type MakeRuntime = Callable[..., Runtime]
 
 
 def quorums_of_a_read(node: Runtime) -> list[tuple[int, int]]:

@@ -40,7 +40,7 @@ from metastore.transport.protocol.operations import (
 from metastore.transport.protocol.results import Code
 from metastore.transport.protocol.rules import FRAMING_BYTES, SECRET_BYTES
 
-MakeRuntime = Callable[..., Runtime]
+type MakeRuntime = Callable[..., Runtime]
 THREE = (1, 2, 3)
 
 

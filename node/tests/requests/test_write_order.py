@@ -18,7 +18,7 @@ from metastore.node.runtime.effects import Effects
 from metastore.node.tests.driven_node import Runtime
 from metastore.node.tests.leader_messages import append, normal, put
 
-MakeRuntime = Callable[..., Runtime]
+type MakeRuntime = Callable[..., Runtime]
 
 
 class Unsynced(Files):

@@ -37,7 +37,7 @@ from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.auth_ops import RoleAdd
 from metastore.transport.protocol.envelope import Canceled, ErrorCode, WatchRequest
 
-MakeRuntime = Callable[..., Runtime]
+type MakeRuntime = Callable[..., Runtime]
 THREE = (1, 2, 3)
 
 

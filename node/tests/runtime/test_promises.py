@@ -20,7 +20,7 @@ from metastore.node.tests.leader_messages import append, normal, put
 from metastore.transport.protocol import envelope, schema
 from metastore.transport.protocol.auth_ops import RoleAdd
 
-MakeRuntime = Callable[..., Runtime]
+type MakeRuntime = Callable[..., Runtime]
 THREE = (1, 2, 3)
 
 

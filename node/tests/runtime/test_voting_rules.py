@@ -28,7 +28,7 @@ from metastore.node.tests.driven_node import ELECTION_TICKS, Runtime, ask, error
 from metastore.node.tests.leader_messages import append, normal, put
 from metastore.transport.protocol.envelope import ErrorCode, ReadLevel
 
-MakeRuntime = Callable[..., Runtime]
+type MakeRuntime = Callable[..., Runtime]
 COMMITTED = 4
 ELECTIONS: Sequence[Message] = (
     RequestVote(sender=2, to=1, term=3, last_log_index=9, last_log_term=2),

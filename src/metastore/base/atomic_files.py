@@ -11,7 +11,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO, TypeAlias
+from typing import BinaryIO
 
 from metastore.base import file_locks, system
 from metastore.base.private_files import FILE_MODE, keep_mode
@@ -36,7 +36,7 @@ class NamelessFile:
         self.file.close()
 
 
-Target: TypeAlias = Path | NamelessFile
+type Target = Path | NamelessFile
 
 
 @contextmanager

@@ -4,7 +4,7 @@ import heapq
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, BinaryIO, Self, TypeAlias
+from typing import Any, BinaryIO, Self
 
 import msgpack
 
@@ -13,7 +13,7 @@ ITEM_OVERHEAD_BYTES = 300  # estimated memory per item, in addition to the bytes
 RUNS_MAX = 768  # limits the open files, one per sorted run; enough to sort 24 GB
 _READ_BYTES = 64 << 10
 
-Item: TypeAlias = tuple[Any, ...]
+type Item = tuple[Any, ...]
 
 
 class TooMuchToSort(OSError):

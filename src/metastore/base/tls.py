@@ -36,7 +36,7 @@ _RENAMED = (
 )
 
 _log = logging.getLogger("metastore.base.tls")
-_Signature = tuple[tuple[int, int, int, int], ...]
+type _Signature = tuple[tuple[int, int, int, int], ...]
 
 
 @dataclass(frozen=True, kw_only=True)

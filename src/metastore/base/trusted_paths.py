@@ -15,7 +15,7 @@ import stat
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO, NamedTuple, TypeAlias
+from typing import BinaryIO, NamedTuple
 
 from metastore.base import system
 
@@ -24,7 +24,7 @@ FILE_BYTES_MAX = 4 << 20  # for keys and certificates; a bundle of all authoriti
 SETTINGS_BYTES_MAX = 256 << 10
 _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
-FilePath: TypeAlias = str | os.PathLike[str]
+type FilePath = str | os.PathLike[str]
 
 
 class ForeignLink(PermissionError):

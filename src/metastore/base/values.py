@@ -11,7 +11,6 @@ from typing import (
     Any,
     Never,
     TypeAliasType,
-    TypeVar,
     get_args,
     get_origin,
     get_type_hints,
@@ -19,8 +18,6 @@ from typing import (
 )
 
 import msgspec
-
-Value = TypeVar("Value")
 
 _JSON_TYPES = (dict, list, str, int, float, bool, type(None))
 _FIELD = "stored_value"  # see `_prepare`
@@ -47,7 +44,7 @@ class HasValue:
         return self.value.decode()
 
     @overload
-    def json(self, kind: type[Value]) -> Value: ...
+    def json[Value](self, kind: type[Value]) -> Value: ...
     @overload
     def json(self, kind: object = ...) -> Any: ...
     def json(self, kind: object = object) -> object:

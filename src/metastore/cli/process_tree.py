@@ -24,7 +24,7 @@ from metastore.base.system import reap_children, set_child_subreaper
 POLL_S = 0.02
 KILL_S_MAX = 1.0  # a process of another user, or one that waits for a disk, can outlast SIGKILL
 
-Finder = Callable[[], list[psutil.Process]]
+type Finder = Callable[[], list[psutil.Process]]
 
 
 @contextmanager

@@ -6,7 +6,7 @@ exception is `move_leader` without a node ID.
 
 from collections.abc import Sequence
 from datetime import timedelta
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from metastore.client import members, ops, tokens
 from metastore.client.arguments import Level, to_level, to_timeout
@@ -43,8 +43,6 @@ CHANGE_S_MIN = 15.0
 CHECK_S_MIN = 60.0
 
 REFRESH_S = 0.2  # how long to wait for a newer member list, in case a node's address has changed
-
-T = TypeVar("T")
 
 
 class AdminBackend(Backend, Protocol):
@@ -136,7 +134,7 @@ class BaseAdmin(ProcessBound):
             check_batch(operations, results)
         return found
 
-    async def _call(
+    async def _call[T](
         self,
         operation: Operation,
         kind: type[T],

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from metastore.client import ops
 from metastore.client.arguments import NOT_GIVEN, Level, to_level, to_operations, to_timeout
@@ -45,9 +45,8 @@ WINDOW_COUNT = 512  # default limit on the number of in-flight requests per pipe
 # A full pipeline that has stopped getting replies refuses new requests for this long.
 REFUSAL_S = 1.0
 
-Value = TypeVar("Value")
-Decoder = Callable[[list[BatchResult]], Value]
-MakeRequest = Callable[[Sequence[ops.Operation], ReadLevel], PendingRequest]
+type Decoder[Value] = Callable[[list[BatchResult]], Value]
+type MakeRequest = Callable[[Sequence[ops.Operation], ReadLevel], PendingRequest]
 
 
 class Future[Value](ProcessBound):
@@ -272,7 +271,7 @@ class Pipeline(ProcessBound):
             with self._lock:
                 self._driver.withdraw([future._request for future in self._under_way], error)
 
-    def _add(
+    def _add[Value](
         self,
         operations: Sequence[ops.Operation],
         decode: Decoder[Value],
@@ -289,7 +288,7 @@ class Pipeline(ProcessBound):
             future = Future(self._driver, request, decode, (self._added_count, operations))
             return self._add_future(future)
 
-    def _add_future(self, future: Future[Value]) -> Future[Value]:
+    def _add_future[Value](self, future: Future[Value]) -> Future[Value]:
         request = future._request
         if self._has_block_ended:
             raise ClientMisused("this pipeline's `with` block has exited; create a new pipeline")

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from metastore.client.arguments import ALL_KEYS, prefix_range
 from metastore.client.errors import InvalidRequest
@@ -17,7 +17,7 @@ from metastore.transport.protocol.auth_ops import (
 )
 from metastore.transport.protocol.operations import Operation, prefix_end
 
-Prefixes: TypeAlias = str | bytes | Iterable[str | bytes]
+type Prefixes = str | bytes | Iterable[str | bytes]
 
 
 class KeyRange(NamedTuple):

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import is_dataclass
 from datetime import UTC, datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from metastore.activity.findings import judge_lock, stuck_group_note, with_command
 from metastore.activity.job_listing import FOLDER_OF, JobInfo, with_recent_runs
@@ -39,8 +39,6 @@ TRACEBACK_CHARACTERS_MAX = 20_000
 SEARCH_KEPT_FACTOR = 50  # a search result is cached for the search's duration times this factor
 SEARCH_KEPT_S_MAX = 60.0
 SEARCHES_KEPT_MAX = 100
-
-Row = TypeVar("Row", JobInfo, QueueInfo)
 
 
 class NamespaceSearches:
@@ -111,7 +109,9 @@ async def read_jobs(
         more = {"key": _to_json(key), "rules": rules.get(key, []), "may_write": may_write}
         return dict(_to_json(info) | more)
 
-    async def list_of(shown: Sequence[Row], count: int, subject: str) -> dict[str, Any]:
+    async def list_of[Row: (JobInfo, QueueInfo)](
+        shown: Sequence[Row], count: int, subject: str
+    ) -> dict[str, Any]:
         affected = {key for key, finding in found if finding.subject == subject}
         rows = await asyncio.gather(*map(row_of, shown))
         return {"count": count, "problem_count": len(affected), "rows": rows}

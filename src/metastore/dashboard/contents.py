@@ -40,9 +40,9 @@ from metastore.transport.protocol.operations import (
     LeaseTimeToLive,
     Operation,
     Returning,
-    Success,
     prefix_end,
 )
+from metastore.transport.protocol.results import Ok
 
 LEADER_S = 2.0  # wait this long for the leader before showing the local node's data
 # Every user may ask for a lease with its keys, and the lease 0 never exists.
@@ -161,7 +161,7 @@ class UserCalls:
                 raise
         return grants
 
-    async def _execute(self, operation: Returning[Success]) -> Success:
+    async def _execute[Success: Ok](self, operation: Returning[Success]) -> Success:
         return await self._node_client.execute(self.caller, operation, level=self._level)
 
 

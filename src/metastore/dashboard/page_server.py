@@ -92,7 +92,7 @@ _JOB_ACTIONS = {
 }
 _QUEUE_ACTIONS = ("pause", "resume", "retry_now", "cancel", "cancel_running", "requeue", "discard")
 
-Reply = Callable[[Caller, Any], Awaitable[dict[str, Any]]]
+type Reply = Callable[[Caller, Any], Awaitable[dict[str, Any]]]
 
 
 class _File(NamedTuple):

@@ -23,7 +23,7 @@ _JOINS: dict[str, Callable[[list[float]], float]] = {
     "size_bytes": max,
 }
 
-Reply = Mapping[str, Any]
+type Reply = Mapping[str, Any]
 
 
 class _Records(NamedTuple):

@@ -84,7 +84,7 @@ WAITING = (State.ASKING, State.LOADING)
 # Only these states keep the control connection open, because it keeps the node alive.
 CONNECTED = (*WAITING, State.REPLACING, State.ATTACHED)
 
-Outcome = Event | Ready | Outdated | Failed | MetastoreError
+type Outcome = Event | Ready | Outdated | Failed | MetastoreError
 
 
 @dataclass

@@ -29,7 +29,9 @@ _NO_GROUP = 65534  # the ID of the unprivileged group `nogroup` or `nobody`
 # timestamps, such as whole seconds.
 _CLOCK_TICK_S = 0.02
 
-_Version = tuple[int, ...]  # a file's identity, owner, link count and ctime; see system.version_of
+type _Version = tuple[
+    int, ...
+]  # a file's identity, owner, link count and ctime; see system.version_of
 
 
 class UnsafeFolder(OSError):

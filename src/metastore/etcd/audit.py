@@ -12,7 +12,8 @@ from metastore.base.log_lines import ADMINISTRATION_LOGGER
 from metastore.etcd.calls import ApiError, AuthError, Caller
 from metastore.etcd.node_client import NodeClient
 from metastore.transport.protocol.administration import EVENT, actions_of, shortened
-from metastore.transport.protocol.operations import Operation, Returning, Success
+from metastore.transport.protocol.operations import Operation, Returning
+from metastore.transport.protocol.results import Ok
 
 PERIOD_S = 60.0
 LINES_MAX = 30  # maximum number of refusals logged per period
@@ -56,7 +57,7 @@ class Refusals:
 log_refusal = Refusals().log  # one rate limit for the whole process, which shares one log
 
 
-async def administer(
+async def administer[Success: Ok](
     node_client: NodeClient,
     caller: Caller,
     operation: Returning[Success],

@@ -18,7 +18,7 @@ from metastore.base import clock
 from metastore.etcd.calls import ApiError, Caller, Status
 from metastore.etcd.failures import TIMED_OUT
 from metastore.transport.protocol.failures import Reason
-from metastore.transport.protocol.operations import Operation, Returning, Success
+from metastore.transport.protocol.operations import Operation, Returning
 from metastore.transport.protocol.results import Ok, Result
 
 BATCH_SIZE_MAX = 128  # maximum number of operations batched into one request
@@ -67,7 +67,7 @@ class Batcher:
     def is_idle(self) -> bool:
         return not (self._waiting or self._requests or self._repeated)
 
-    def add(
+    def add[Success: Ok](
         self,
         operation: Returning[Success],
         caller: Caller,

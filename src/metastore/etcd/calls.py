@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, Protocol
 
 from metastore.transport.protocol.auth_ops import TokenHeader, UserHeader
 from metastore.transport.protocol.envelope import ReadLevel
@@ -94,7 +94,7 @@ class DirectCall(Protocol):
     def has_ended(self) -> bool: ...
 
 
-Start: TypeAlias = Callable[[Any, Caller, DirectCall], bool]
+type Start = Callable[[Any, Caller, DirectCall], bool]
 """Starts a call without the cost of a task. Returns False if the call has to go through the
 method's coroutine function. Raises ApiError."""
 

@@ -15,7 +15,7 @@ from metastore.etcd.node_connection import REQUEST_TIMEOUT_S, NodeConnection, as
 from metastore.transport.protocol.auth_ops import Need, PermissionCheck
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.failures import Reason
-from metastore.transport.protocol.operations import LeaseKeepAlive, Operation, Returning, Success
+from metastore.transport.protocol.operations import LeaseKeepAlive, Operation, Returning
 from metastore.transport.protocol.results import Failure, Ok, Result
 
 # Maximum attempts at a call rejected for an old auth revision or an unknown token.
@@ -54,7 +54,7 @@ class NodeClient(NodeConnection):
         # By user, read level, and operation, so that a keep-alive never queues behind puts.
         self._batchers: dict[tuple[UserIdentity, ReadLevel, type], Batcher] = {}
 
-    async def execute(
+    async def execute[Success: Ok](
         self,
         caller: Caller,
         operation: Returning[Success],
@@ -116,7 +116,7 @@ class NodeClient(NodeConnection):
                 self.token_user = denial.user
         return self.token_user
 
-    def submit(
+    def submit[Success: Ok](
         self,
         caller: Caller,
         operation: Returning[Success],

@@ -36,7 +36,6 @@ from metastore.transport.protocol.operations import (
     LeaseRevoke,
     Operation,
     Returning,
-    Success,
     Txn,
 )
 from metastore.transport.protocol.results import Failure, Ok, Result
@@ -175,7 +174,7 @@ class NodeConnection:
 
     # Operations
 
-    async def execute_unchecked(
+    async def execute_unchecked[Success: Ok](
         self,
         operation: Returning[Success],
         *,
@@ -187,7 +186,7 @@ class NodeConnection:
         results = await self._perform(as_request(operation), level, timeout_s)
         return success_of(results[-1], operation.result_type)
 
-    async def execute_on_own_node(
+    async def execute_on_own_node[Success: Ok](
         self, operation: Returning[Success], *, timeout_s: float | None = None
     ) -> Success:
         """Like `execute_unchecked`, but reads from the local node, even if it is lagging."""
@@ -351,7 +350,7 @@ def as_request(operation: Returning[Ok]) -> Sequence[Operation]:
     return (cast(Operation, operation),)
 
 
-def success_of(result: Result, _: type[Success]) -> Success:
+def success_of[Success: Ok](result: Result, _: type[Success]) -> Success:
     """Returns the result as the class to which it was decoded. Raises ApiError for a Failure."""
     if isinstance(result, Failure):
         raise ApiError(Status(result.code), result.message, result.reason)

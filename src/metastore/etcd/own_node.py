@@ -17,7 +17,7 @@ from metastore.transport.protocol.results import Ok, StoreOk
 
 LEADER_WAIT_S = 3.0  # timeout for reading from the leader when the local node is lagging
 
-Send = Callable[[Sequence[Operation], ReadLevel, float | None], Awaitable[PendingRequest]]
+type Send = Callable[[Sequence[Operation], ReadLevel, float | None], Awaitable[PendingRequest]]
 
 
 class OwnNode(Discovery):

@@ -16,7 +16,6 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from metastore.client import ops
 from metastore.client.arguments import INT64_MAX
@@ -33,8 +32,6 @@ from metastore.transport.protocol.results import Code
 PERIODS = 2000
 USERS_MAX = 64  # maximum number of shared leases per period; different users cannot share a lease
 
-T = TypeVar("T")
-
 
 class SharedLeases:
     """The leases of one store. Any thread can use them, also after a fork."""
@@ -44,7 +41,7 @@ class SharedLeases:
         # Maps (prefix, expiry) to (period, lease ID).
         self._known: dict[tuple[str, float], tuple[int, int]] = {}
 
-    def write(self, prefix: str, expires_s: float | None, write: Callable[[int], T]) -> T:
+    def write[T](self, prefix: str, expires_s: float | None, write: Callable[[int], T]) -> T:
         """Calls `write` with the ID of a lease that lasts for `expires_s`, or 0 for no limit.
         All keys that `write` attaches to the lease must begin with `prefix`."""
         if not expires_s:

@@ -6,9 +6,9 @@ docs/operations/metrics.md: `python -m metastore.metrics.descriptions`.
 """
 
 from collections.abc import Iterator, Sequence
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple
 
-Kind: TypeAlias = Literal["gauge", "counter", "histogram"]
+type Kind = Literal["gauge", "counter", "histogram"]
 
 
 class Description(NamedTuple):

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, NamedTuple, Protocol, TypeAlias
+from typing import Any, BinaryIO, NamedTuple, Protocol
 
 from metastore.base.trusted_paths import open_from_start
 from metastore.engines.contract import RecoveredLog, SnapshotMeta, StorageDamaged
@@ -56,7 +56,7 @@ class Contents(Protocol):
         ...
 
 
-Progress: TypeAlias = Callable[[str, int, int], None]
+type Progress = Callable[[str, int, int], None]
 """Called with the name of what is read, the amount read so far, and the total amount (0 if it is
 unknown). The amounts are bytes for files, and keys for a state."""
 

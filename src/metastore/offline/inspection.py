@@ -85,7 +85,7 @@ from metastore.transport.protocol.schema import (
 BYTES_SHOWN_MAX = 64
 _PROPERTIES_KEY = re.compile(rb"%s%s[0-9]{20}\Z" % (NAME_END, PROPERTIES))
 
-Formatter = Callable[[bytes], str]  # formats a key or a value
+type Formatter = Callable[[bytes], str]  # formats a key or a value
 
 
 def literal(data: bytes) -> str:

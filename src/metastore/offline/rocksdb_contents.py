@@ -11,7 +11,6 @@ from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TypeAlias
 
 from metastore.base.private_files import temporary_folder
 from metastore.base.system import link_target
@@ -33,7 +32,7 @@ _BUFFERS_BYTES = 8 << 20
 _LINKED_SUFFIXES = (".sst", ".log")
 _COPIED = ("CURRENT", "IDENTITY", "rocksdict-config.json")
 
-Shown: TypeAlias = tuple[str, str]
+type Shown = tuple[str, str]
 """(the folder in which the database was opened, the real folder of the database)"""
 
 _NO_FILE = "No such file or directory"

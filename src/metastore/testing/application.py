@@ -26,7 +26,7 @@ from metastore.testing.waiting import WAIT_S
 
 CLOSE_S = 5.0  # how long teardown waits for a job that is still running
 POLL_INTERVAL_S = 0.0005  # for conditions that need no request
-AnyClient = Client | aio.Client
+type AnyClient = Client | aio.Client
 
 
 class Scope(Enum):
@@ -35,7 +35,7 @@ class Scope(Enum):
 
 
 # A client that an import has opened lives for as long as that module stays imported.
-Lifetime = Scope | ModuleType
+type Lifetime = Scope | ModuleType
 
 
 class Application:

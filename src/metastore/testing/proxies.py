@@ -217,7 +217,7 @@ def end_of_first_message(data: bytes) -> int | None:
     return None
 
 
-Direction = tuple[int, int]
+type Direction = tuple[int, int]
 
 
 class Wiring:

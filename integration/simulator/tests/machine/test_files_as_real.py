@@ -40,7 +40,7 @@ def test_a_power_loss_can_lose_tear_or_reorder_a_write_into_padding() -> None:
     assert outcomes == {b"\0\0", b"x\0", b"\0x", b"xx"}
 
 
-Act = Callable[[Files, Path], object]
+type Act = Callable[[Files, Path], object]
 
 
 def drawn_act(rng: random.Random, names: list[str]) -> Act:

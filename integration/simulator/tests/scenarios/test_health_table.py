@@ -19,7 +19,7 @@ from metastore.transport.protocol.operations import QuarantineChange
 
 NOTICED_S = 20.0  # the idle time before the leader's own write, and the grace period of the rules
 MISSING = StatusError("no_reply", "no answer")
-Fault = Callable[[SimulatedNodes, Sequence[int]], None]
+type Fault = Callable[[SimulatedNodes, Sequence[int]], None]
 
 
 def dead(cluster: SimulatedNodes, victims: Sequence[int]) -> None:

@@ -27,8 +27,8 @@ LENGTHS = (1, 2, 3)
 TICKS_MAX = 8 * ELECTION_TIMEOUT_TICKS
 THREE = (1, 2, 3)
 
-Settings = dict[str, Any]
-Position = tuple[int, tuple[int, ...]]  # a node's term, and the terms of its log entries
+type Settings = dict[str, Any]
+type Position = tuple[int, tuple[int, ...]]  # a node's term, and the terms of its log entries
 
 # Possible settings of members while a cluster is being reconfigured (etcd#8501).
 BEFORE: Settings = {"pre_vote": False, "check_quorum": True}

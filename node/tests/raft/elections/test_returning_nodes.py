@@ -19,7 +19,7 @@ BACK_TICKS = 5 * ELECTION_TIMEOUT_TICKS
 # One complete check without replies, after a check that still had some.
 STEPS_DOWN_WITHIN_TICKS = 2 * ELECTION_TIMEOUT_TICKS
 
-Cut = Callable[[Network, int], None]
+type Cut = Callable[[Network, int], None]
 
 
 def isolated(network: Network, node: int) -> None:

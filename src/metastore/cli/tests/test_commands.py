@@ -18,7 +18,7 @@ from metastore.client.cluster.status_client import STATUS_TIMEOUT_S
 from metastore.client.tests.fake_cluster import use_real_state
 from metastore.transport.addresses import NodeAddress
 
-Run = Callable[..., Result]
+type Run = Callable[..., Result]
 
 
 def lines_of(pairs: list[tuple[bytes, bytes]]) -> bytes:

@@ -30,7 +30,7 @@ from metastore.transport.protocol.operations import LeaseKeepAlive
 pytestmark = pytest.mark.extended  # starts processes
 
 WAIT_S = 20.0
-Run = Callable[..., Result]
+type Run = Callable[..., Result]
 
 
 @contextmanager

@@ -19,7 +19,7 @@ from metastore.cli.tests.test_commands import lines_of, use_real_state
 from metastore.cli.words import split_words
 from metastore.node.settings.sources import read_file
 
-Run = Callable[..., Result]
+type Run = Callable[..., Result]
 DEEP = 100_000
 
 

@@ -16,7 +16,7 @@ from metastore.transport.encryption.tokens import Token, format_url
 
 OURS = new_keys()
 
-Run = Callable[..., Result]
+type Run = Callable[..., Result]
 
 
 @pytest.fixture

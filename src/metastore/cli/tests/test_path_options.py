@@ -11,7 +11,7 @@ from metastore.client.tests.stored_backups import write_backup
 from metastore.gateway.settings import settings_of
 from metastore.node.settings.sources import from_flags
 
-Run = Callable[..., Result]
+type Run = Callable[..., Result]
 
 
 @pytest.fixture

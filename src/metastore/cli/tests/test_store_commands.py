@@ -21,7 +21,7 @@ from metastore.transport.protocol.operations import (
 )
 from metastore.transport.protocol.results import Code
 
-Run = Callable[..., Result]
+type Run = Callable[..., Result]
 
 
 def test_the_get_command_supports_ranges_sorting_limits_counts_and_revisions(

@@ -13,7 +13,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from metastore.base import clock
 from metastore.client.aio.driver_thread import Callback, Drained, DriverThread, Wait
@@ -28,8 +28,8 @@ TICK_S = 0.1  # how often the writes that wait for a slot are checked for a time
 BLOCKED_S = 0.1  # a timer that is this late means that the application blocked the event loop
 STATUS_REQUESTS_MAX = 8  # maximum number of concurrent status requests to one node
 
-Waiting: TypeAlias = "asyncio.Future[None]"
-Subscriber: TypeAlias = Callable[[Sequence[EventBatch], MetastoreError | None], None]
+type Waiting = asyncio.Future[None]
+type Subscriber = Callable[[Sequence[EventBatch], MetastoreError | None], None]
 
 
 class _QueuedWrite(NamedTuple):

@@ -14,7 +14,6 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from queue import SimpleQueue
-from typing import TypeAlias
 
 from metastore.client.connections.driver import Driver, Predicate
 from metastore.client.connections.request import PendingRequest
@@ -24,9 +23,9 @@ from metastore.client.process.log import ShieldedThread, flush
 
 THREAD_NAME = "metastore-aio"
 
-Command: TypeAlias = Callable[[], None]  # sent by the event loop, run by the driver thread
-Callback: TypeAlias = Callable[[], None]  # sent by the driver thread, run by the event loop
-Drained: TypeAlias = Sequence[tuple[WatchState, Sequence[EventBatch], MetastoreError | None]]
+type Command = Callable[[], None]  # sent by the event loop, run by the driver thread
+type Callback = Callable[[], None]  # sent by the driver thread, run by the event loop
+type Drained = Sequence[tuple[WatchState, Sequence[EventBatch], MetastoreError | None]]
 
 
 class Wait:

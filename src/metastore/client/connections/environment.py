@@ -11,7 +11,7 @@ from typing import Any, Protocol
 from metastore.client.connections.client_keys import ClientSecurity
 from metastore.transport.encryption.curve_keys import CurveClient
 
-Sleep = Callable[[float], Awaitable[object]]  # an async function like `asyncio.sleep`
+type Sleep = Callable[[float], Awaitable[object]]  # an async function like `asyncio.sleep`
 
 
 class CannotConnect(Exception):

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
-from typing import Any, Self, TypeVar, overload
+from typing import Any, Self, overload
 
 from metastore.client import ops
 from metastore.client.admin import Admin
@@ -46,7 +46,6 @@ from metastore.client.results import (
     RangeResult,
     TimeToLive,
     TxnResult,
-    Value,
     check_batch,
     decode_get,
     decode_only,
@@ -54,8 +53,6 @@ from metastore.client.results import (
 from metastore.client.watch import Event, EventKind, Feed, Watch, make_watch_state, open_watch
 from metastore.transport.protocol.envelope import ReadLevel
 from metastore.transport.protocol.raft_status import RaftStatus
-
-T = TypeVar("T")
 
 
 class CoreClient(BaseClient):
@@ -142,7 +139,7 @@ class CoreClient(BaseClient):
         self, key: str | bytes, *, level: Level = ..., timeout_s: float | timedelta | None = ...
     ) -> str | None: ...
     @overload
-    def get_text(
+    def get_text[T](
         self,
         key: str | bytes,
         default: T,
@@ -173,7 +170,7 @@ class CoreClient(BaseClient):
         return default if item is None else item.text
 
     @overload
-    def get_json(
+    def get_json[Value](
         self,
         key: str | bytes,
         *,
@@ -182,7 +179,7 @@ class CoreClient(BaseClient):
         timeout_s: float | timedelta | None = ...,
     ) -> Value | None: ...
     @overload
-    def get_json(
+    def get_json[T, Value](
         self,
         key: str | bytes,
         default: T,

@@ -2,9 +2,9 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Literal, TypeAlias
+from typing import Literal
 
-AttemptOutcome: TypeAlias = Literal[
+type AttemptOutcome = Literal[
     "succeeded", "failed", "postponed", "timed_out", "cancelled", "interrupted"
 ]
 

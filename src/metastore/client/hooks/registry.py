@@ -6,14 +6,14 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import FrozenInstanceError
-from typing import TypeAlias, cast
+from typing import cast
 
 from metastore.base import clock
 from metastore.client.errors import InvalidRequest
 from metastore.client.hooks.events import Attempt, Send
 from metastore.client.process.log import LOG
 
-Hook: TypeAlias = Callable[[Send | Attempt], Iterator[None]]
+type Hook = Callable[[Send | Attempt], Iterator[None]]
 
 HOOKS: list[Hook] = []
 # The hooks whose own code is running. They skip the events that this code causes, because a hook

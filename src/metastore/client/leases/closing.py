@@ -6,13 +6,12 @@ work.
 
 import threading
 from collections.abc import Callable
-from typing import TypeAlias
 
 from metastore.client import ops
 from metastore.client.leases.lease_state import CLOSED, LeasedKey, LeaseState
 from metastore.transport.protocol.operations import Operation
 
-IsInUse: TypeAlias = Callable[[LeasedKey], bool]
+type IsInUse = Callable[[LeasedKey], bool]
 
 
 def in_use_except_by(caller: object) -> IsInUse:

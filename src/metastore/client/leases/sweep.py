@@ -7,7 +7,6 @@ without a LeasedKey is therefore deleted as a stray, and a LeasedKey without a k
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TypeAlias
 
 from metastore.client import ops
 from metastore.client.comparisons import lease_of, mod_revision
@@ -18,7 +17,7 @@ from metastore.client.results import BatchResult, TimeToLive, decode_only
 from metastore.transport.protocol.operations import Ending, Operation, Settle
 from metastore.transport.protocol.queue_keys import CANCELLED, TAKEN, parse_index_key
 
-PerformUntil: TypeAlias = Callable[[Sequence[Operation], float], Awaitable[list[BatchResult]]]
+type PerformUntil = Callable[[Sequence[Operation], float], Awaitable[list[BatchResult]]]
 
 
 async def list_keys(lease: LeaseState, perform: PerformUntil, deadline: float) -> TimeToLive | None:

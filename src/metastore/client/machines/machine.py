@@ -4,16 +4,12 @@ import hashlib
 import inspect
 import math
 from collections.abc import Callable
-from typing import Any, Never, Protocol, TypeAlias, TypeVar
+from typing import Any, Never, Protocol
 
 import msgpack
 
 from metastore.base.decoding import unpack
 from metastore.client.errors import CommandRejected, InvalidRequest
-
-Command = TypeVar("Command", contravariant=True)
-Result = TypeVar("Result", covariant=True)
-State = TypeVar("State")
 
 # A container is encoded as an array that begins with the position of its type in this table. So is
 # an int that is too large for msgpack.
@@ -28,7 +24,7 @@ _BUILDERS: dict[type, Callable[[Any], object]] = {
 _TYPES = tuple(_BUILDERS)
 
 
-class StateMachine(Protocol[Command, Result, State]):
+class StateMachine[Command, Result, State](Protocol):
     """The interface of an object whose state is replicated across processes.
 
     Commands and states may contain only None, bool, int, float, str, bytes, list, tuple, dict, set
@@ -62,7 +58,7 @@ class StateMachine(Protocol[Command, Result, State]):
         ...
 
 
-class Applying(Protocol[Command, Result]):
+class Applying[Command, Result](Protocol):
     """A StateMachine with any type of state."""
 
     def apply(self, command: Command, /) -> Result:
@@ -79,7 +75,7 @@ class Applying(Protocol[Command, Result]):
 
 
 # A state machine with any command and result types.
-SomeMachine: TypeAlias = Applying[Never, object]
+type SomeMachine = Applying[Never, object]
 
 
 def declarations_of(machine: object) -> tuple[int, tuple[type[Exception], ...]]:

@@ -14,7 +14,7 @@ from abc import abstractmethod
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, Literal, TypeVar, get_args
+from typing import Any, Literal, get_args
 
 from metastore.client.arguments import check_number, to_seconds
 from metastore.client.errors import (
@@ -34,10 +34,6 @@ from metastore.client.recipes.backend import HasBackend
 STALE_S = 5.0  # how long a local copy trusts its watch before checking with the cluster
 
 Level = Literal["linearizable", "local"]
-Command = TypeVar("Command")
-Result = TypeVar("Result")
-Value = TypeVar("Value")
-GivenMachine = TypeVar("GivenMachine", bound=SomeMachine)
 
 
 @dataclass(slots=True)
@@ -97,7 +93,7 @@ class BaseReplicatedMachine(ProcessBound, ForkAware):
         return f"<{type(self).__name__} {self._name!r} of a {kind}{closed}>"
 
     @abstractmethod
-    async def _locked(self, work: Callable[[], Awaitable[Value]]) -> Value:
+    async def _locked[Value](self, work: Callable[[], Awaitable[Value]]) -> Value:
         """Runs the work while no other thread or task uses the follower."""
 
     async def _apply(self, command: object) -> Any:
@@ -237,7 +233,9 @@ class ReplicatedMachine[Machine: SomeMachine](BaseReplicatedMachine):
         self._lock = threading.Lock()
         self._user = 0  # the ID of the thread that holds the lock, or 0 if the lock is free
 
-    def apply(self: ReplicatedMachine[Applying[Command, Result]], command: Command) -> Result:
+    def apply[Command, Result](
+        self: ReplicatedMachine[Applying[Command, Result]], command: Command
+    ) -> Result:
         """Applies the command in all processes, and returns the result of `machine.apply`.
 
         This can also raise the other errors of `Client.put`, in which case the command was not
@@ -253,7 +251,7 @@ class ReplicatedMachine[Machine: SomeMachine](BaseReplicatedMachine):
         result: Result = run(self._apply(command))
         return result
 
-    def read(
+    def read[Value](
         self,
         function: Callable[[Machine], Value],
         *,
@@ -314,7 +312,7 @@ class ReplicatedMachine[Machine: SomeMachine](BaseReplicatedMachine):
             )
             raise ClientMisused(text)
 
-    async def _locked(self, work: Callable[[], Awaitable[Value]]) -> Value:
+    async def _locked[Value](self, work: Callable[[], Awaitable[Value]]) -> Value:
         with self._lock:
             try:
                 self._user = threading.get_ident()
@@ -330,7 +328,7 @@ class AsyncReplicatedMachine[Machine: SomeMachine](BaseReplicatedMachine, AsyncO
         super().__init__(client, name, machine)
         self._loop: asyncio.AbstractEventLoop | None = None
 
-    async def apply(
+    async def apply[Command, Result](
         self: AsyncReplicatedMachine[Applying[Command, Result]], command: Command
     ) -> Result:
         """Applies the command in all processes, and returns the result of `machine.apply`.
@@ -340,7 +338,7 @@ class AsyncReplicatedMachine[Machine: SomeMachine](BaseReplicatedMachine, AsyncO
         result: Result = await self._apply(command)
         return result
 
-    async def read(
+    async def read[Value](
         self,
         function: Callable[[Machine], Value],
         *,
@@ -386,6 +384,6 @@ class AsyncReplicatedMachine[Machine: SomeMachine](BaseReplicatedMachine, AsyncO
                 "the machine belongs to another event loop; create one for each loop"
             )
 
-    async def _locked(self, work: Callable[[], Awaitable[Value]]) -> Value:
+    async def _locked[Value](self, work: Callable[[], Awaitable[Value]]) -> Value:
         async with self._lock:
             return await work()

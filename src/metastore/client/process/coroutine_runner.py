@@ -9,12 +9,10 @@ So `run` is a plain call of the coroutine, and `run_each` is a plain iteration.
 import sys
 import threading
 from collections.abc import AsyncGenerator, Coroutine, Generator, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from metastore.client.errors import ClientMisused
 from metastore.client.process.process_bound import ForkAware
-
-T = TypeVar("T")
 
 
 def run[T](coroutine: Coroutine[Any, Any, T]) -> T:
@@ -29,7 +27,7 @@ def run[T](coroutine: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("a coroutine of the threaded client tried to suspend")
 
 
-class SharedIterator(ForkAware, Iterator[T]):
+class SharedIterator[T](ForkAware, Iterator[T]):
     """A generator that several threads can read. Each item goes to only one of them."""
 
     def __init__(self, generator: Generator[T]) -> None:

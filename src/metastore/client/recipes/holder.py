@@ -12,7 +12,6 @@ tries to delete the key. If that attempt does not complete, the lease renewer de
 
 import os
 from collections.abc import Awaitable, Callable, Generator
-from typing import TypeVar
 
 from metastore.client import ops
 from metastore.client.errors import ClientClosed, ClientMisused, LeaseLost, Unavailable
@@ -21,8 +20,6 @@ from metastore.client.process.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.backend import Backend
 from metastore.client.results import BatchResult, raise_if_refused
 from metastore.transport.protocol.operations import Operation
-
-T = TypeVar("T")
 
 
 def deletion_of(leased: LeasedKey) -> Operation:
@@ -44,7 +41,7 @@ class KeyOwner(ProcessBound):
         """Returns the LeasedKey, unless this process has only inherited it through a fork."""
         return leased if leased is not None and leased.process_id == os.getpid() else None
 
-    async def _use_key(self, lease: LeaseState, use: Callable[[LeasedKey], Awaitable[T]]) -> T:
+    async def _use_key[T](self, lease: LeaseState, use: Callable[[LeasedKey], Awaitable[T]]) -> T:
         """Awaits `use` with a new LeasedKey. Gives the key up afterwards, unless `use` has held it
         and returned."""
         self._renewer.check_open()

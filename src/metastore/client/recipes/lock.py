@@ -8,7 +8,7 @@ import sys
 from contextlib import AsyncExitStack, ExitStack
 from datetime import timedelta
 from types import FrameType
-from typing import TYPE_CHECKING, NamedTuple, TypeVar, Unpack
+from typing import TYPE_CHECKING, NamedTuple, Unpack
 
 from metastore.activity.locks import PREFIX_OF_KIND
 from metastore.client.arguments import check_flag, check_number, to_timeout, to_wait_limit
@@ -18,8 +18,6 @@ from metastore.client.process.process_bound import AsyncOnly, ProcessBound
 from metastore.client.recipes.acquisition import Acquisition, AsyncAcquisition, BaseAcquisition
 from metastore.client.recipes.backend import HasBackend
 from metastore.client.recipes.contender import LockOptions
-
-Held = TypeVar("Held", bound=BaseAcquisition)
 
 
 class _Block(NamedTuple):
@@ -217,7 +215,7 @@ class AsyncLock(BaseLock[AsyncAcquisition], AsyncOnly):
         await self._end_block(sys._getframe(1), error)
 
 
-class BaseSemaphore(BaseLock[Held]):
+class BaseSemaphore[Held: BaseAcquisition](BaseLock[Held]):
     """The common base of the threaded and asyncio semaphores."""
 
     _role = "semaphore"

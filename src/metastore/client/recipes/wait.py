@@ -17,7 +17,7 @@ from metastore.client.recipes.waiter import Participant
 REJOIN_S = 0.1  # delay before a waiter that has lost its position rejoins the queue
 
 # Returns True if the caller has got what it waits for, and False at the deadline.
-Attempt = Callable[[], Awaitable[bool]]
+type Attempt = Callable[[], Awaitable[bool]]
 
 
 class Wait:

@@ -6,7 +6,7 @@ then works with whole keys, because all namespaces of a client share its leases.
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar, cast, overload
+from typing import Final, cast, overload
 
 from msgspec import structs
 
@@ -41,8 +41,6 @@ from metastore.transport.protocol.operations import (
     prefix_end,
 )
 from metastore.transport.protocol.rules import HIT_PREFIX_BYTES_MAX
-
-_Ranged = TypeVar("_Ranged", bound=Range | DeleteRange | Compare)
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +96,7 @@ class Namespace:
             "a namespace supports only operations on keys and leases; use client.admin"
         )
 
-    def _with_whole_range(self, ranged: _Ranged) -> _Ranged:
+    def _with_whole_range[Ranged: Range | DeleteRange | Compare](self, ranged: Ranged) -> Ranged:
         key, range_end = self.whole_range(ranged.key, ranged.range_end)
         return structs.replace(ranged, key=key, range_end=range_end)
 

@@ -15,7 +15,7 @@ KEY_OVERHEAD_BYTES = 32  # estimated bytes per item in addition to its key and v
 
 
 # Reads one page: (key, range_end) and the options of Client.range.
-ReadPage = Callable[..., Coroutine[Any, Any, RangeResult]]
+type ReadPage = Callable[..., Coroutine[Any, Any, RangeResult]]
 
 
 async def scan_pages(

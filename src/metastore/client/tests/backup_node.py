@@ -15,7 +15,7 @@ from metastore.transport.protocol.envelope import BackupRequest, Fetch
 DATA = bytes(range(256)) * 2500  # three pieces
 WAIT_S = 10.0
 
-Answer = Callable[[Any], bytes | None]
+type Answer = Callable[[Any], bytes | None]
 
 
 class BackupNode:

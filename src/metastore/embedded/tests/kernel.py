@@ -22,7 +22,7 @@ class Wait(NamedTuple):
     until: Callable[[], object] = bool
 
 
-Program = Generator[Wait]
+type Program = Generator[Wait]
 
 
 class Connection:

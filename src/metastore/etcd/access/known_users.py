@@ -22,7 +22,7 @@ from metastore.transport.protocol.envelope import ReadLevel
 
 USERS_MAX = 10_000
 
-_Question = tuple[str, ReadLevel]  # (name of the user, read level)
+type _Question = tuple[str, ReadLevel]  # (name of the user, read level)
 
 TOKENS_MAX = 20_000
 REREAD_S = 1.0  # minimum interval between checks of the secret file for a rotated secret

@@ -8,7 +8,6 @@ wrong password.
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 import bcrypt
 
@@ -21,8 +20,6 @@ from metastore.etcd.failures import TOO_MANY
 BYTES_USED = 72
 AT_ONCE_MAX = 2
 WAITING_MAX = 256  # maximum number of queued bcrypt jobs; with more, callers would likely time out
-
-Result = TypeVar("Result")
 
 
 class Passwords:
@@ -64,7 +61,7 @@ class Passwords:
     def close(self) -> None:
         self._threads.shutdown(wait=False, cancel_futures=True)
 
-    async def _run(self, work: Callable[[], Result]) -> Result:
+    async def _run[Result](self, work: Callable[[], Result]) -> Result:
         if self._under_way >= AT_ONCE_MAX + WAITING_MAX:
             raise ApiError(Status.RESOURCE_EXHAUSTED, TOO_MANY)
         self._under_way += 1

@@ -2,13 +2,13 @@
 
 import re
 from collections.abc import Iterable, Sequence
-from typing import TypeAlias, cast
+from typing import cast
 
 from hpack import Decoder, Encoder, HPACKError, OversizedHeaderListError
 
 from metastore.etcd.http2.frames import ConnectionFailed, Http2Error
 
-Field: TypeAlias = tuple[bytes, bytes]
+type Field = tuple[bytes, bytes]
 """(name, value)"""
 
 TABLE_BYTES_DEFAULT = 4096

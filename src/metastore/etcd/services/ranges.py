@@ -27,7 +27,7 @@ PAGE_BYTES = 1 << 20  # target page size, used to choose how many keys to reques
 KV_OVERHEAD_BYTES = 32
 ATTEMPTS_MAX = 3  # maximum attempts at a read whose revision keeps being compacted
 
-Execute = Callable[[Range], Awaitable[RangeOk]]
+type Execute = Callable[[Range], Awaitable[RangeOk]]
 
 # The positions in a row
 KEY: Final = 0

@@ -35,7 +35,7 @@ AT_ONCE_MAX = 2  # maximum number of concurrent snapshots; matches the node's li
 LEADER_S = 2.0  # how long a read may wait for an election, before the node's status decides
 BACKUP_TIMEOUT_S = 60.0  # time allowed for the node to create its backup
 
-Check = Callable[[], Awaitable[None]]  # raises ApiError if the caller may not get the snapshot
+type Check = Callable[[], Awaitable[None]]  # raises ApiError if the caller may not get the snapshot
 
 
 async def convert(backup: Path, target: Path) -> None:

@@ -23,8 +23,8 @@ from metastore.transport.protocol.schema import range_
 
 PROBED_KEY = b"health"
 
-Check = Callable[[], Awaitable[str]]  # returns the reason for a failure, or "" for success
-Page = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
+type Check = Callable[[], Awaitable[str]]  # returns the reason for a failure, or "" for success
+type Page = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
 
 class HealthPages:

@@ -44,8 +44,8 @@ _RANGES = {
 }
 _AS_TEXT = (_F.TYPE_INT64, _F.TYPE_UINT64)
 
-Read = Callable[[Any], Any]
-Write = Callable[[Any], Any]
+type Read = Callable[[Any], Any]
+type Write = Callable[[Any], Any]
 
 _KINDS = {bool: "bool", int: "number", str: "string", list: "array", dict: "object"}
 

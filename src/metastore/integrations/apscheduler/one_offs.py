@@ -31,7 +31,7 @@ START_S = 10.0  # how long after the scheduler's start a new job counts as part 
 
 # The functions that have run under one fingerprint, by their identity. The values keep the
 # identities from being reused.
-_Functions = dict[int, object]
+type _Functions = dict[int, object]
 
 
 class OneOffs:

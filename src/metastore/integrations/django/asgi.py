@@ -21,9 +21,9 @@ from metastore.client.runs.dispatcher import Dispatcher
 from metastore.client.runs.shutdown import end_runs, owners_of
 from metastore.client.runs.signals import catching
 
-Message = MutableMapping[str, Any]
-Receive = Callable[[], Awaitable[Message]]
-Send = Callable[[Message], Awaitable[None]]
+type Message = MutableMapping[str, Any]
+type Receive = Callable[[], Awaitable[Message]]
+type Send = Callable[[Message], Awaitable[None]]
 
 STARTUP, SHUTDOWN = "lifespan.startup", "lifespan.shutdown"
 LAST_REPLIES = (f"{STARTUP}.failed", f"{SHUTDOWN}.complete", f"{SHUTDOWN}.failed")

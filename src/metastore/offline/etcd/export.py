@@ -27,7 +27,7 @@ from metastore.offline.etcd.auth import write_auth
 from metastore.offline.etcd.bolt import BoltWriter, new_snapshot_file
 
 _PROGRESS_CHANGES = 1000  # the number of changes between two progress reports
-_Row = tuple[int, KeyValue]
+type _Row = tuple[int, KeyValue]
 
 
 class Exported(NamedTuple):

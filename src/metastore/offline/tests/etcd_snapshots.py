@@ -14,7 +14,7 @@ from metastore.offline.etcd import buckets
 from metastore.offline.etcd.bolt import BoltWriter
 from metastore.offline.restore import Restored, new_identity, restore
 
-Items = list[tuple[bytes, bytes]]
+type Items = list[tuple[bytes, bytes]]
 
 
 def put(

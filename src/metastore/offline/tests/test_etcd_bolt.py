@@ -21,7 +21,7 @@ from metastore.offline.etcd.bolt import (
     fnv_1a,
 )
 
-Items = list[tuple[bytes, bytes]]
+type Items = list[tuple[bytes, bytes]]
 
 
 def numbered(count: int, value: bytes = b"value", key_bytes: int = 8) -> Items:

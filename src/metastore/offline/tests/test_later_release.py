@@ -40,7 +40,7 @@ from metastore.offline.verify import Integrity, verify_file
 from metastore.transport.protocol import schema
 
 HEADER, META = 1, 4
-Blocks = list[list[Any]]  # [kind, content]
+type Blocks = list[list[Any]]  # [kind, content]
 
 
 def blocks_of(backup: Path) -> Blocks:

@@ -11,7 +11,7 @@ from metastore.testing.ports import LOOPBACK
 from metastore.testing.proxies import CHUNK_BYTES, Proxy, end_of_first_message
 from metastore.testing.waiting import eventually
 
-Ends = tuple[socket.socket, socket.socket]
+type Ends = tuple[socket.socket, socket.socket]
 
 
 @pytest.fixture

@@ -31,7 +31,7 @@ from metastore.transport.protocol.operations import (
 )
 from metastore.transport.protocol.results import AlarmsOk, Code, StoreOk
 
-Run = Callable[..., Result]
+type Run = Callable[..., Result]
 ONE, OTHER = b"\x01" * 16, b"\x02" * 16
 
 

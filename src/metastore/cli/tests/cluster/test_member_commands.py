@@ -24,7 +24,7 @@ from metastore.transport.protocol.member_ops import (
     Remove,
 )
 
-Run = Callable[..., Result]
+type Run = Callable[..., Result]
 
 
 def info(node_id: int, role: str = "voter", state: str = "member") -> MemberInfo:

@@ -19,7 +19,7 @@ from integration.support.certificates import Authority
 from metastore.client.tests.stored_backups import write_backup
 from metastore.testing.waiting import eventually
 
-Run = Callable[..., Result]
+type Run = Callable[..., Result]
 
 
 @pytest.fixture

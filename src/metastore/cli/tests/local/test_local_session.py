@@ -21,7 +21,7 @@ from metastore.cli.local.layout import ClusterLayout, LayoutFailed, NodeLayout
 pytestmark = pytest.mark.extended  # starts processes
 
 STUB = Path(__file__).parents[1] / "stub_node.py"
-Make = Callable[[str], Launcher]
+type Make = Callable[[str], Launcher]
 
 
 @pytest.fixture(autouse=True)

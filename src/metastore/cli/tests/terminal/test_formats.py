@@ -10,7 +10,7 @@ from click.testing import Result
 
 from metastore.cli.terminal import printing
 
-Run = Callable[..., Result]
+type Run = Callable[..., Result]
 LOADERS: dict[str, Callable[[str], Any]] = {"json": json.loads, "yaml": yaml.safe_load}
 both_formats = pytest.mark.parametrize("output", ["json", "yaml"])
 

@@ -21,7 +21,7 @@ from metastore.client.errors import ClientClosed
 from metastore.client.tests.scripted_watches import WAIT_S
 from metastore.transport.protocol.operations import LeaseGrant, LeaseKeepAlive
 
-ThreadCount = Callable[[str], int]
+type ThreadCount = Callable[[str], int]
 
 
 def descriptors_count() -> int:

@@ -4,7 +4,7 @@ import contextlib
 import threading
 import time
 from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import Any
 
 import pytest
 import zmq
@@ -12,7 +12,7 @@ import zmq
 from metastore import BatchError, Client, MetastoreError, OutcomeUnknown, Unavailable
 from metastore.client.core.system_environment import SocketEnvironment
 
-Wait: TypeAlias = Callable[[], None]
+type Wait = Callable[[], None]
 
 
 class WholeProcessStopped(threading.Condition):

@@ -27,7 +27,6 @@ and the progress response joins the same queue, so it never overtakes the events
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Container, Iterable
-from typing import TypeAlias
 
 from metastore.etcd.calls import ApiError
 from metastore.etcd.failures import WatchCompacted
@@ -55,7 +54,7 @@ RESPONSES_MAX = 1024  # a stream accepts no requests while this many responses a
 HELD_BYTES_FREE = 256 << 10
 
 # A response, a watcher whose creation must be reported, or a request for progress.
-_Queued: TypeAlias = rpc.WatchResponse | Watcher | StreamProgress
+type _Queued = rpc.WatchResponse | Watcher | StreamProgress
 
 
 class _Suspensions:

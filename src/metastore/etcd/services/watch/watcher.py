@@ -11,7 +11,6 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from itertools import islice
-from typing import TypeAlias
 
 from metastore.base.etcd_options import PROGRESS_MS
 from metastore.client.connections.watch_state import EventBatch
@@ -37,7 +36,7 @@ HELD_BYTES_MAX = 64 << 20
 FILTERS = {0: WatchFlag.NO_PUT, 1: WatchFlag.NO_DELETE}
 
 # One response, or the responses of a large batch, which are encoded as they are sent.
-Piece: TypeAlias = rpc.WatchResponse | AsyncIterator[rpc.WatchResponse]
+type Piece = rpc.WatchResponse | AsyncIterator[rpc.WatchResponse]
 
 
 class BufferedBytes:

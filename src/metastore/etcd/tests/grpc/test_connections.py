@@ -29,7 +29,7 @@ from metastore.etcd.tests.grpc.grpc_serving import (
 END_STREAM, END_HEADERS = 1, 4
 SETTINGS = encode_frame(FrameType.SETTINGS, 0, 0, b"\0\4\x7f\xff\xff\xff")  # unlimited windows
 WINDOW = encode_frame(FrameType.WINDOW_UPDATE, 0, 0, b"\x70\0\0\0")
-Pair = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+type Pair = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 def call(path: str, message: bytes, stream_id: int = 1, *, ends: bool = True) -> bytes:

@@ -7,7 +7,7 @@ from metastore.etcd.calls import ApiError, Status
 from metastore.etcd.protocol.messages import rpc
 from metastore.etcd.tests.web.web_serving import Served
 
-Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
+type Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
 
 
 def samples_of(text: str) -> Samples:
