@@ -138,7 +138,7 @@ def test_the_kustomization_of_the_page_changes_the_image(tmp_path: Path) -> None
     assert done.returncode == 0, done.stderr
     found = {document["kind"]: document for document in yaml.safe_load_all(done.stdout)}
     assert set(found) == {*manifests(), *manifests("backup.yaml")}
-    assert re.findall("image: (.*)", done.stdout) == ["registry.example.com/metastore:0.3.0"] * 2
+    assert re.findall("image: (.*)", done.stdout) == ["registry.example.com/metastore:0.4.0"] * 2
 
 
 def test_the_manifests_agree_with_each_other_and_with_the_image() -> None:
