@@ -7,22 +7,12 @@ from metastore.activity.groups import read_tags
 from metastore.activity.queues import queue_prefix
 from metastore.activity.reader import first_keys
 from metastore.base import clock
-from metastore.client import ops
+from metastore.client.activity import message_changes
 from metastore.client.activity.reading import RequestReader, Requests
-from metastore.client.comparisons import create_revision
 from metastore.client.errors import InvalidRequest
 from metastore.client.results import RangeResult, decode_only, raise_if_refused
-from metastore.transport.protocol.group_keys import TAGS
-from metastore.transport.protocol.operations import Operation, Requeue, prefix_end
-from metastore.transport.protocol.properties import PROPERTIES
-from metastore.transport.protocol.queue_keys import (
-    BODIES,
-    DEAD,
-    join_value,
-    parse_dead_key,
-    ready_key,
-    stored_id,
-)
+from metastore.transport.protocol.operations import prefix_end
+from metastore.transport.protocol.queue_keys import DEAD, parse_dead_key, stored_id
 
 BATCH_MESSAGES = 100
 
@@ -69,25 +59,18 @@ async def end_dead_letters(
 
 async def _end(requests: Requests, prefix: bytes, keys: Sequence[bytes], is_requeued: bool) -> int:
     reader = RequestReader(requests)
-    letters = {key: parse_dead_key(key.removeprefix(prefix)) for key in keys}
-    ids = [message_id for message_id, _ in letters.values()]
-    tags = await read_tags(reader, prefix, ids) if is_requeued else {}
-
-    def ending(dead: bytes) -> Operation:
-        message_id, priority = letters[dead]
-        if not is_requeued:
-            changes = [
-                ops.delete(prefix + kind + message_id) for kind in (BODIES, PROPERTIES, TAGS)
-            ]
-        elif message_id in tags and tags[message_id].group:
-            # Only for these, because a cluster with a node of release 0.1 refuses the operation.
-            return Requeue(prefix, message_id)
-        else:
-            index_key = ready_key(message_id, round(clock.real_time() * 1000), priority)
-            changes = [ops.put(prefix + index_key, join_value(0, b""))]
-        return ops.txn(create_revision(dead) > 0, [ops.delete(dead), *changes])
-
-    results = await reader.perform_all(list(map(ending, keys)))
+    if is_requeued:
+        ids = [parse_dead_key(key.removeprefix(prefix))[0] for key in keys]
+        tags = await read_tags(reader, prefix, ids)
+        grouped = {message_id for message_id, tag in tags.items() if tag.group}
+        now_ms = round(clock.real_time() * 1000)
+        endings = [
+            message_changes.requeue(prefix, key, now_ms, has_group=message_id in grouped)
+            for key, message_id in zip(keys, ids, strict=True)
+        ]
+    else:
+        endings = [message_changes.discard(prefix, key) for key in keys]
+    results = await reader.perform_all(endings)
     for result in results:
         raise_if_refused(result)
     return sum(map(bool, results))

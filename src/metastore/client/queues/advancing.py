@@ -4,16 +4,12 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from metastore.activity.queues import split_key
-from metastore.client import ops
-from metastore.client.comparisons import mod_revision
+from metastore.client.activity import message_changes
 from metastore.client.recipes.backend import Backend
 from metastore.client.requests.paging import read_latest
-from metastore.client.results import KeyValue
-from metastore.transport.protocol.expiry_summary import Summary
-from metastore.transport.protocol.group_keys import BLOCKED, NAMES
-from metastore.transport.protocol.operations import EXPIRY_INDEX
-from metastore.transport.protocol.properties import PROPERTIES, Properties
-from metastore.transport.protocol.queue_keys import DELAYS, TIMED, parse_index_key, timed_key
+from metastore.client.results import KeyValue, TxnResult, decode_only
+from metastore.transport.protocol.operations import Operation
+from metastore.transport.protocol.queue_keys import TIMED, parse_index_key
 
 
 class DelayedMessage(NamedTuple):
@@ -43,40 +39,27 @@ async def advance_messages(
     """Moves these delayed messages, or all, as if this time had passed. Messages that are added or
     fail meanwhile keep their delay."""
     messages = await delayed_messages(backend) if messages is None else messages
-    for item, index_key, message_id, due_ms, priority in messages:
-        prefix = item.key.removesuffix(index_key)
-        moved = timed_key(message_id, due_ms - round(seconds * 1000), priority)
-        if moved != index_key:
-            is_same = mod_revision(item.key) == item.mod_revision
-            changes = [
-                ops.delete(item.key),
-                ops.put(prefix + moved, item.value),
-                ops.put(prefix + DELAYS + message_id, moved),
-            ]
-            await backend.txn(is_same, changes)
+    step_ms = round(seconds * 1000)
+    for message in messages:
+        prefix = message.item.key.removesuffix(message.index_key)
+        move = message_changes.shorten_delay_or_none(prefix, message.item, step_ms)
+        if move is not None:
+            await _commit(backend, move)
 
 
 async def advance_values(backend: Backend, seconds: float) -> None:
-    """Ages the times that are stored in values: the windows of unique names, the properties of
-    messages, and the delays of blocked ones. Reads the whole store."""
+    """Ages the times that are stored in values. Reads the whole store."""
     step_ms = round(seconds * 1000)
     for item in await read_latest(backend.range, b"\0", b"\0"):
         _, _, rest = split_key(item.key) or (b"", b"", b"")
+        prefix = item.key.removesuffix(rest)
         found: Sequence[KeyValue] = [item]
-        while found and (value := _aged_or_none(rest, found[0].value, step_ms)):
-            is_same = mod_revision(item.key) == found[0].mod_revision
-            if await backend.txn(is_same, [ops.put(item.key, value)]):
+        while found:
+            change = message_changes.age_value_or_none(prefix, found[0], step_ms)
+            if change is None or await _commit(backend, change):
                 break
             found = (await backend.range(item.key, b"")).items
 
 
-def _aged_or_none(key: bytes, value: bytes, step_ms: int) -> bytes | None:
-    """`key` is given without the prefix of its queue."""
-    if key == NAMES + EXPIRY_INDEX and (summary := Summary.parse(value)):
-        return summary._replace(offset_ms=summary.offset_ms + step_ms).encode()
-    if key.startswith(PROPERTIES) and (old := Properties.parse(value)):
-        expires_ms = old.expires_ms and max(1, old.expires_ms - step_ms)
-        return old._replace(due_ms=max(0, old.due_ms - step_ms), expires_ms=expires_ms).encode()
-    if key.startswith(BLOCKED) and value.startswith(TIMED) and (place := parse_index_key(value)):
-        return timed_key(*place._replace(due_ms=place.due_ms - step_ms))
-    return None
+async def _commit(backend: Backend, transaction: Operation) -> bool:
+    return decode_only(await backend.perform([transaction]), TxnResult).succeeded

@@ -23,8 +23,7 @@ from metastore.activity.queues import (
     FailedAttempt,
 )
 from metastore.base.values import HasValue
-from metastore.client import ops
-from metastore.client.comparisons import version
+from metastore.client.activity import message_changes
 from metastore.client.errors import (
     ClientClosed,
     LeaseLost,
@@ -39,7 +38,6 @@ from metastore.client.queues.retries import Failure
 from metastore.client.queues.streaks import streak_of
 from metastore.client.recipes.backend import Backend, wall_ms
 from metastore.client.recipes.holder import Holder, deletion_of
-from metastore.client.requests.admission import exempt
 from metastore.client.results import BatchResult, ClaimResult, SettleResult
 from metastore.client.runs.dispatcher import LOG
 from metastore.transport.protocol.group_keys import public_group
@@ -48,7 +46,6 @@ from metastore.transport.protocol.properties import Properties
 from metastore.transport.protocol.queue_keys import (
     CANCELLED,
     TAKEN,
-    join_value,
     parse_index_key,
     public_id,
     stored_id,
@@ -292,11 +289,8 @@ class ClaimedMessage(Holder, HasValue):
         does not count as an interruption. With a reason, the attempt counts as an ordinary failure.
         Without a reason, it does not count at all."""
         history = self.attempt_history if reason is None else self._history_with(Failure(reason))
-        put = ops.put(
-            self.key,
-            join_value(0, b"" if history == _NO_ATTEMPTS else encode_attempt_record(history)),
-        )
-        return ops.txn([*self._held.ownership, version(self.key) > 0], [exempt(put)])
+        note = b"" if history == _NO_ATTEMPTS else encode_attempt_record(history)
+        return message_changes.reset_claim_count(self.key, note, self._held.ownership)
 
     def on_settled(self, settle_op: Settle, result: BatchResult | None = None) -> None:
         """Reports the ending that took effect. There is no `result` if the reply was lost."""
