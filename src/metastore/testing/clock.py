@@ -163,8 +163,8 @@ class Clock:
         self._application.frozen_s = (now_ms + 0.5) / 1000
 
     def _on_call_end(self, call: Call, failure: BaseException | None) -> None:
-        has_failed = call.outcome(failure) in (Outcome.FAILED, Outcome.FAILED_AFTER_STOP)
-        if has_failed and failure is not None:
+        failed = (Outcome.FAILED, Outcome.FAILED_AFTER_STOP, Outcome.TIMED_OUT)
+        if call.outcome(failure) in failed and failure is not None:
             self._failures.append(failure)
         self._runs_count += 1
         # A postponement is not progress, because it can repeat forever.

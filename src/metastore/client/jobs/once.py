@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from metastore.activity.jobs import FAILED, INTERRUPTED, OK, ONCE, Record, Run
+from metastore.activity.jobs import OK, ONCE, Record, Run
 from metastore.client.arguments import to_name, to_timeout
 from metastore.client.errors import (
     ClientClosed,
@@ -171,39 +171,39 @@ class Once(RunOwner):
         failure = call.take_failure()
         outcome = call.outcome(failure)
         result = result_of(run, call, outcome, failure)
-        if outcome is Outcome.NOT_BEGUN:  # its lease is lost, so the caller campaigns again
-            if cancellation is not None:
-                raise cancellation
-        elif outcome is Outcome.SUCCEEDED and cancellation is None:
-            self._run = run
-            await self._retry(partial(self._store, result), at_least_while=leased)
-        else:
-            await self._end_early(call, result, failure, cancellation)
-
-    async def _end_early(
-        self,
-        call: Call,
-        result: Run,
-        failure: BaseException | None,
-        cancellation: BaseException | None,
-    ) -> None:
-        """Ends a run that has failed, or whose caller was cancelled. Raises the cancellation or the
-        failure, but returns after a lost lease, so that the caller campaigns again."""
-        is_replaced = result.outcome == INTERRUPTED and call.leased.is_lost
-        try:
-            await self._store(result)  # only once, so that the caller's exception is not delayed
-        except MetastoreError:
-            pass
-        except asyncio.CancelledError as error:
-            cancellation = error
+        match outcome:
+            case Outcome.NOT_BEGUN:  # its lease is lost, so the caller campaigns again
+                failure = None
+            case Outcome.SUCCEEDED if cancellation is None:
+                self._run = run
+                await self._retry(partial(self._store, result), at_least_while=leased)
+            case Outcome.SUCCEEDED:
+                cancellation = await self._store_once(result) or cancellation
+            case Outcome.GAVE_UP | Outcome.DISRUPTED:
+                if leased.is_lost:  # the caller campaigns again
+                    failure = None
+                cancellation = await self._store_once(result) or cancellation
+            case _:
+                cancellation = await self._store_once(result) or cancellation
+                if cancellation is not None:  # the caller gets only its cancellation
+                    call.log(LOG.error, "job failed: name=%r", self._name, exc_info=failure)
         if cancellation is not None:
-            if result.outcome == FAILED:  # the caller gets only its cancellation
-                call.log(LOG.error, "job failed: name=%r", self._name, exc_info=failure)
             raise cancellation
-        if failure is not None and not is_replaced:
+        if failure is not None:
             if self._is_stopped and call.stop.is_requested:
                 self._pass_stop_on(call, failure)
             raise failure
+
+    async def _store_once(self, result: Run) -> BaseException | None:
+        """Tries only once, so that the caller's exception is not delayed. Returns the cancellation
+        of the caller, if there was one meanwhile."""
+        try:
+            await self._store(result)
+        except MetastoreError:
+            pass
+        except asyncio.CancelledError as error:
+            return error
+        return None
 
     @property
     def _may_have_unknown_caller(self) -> bool:

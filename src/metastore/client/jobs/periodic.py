@@ -279,25 +279,26 @@ class Scheduler(Dispatcher):
                 call, failure = await self._call(election, leased, run)
                 outcome = call.outcome(failure)
                 result = result_of(run, call, outcome, failure)
-                if outcome is Outcome.NOT_BEGUN:
-                    await self._store_end(leased, give_back, None)
-                elif outcome.is_interruption:
-                    await self._store_interruption(leased, result, call)
-                elif failure is not None and await self._may_be_transient(call, outcome, failure):
-                    await self._store_interruption(leased, result, call, failure)
-                else:
-                    await self._store_result(leased, result, call, failure)
+                match outcome:
+                    case Outcome.NOT_BEGUN:
+                        await self._store_end(leased, give_back, None)
+                    case Outcome.GAVE_UP | Outcome.DISRUPTED:
+                        await self._store_interruption(leased, result, call)
+                    case Outcome.FAILED | Outcome.FAILED_AFTER_STOP if (
+                        failure is not None and await self._may_be_transient(outcome, failure)
+                    ):
+                        await self._store_interruption(leased, result, call, failure)
+                    case _:
+                        await self._store_result(leased, result, call, failure)
         finally:
             self.is_busy = False
             leased.protects_work = election.call is not None  # a call can outlast `close`
             leased.unprotect()
 
-    async def _may_be_transient(self, call: Call, outcome: Outcome, error: BaseException) -> bool:
+    async def _may_be_transient(self, outcome: Outcome, error: BaseException) -> bool:
         """Returns whether a failed tick counts as interrupted, because it would otherwise never be
         repeated. Its error must come from an outage of the store, or possibly from a stop: that can
         close its connections, and a signal can also end its child process."""
-        if call in self._timed_out:
-            return False
         if stems_from(error, Unavailable, OutcomeUnknown):  # Celery, for one, wraps them
             return True
         if signals.is_catching() and not signals.has_caught():

@@ -185,12 +185,18 @@ def _decode(value: bytes) -> Record:
 
 def result_of(run: Run, call: Call, outcome: Outcome, failure: BaseException | None) -> Run:
     """Returns the run with the result of its call."""
-    unless_ok = INTERRUPTED if outcome.is_interruption else FAILED
+    match outcome:
+        case Outcome.SUCCEEDED:
+            stored = OK
+        case Outcome.GAVE_UP | Outcome.DISRUPTED:
+            stored = INTERRUPTED
+        case _:
+            stored = FAILED
     duration_s = call.duration_s or call.leased.lease.now() - call.started_at
     return replace(
         run,
         duration_ms=round(duration_s * 1000),
-        outcome=OK if outcome is Outcome.SUCCEEDED else unless_ok,
+        outcome=stored,
         error=reason_of(failure),
         traceback=traceback_of(failure),
     )

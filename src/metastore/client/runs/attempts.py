@@ -44,16 +44,20 @@ def _result(
     call: Call, failure: BaseException | None, handled: BaseException | None
 ) -> tuple[AttemptOutcome, BaseException | None]:
     """Returns the outcome that hooks see, and the exception that is raised in them."""
-    if call.timed_out_s is not None:
-        error = time_limit_error(call.timed_out_s)
-        error.__cause__ = handled if failure is None else failure
-        return "cancelled" if call.is_cancelled else "timed_out", error
-    if handled is not None:
-        return "failed", handled
-    if failure is None:
-        return "succeeded", None
-    if (outcome := call.outcome(failure)) is Outcome.CANCELLED:
-        return "cancelled", failure
-    if outcome.is_interruption:
-        return "interrupted", failure
-    return "postponed" if call.is_postponed_by(failure) else "failed", failure
+    match outcome := call.outcome(failure):
+        case Outcome.TIMED_OUT | Outcome.CANCELLED if call.timed_out_s is not None:
+            error = time_limit_error(call.timed_out_s)
+            error.__cause__ = handled if failure is None else failure
+            return "timed_out" if outcome is Outcome.TIMED_OUT else "cancelled", error
+        case _ if handled is not None:
+            return "failed", handled
+        case Outcome.SUCCEEDED:
+            return "succeeded", None
+        case Outcome.CANCELLED:
+            return "cancelled", failure
+        case Outcome.GAVE_UP | Outcome.DISRUPTED:
+            return "interrupted", failure
+        case _ if failure is not None and call.is_postponed_by(failure):
+            return "postponed", failure
+        case _:
+            return "failed", failure

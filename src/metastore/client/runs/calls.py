@@ -15,14 +15,18 @@ A function that returns has succeeded, unless it has *given up*: it has found `s
 client, `check` has raised LeaseLost, or its last `check` has raised LeaseInDoubt. Giving up counts
 like these exceptions. `Call.outcome` decides what a call counts as, with these effects:
 
-    outcome             tick of `every`    `once`         message          Django's task
-    NOT_BEGUN           no attempt         no attempt     no attempt
-    SUCCEEDED           ok                 ok             done             successful
-    CANCELLED                                             deleted          no result
-    GAVE_UP             interrupted        interrupted    returns          no result yet
-    DISRUPTED           interrupted        interrupted    failed attempt   failed
-    FAILED_AFTER_STOP   see periodic.py    failed         failed attempt   no result yet
-    FAILED              see periodic.py    failed         failed attempt   failed
+    outcome            tick of `every`  `once`       message         Django's task  hooks
+    NOT_BEGUN          no attempt       no attempt   no attempt
+    SUCCEEDED          ok               ok           done            successful     succeeded
+    CANCELLED                                        deleted         no result      cancelled
+    TIMED_OUT          failed                        failed attempt  no result yet  timed_out
+    GAVE_UP            interrupted      interrupted  returns         no result yet  interrupted
+    DISRUPTED          interrupted      interrupted  failed attempt  failed         interrupted
+    FAILED_AFTER_STOP  see periodic.py  failed       failed attempt  no result yet  failed
+    FAILED             see periodic.py  failed       failed attempt  failed         failed
+
+The exception of a failed attempt can postpone its message (queues/retries.py), and hooks then see
+"postponed". They see "failed" whenever a Django task has stored a failure.
 """
 
 import asyncio
@@ -54,15 +58,11 @@ class Outcome(Enum):
     NOT_BEGUN = auto()
     SUCCEEDED = auto()
     CANCELLED = auto()  # the application has cancelled its message, and it has not succeeded
+    TIMED_OUT = auto()  # it has exceeded its time limit, however its function ends afterwards
     GAVE_UP = auto()  # it was told to stop or has lost its lease, and has ended because of that
     DISRUPTED = auto()  # nobody has stopped it, but its lease was in doubt or Python is exiting
     FAILED_AFTER_STOP = auto()  # with an error of its own, which the stop may have caused
     FAILED = auto()
-
-    @property
-    def is_interruption(self) -> bool:
-        """Whether the function has ended because of its process, and not its work."""
-        return self in (Outcome.GAVE_UP, Outcome.DISRUPTED)
 
 
 class AwaitableSignal(Protocol):
@@ -240,6 +240,8 @@ class Call(Cancellable):
         """Returns what the call counts as if it ends with this exception, or without one."""
         if not self.has_begun:
             return Outcome.NOT_BEGUN
+        if self.timed_out_s is not None:
+            return Outcome.CANCELLED if self.is_cancelled else Outcome.TIMED_OUT
         if failure is None:
             return Outcome.SUCCEEDED
         if self.is_cancelled:

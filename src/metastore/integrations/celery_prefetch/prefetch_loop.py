@@ -37,8 +37,8 @@ from metastore.integrations.celery_prefetch.prefetch_machine import (
     HELD,
     SENT,
     UNSENT,
+    Disposition,
     Event,
-    Outcome,
     State,
 )
 from metastore.integrations.celery_prefetch.prefetcher import DELIVERY_LIMIT, Prefetcher
@@ -281,7 +281,7 @@ def _warn_of_loss(lost: Iterable[ClaimedMessage], effect: str = "is left to othe
         LOG.warning(text, message.queue, message.id)
 
 
-def _return_to_queues(outcomes: Mapping[ClaimedMessage, Outcome]) -> None:
+def _return_to_queues(outcomes: Mapping[ClaimedMessage, Disposition]) -> None:
     with suppress(Unavailable, OutcomeUnknown), ExitStack() as stack:
         # If an error ends the loop, the renewer returns the remaining messages.
         stack.callback(give_back, outcomes)

@@ -17,7 +17,7 @@ from metastore.client.queues.retries import MalformedMessage
 
 # "reject", "requeue" and "release" all return a message to its queue. The first two count as
 # an attempt, and only "reject" counts towards the delivery limit.
-Outcome: TypeAlias = Literal["done", "reject", "requeue", "release"] | MalformedMessage
+Disposition: TypeAlias = Literal["done", "reject", "requeue", "release"] | MalformedMessage
 UNDELIVERED_MAX = 100  # limit on undelivered messages if no prefetch count is set
 
 
@@ -64,7 +64,7 @@ AWAITED = (State.STARTING, State.START_SENT)
 @dataclass(slots=True)
 class Record:
     state: State = State.TAKEN
-    outcome: Outcome = "release"  # how to return the message; used only in the RETURNING state
+    outcome: Disposition = "release"  # how to return the message; used only in the RETURNING state
     # Whether a thread of this process runs the message or waits to do so. This is independent of
     # the state, because the library can settle a message before, during or after its run.
     is_running: bool = False
@@ -111,7 +111,7 @@ class PrefetchMachine:
                 if event is Event.SKIP or not record.is_running:
                     self.end_run(message)
 
-    def end(self, message: ClaimedMessage, outcome: Outcome) -> None:
+    def end(self, message: ClaimedMessage, outcome: Disposition) -> None:
         if (record := self._records.get(message)) and record.state in HELD:
             record.outcome = outcome
             self.handle(Event.ACK if outcome == "done" else Event.RETURN, [message])

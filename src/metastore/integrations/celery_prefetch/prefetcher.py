@@ -20,8 +20,8 @@ from metastore.integrations.celery_prefetch.prefetch_machine import (
     HELD,
     SENT,
     UNSENT,
+    Disposition,
     Event,
-    Outcome,
     PrefetchMachine,
     State,
 )
@@ -47,7 +47,7 @@ class Batch(NamedTuple):
     """The outcomes that one step of the loop sends."""
 
     done: list[ClaimedMessage]  # messages to acknowledge
-    unfinished: dict[ClaimedMessage, Outcome]  # messages to return to their queues
+    unfinished: dict[ClaimedMessage, Disposition]  # messages to return to their queues
     skipped: list[ClaimedMessage]  # messages that lost their lease while they waited to start
 
 
@@ -94,7 +94,7 @@ class Prefetcher:
             if not self.config.prefetch_count and self._capacity():
                 self._changed.notify_all()
 
-    def end(self, message: ClaimedMessage, outcome: Outcome) -> None:
+    def end(self, message: ClaimedMessage, outcome: Disposition) -> None:
         """Records the outcome, which the loop sends in its next step."""
         with self._changed:
             self._machine.end(message, outcome)

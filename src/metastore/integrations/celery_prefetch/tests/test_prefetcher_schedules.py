@@ -28,12 +28,12 @@ from metastore.client.queues.taking import Receiver
 from metastore.client.watch import Feed
 from metastore.integrations.celery_prefetch import prefetch_loop, prefetcher
 from metastore.integrations.celery_prefetch.prefetch_loop import PrefetchLoop
-from metastore.integrations.celery_prefetch.prefetch_machine import Outcome, State
+from metastore.integrations.celery_prefetch.prefetch_machine import Disposition, State
 from metastore.integrations.celery_prefetch.prefetcher import Prefetcher
 from metastore.transport.protocol.operations import Settle
 
 MESSAGES, STEPS, TTL_S = 30, 600, 4
-OUTCOMES: list[Outcome] = ["done", "release", "requeue", "reject"]
+OUTCOMES: list[Disposition] = ["done", "release", "requeue", "reject"]
 
 
 def switch() -> None:
@@ -134,7 +134,7 @@ class Worker:
         self.held_count -= is_early
         with self.prefetcher.running(message, acknowledges=is_early) as may_run:
             self.pause()
-        outcome: Outcome = "done" if is_early else self.rng.choice(["done", "done", *OUTCOMES])
+        outcome: Disposition = "done" if is_early else self.rng.choice(["done", "done", *OUTCOMES])
         self.held_count -= not is_early
         if may_run and outcome == "done":
             self.schedule.finished[message.id] += 1
