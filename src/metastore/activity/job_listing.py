@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from msgspec import structs
 
@@ -39,8 +39,8 @@ from metastore.activity.reader import (
 from metastore.transport.protocol import schema
 from metastore.transport.protocol.operations import Range, prefix_end
 
-JobKind: TypeAlias = Literal["every", "once"]
-JobState: TypeAlias = Literal["running", "idle", "paused", "stopped", "done"]
+type JobKind = Literal["every", "once"]
+type JobState = Literal["running", "idle", "paused", "stopped", "done"]
 
 FOLDER_OF: dict[JobKind, bytes] = {"every": EVERY, "once": ONCE}
 ONCE_KEYS_MAX = 1000  # maximum keys read per namespace, because finished `once` jobs pile up

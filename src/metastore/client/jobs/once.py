@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -42,8 +41,6 @@ from metastore.client.runs.function import Function
 from metastore.client.runs.owner import RunOwner, run_owners
 from metastore.client.runs.shutdown import end_runs_before_executors, owners_of
 from metastore.client.runs.threads import Threads
-
-T = TypeVar("T")
 
 
 class Once(RunOwner):
@@ -251,7 +248,7 @@ class Once(RunOwner):
     async def _store(self, result: Run) -> None:
         await self._stored.update(partial(_with_result, result), ended=result)
 
-    async def _retry(
+    async def _retry[T](
         self, request: Callable[[], Awaitable[T]], at_least_while: LeasedKey | None = None
     ) -> T:
         """Repeats a request during an outage, and raises TimedOut at the deadline.

@@ -2,12 +2,12 @@
 
 from collections.abc import Awaitable, Callable, Iterator
 from datetime import datetime
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from metastore.client.leases.background import Signal
 from metastore.client.runs.calls import AwaitableSignal, Call
 
-Times: TypeAlias = Callable[[], Iterator[datetime]]
+type Times = Callable[[], Iterator[datetime]]
 
 
 class BaseTick[Stop]:
@@ -69,10 +69,9 @@ class AsyncTick(BaseTick[AwaitableSignal]):
     """The argument of a coroutine function of `every` or `once`; see Tick."""
 
 
-JobFunction: TypeAlias = (
+type JobFunction = (
     Callable[[], object] | Callable[[Tick], object] | Callable[[AsyncTick], Awaitable[object]]
 )
-GivenFunction = TypeVar("GivenFunction", bound=JobFunction)
 
 
 def make_tick(

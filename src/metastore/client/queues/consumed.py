@@ -1,7 +1,7 @@
 """The argument that a consumer's function receives."""
 
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from metastore.base.values import HasValue
 from metastore.client.leases.background import Signal
@@ -78,10 +78,9 @@ class AsyncConsumedMessage(BaseConsumedMessage[AwaitableSignal]):
     """The argument of a coroutine function of `consume`; see ConsumedMessage."""
 
 
-ConsumerFunction: TypeAlias = (
+type ConsumerFunction = (
     Callable[[ConsumedMessage], object] | Callable[[AsyncConsumedMessage], Awaitable[object]]
 )
-GivenConsumer = TypeVar("GivenConsumer", bound=ConsumerFunction)
 
 
 def make_argument(message: ClaimedMessage, call: Call, stop: Any) -> BaseConsumedMessage[Any]:

@@ -14,7 +14,6 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
-from typing import TypeVar
 
 from metastore.client.arguments import to_seconds, to_ttl
 from metastore.client.errors import (
@@ -46,7 +45,6 @@ BACKOFF_S_MIN, BACKOFF_S_MAX = 1.0, 60.0  # bounds of the retry delay after `dis
 # Threads cannot be killed, so timed-out calls can keep running. By default, a dispatcher starts no
 # new calls while it has this many of them.
 TIMED_OUT_MAX = 3
-T = TypeVar("T")
 
 
 def dispatchers() -> list[Dispatcher]:
@@ -226,7 +224,7 @@ class Dispatcher(RunOwner):
         while self.renewer.now() < deadline and not self.is_stopped:
             await pause(deadline)
 
-    async def retry(
+    async def retry[T](
         self, request: Callable[[], Awaitable[T]], check: Callable[[], object] = noop
     ) -> T:
         """Repeats a request during an outage, until `check` raises an error."""

@@ -19,7 +19,7 @@ from contextlib import (
     suppress,
 )
 from functools import partial
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 from metastore.client.leases.background import AsyncSignal
 from metastore.client.leases.cancellation import CALLING, RunState
@@ -43,7 +43,7 @@ class RunContext(Protocol):
 RUN_CONTEXTS: list[RunContext] = []
 
 # The part of a call that needs an event loop. It returns the function's exception.
-_AsyncPart: TypeAlias = Callable[[], Coroutine[Any, Any, BaseException | None]]
+type _AsyncPart = Callable[[], Coroutine[Any, Any, BaseException | None]]
 
 
 def start_call(

@@ -19,7 +19,7 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any, ClassVar
 
-Hook = Callable[[], None]
+type Hook = Callable[[], None]
 
 # These are suffixes of module names, because joblib has its own copy of loky.
 _POOL_MODULES = ("multiprocessing.pool", "concurrent.futures.process", "loky.process_executor")

@@ -8,7 +8,7 @@ import asyncio
 import math
 from contextlib import suppress
 from datetime import timedelta
-from typing import Self, TypeVar
+from typing import Self
 
 from metastore.base import clock
 from metastore.client.arguments import to_timeout
@@ -25,8 +25,6 @@ from metastore.client.runs.shutdown import (
     finish_runs,
     sleep_in_thread,
 )
-
-Started = TypeVar("Started", bound=Dispatcher)
 
 
 class BaseHandle[Started: Dispatcher](ProcessBound):
@@ -56,7 +54,7 @@ class BaseHandle[Started: Dispatcher](ProcessBound):
             await self._stop(None, sleep)
 
 
-class Handle(BaseHandle[Started]):
+class Handle[Started: Dispatcher](BaseHandle[Started]):
     """A job or a consumer of the threaded client."""
 
     def __init__(self, dispatcher: Started) -> None:
@@ -86,7 +84,7 @@ class Handle(BaseHandle[Started]):
         run(self._end_block(sleep_in_thread))
 
 
-class AsyncHandle(BaseHandle[Started], AsyncOnly):
+class AsyncHandle[Started: Dispatcher](BaseHandle[Started], AsyncOnly):
     """A job or a consumer of the asyncio client."""
 
     def __init__(self, dispatcher: Started) -> None:

@@ -36,7 +36,7 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from importlib import import_module
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from metastore.base import clock
 from metastore.client.connections.environment import Sleep
@@ -61,7 +61,7 @@ CLEANUP_S = 1.0  # the time for the coroutines that step 5 cancels to end
 QUIET_S = 0.5  # log a warning if a shutdown waits this long for runs to finish
 POLL_INTERVAL_S = 0.005  # how often to check whether a stopping run has finished
 
-FindOwners: TypeAlias = Callable[[], list[RunOwner]]
+type FindOwners = Callable[[], list[RunOwner]]
 
 
 class Closer(NamedTuple):

@@ -16,7 +16,7 @@ from metastore.client.errors import ClientMisused
 
 CLOSED_POLL_S = 0.1  # how often `run_until_stopped` checks whether its client has been closed
 
-Listener = Callable[[], object]
+type Listener = Callable[[], object]
 
 _DEFAULTS: dict[int, Any] = {
     signal.SIGTERM: signal.SIG_DFL,

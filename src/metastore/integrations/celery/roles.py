@@ -62,11 +62,8 @@ def _on_error_after_body(**_: object) -> None:
 def handled_by_celery() -> Iterator[None]:
     """Marks a worker's own handling of a task. With gevent, commands and timers run in greenlets
     that do not inherit the role of the event loop."""
-    token = _role.set(Role.CELERY if is_worker.is_set() else Role.APPLICATION)
-    try:
+    with _role.set(Role.CELERY if is_worker.is_set() else Role.APPLICATION):
         yield
-    finally:
-        _role.reset(token)
 
 
 def _role_of_caller() -> Role:

@@ -10,14 +10,14 @@ does not list. No transition leads back, and therefore only the first outcome of
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from metastore.client.queues.claimed import ClaimedMessage
 from metastore.client.queues.retries import MalformedMessage
 
 # "reject", "requeue" and "release" all return a message to its queue. The first two count as
 # an attempt, and only "reject" counts towards the delivery limit.
-Disposition: TypeAlias = Literal["done", "reject", "requeue", "release"] | MalformedMessage
+type Disposition = Literal["done", "reject", "requeue", "release"] | MalformedMessage
 UNDELIVERED_MAX = 100  # limit on undelivered messages if no prefetch count is set
 
 

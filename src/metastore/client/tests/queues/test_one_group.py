@@ -5,6 +5,7 @@ import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from itertools import batched
 from typing import Any
 
 import pytest
@@ -24,8 +25,8 @@ from metastore.transport.protocol.operations import Cancel
 
 def fill(client: Client, sizes: dict[str, int]) -> None:
     puts = [ops.enqueue("calls", str(n), group=name) for name in sizes for n in range(sizes[name])]
-    for start in range(0, len(puts), 2000):
-        client.batch(puts[start : start + 2000])
+    for batch in batched(puts, 2000, strict=False):
+        client.batch(batch)
 
 
 def info_of(client: Client) -> QueueInfo:
