@@ -120,7 +120,7 @@ def test_a_run_covers_its_own_tick_after_a_clock_that_was_ahead(bill: Billing) -
     ("fails", "has_field", "days"),
     [(False, False, [4, 5]), (False, True, [4, 5]), (True, False, [3, 4, 5])],
 )
-def test_a_job_continues_from_the_last_run_of_a_leader_of_0_2(
+def test_a_job_continues_from_a_last_run_that_its_record_does_not_cover(
     bill: Billing, fails: bool, has_field: bool, days: list[int]
 ) -> None:
     bill.lead(DAY)

@@ -79,7 +79,7 @@ def test_the_command_does_not_call_a_group_empty_whose_first_message_is_gone(
     node: LocalCluster, first: Client
 ) -> None:
     fill(first, "ann", "ann")
-    first.delete("_queues/mails/#ready/", prefix=True)  # as the purge of release 0.1 does
+    first.delete("_queues/mails/#ready/", prefix=True)  # a purge that ignores groups
     assert "--state blocked" in command(node, "queues", "mails", "--group", "ann", code=1).stderr
 
 

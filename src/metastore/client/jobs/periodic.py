@@ -409,7 +409,7 @@ def _with_late_end(run: Run, record: Record) -> Record | None:
 def _covered_ms(record: Record, first_ms: int) -> int:
     """Returns `covered_ms` for a new leader. A new job begins after `first_ms`.
 
-    A leader of 0.2.0 neither sets nor moves this field, so its last runs count, too.
+    A stored record can lack this field, or have runs that are newer, so its last runs count, too.
     """
     covered_ms, runs = record.covered_ms, [run for run in (record.last, record.current) if run]
     if record.last and record.last.outcome == OK:

@@ -11,7 +11,7 @@ class Message:
     id: str
     group: bytes | None
     priority: int
-    state: str  # a MessageState, "gone", or "purged" for a first message that release 0.1 deleted
+    state: str  # a MessageState, "gone", or "purged" for a first message after plain deletes
     joined_ms: int
     due_ms: int = 0
     has_failed: bool = False

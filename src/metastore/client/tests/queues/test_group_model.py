@@ -138,8 +138,8 @@ class History:
             self.succeed_late: 3,
             self.purge: 0.7,
             self.purge_group: 1,
-            self.purge_as_old_client: 0.7,
-            self.end_dead_letter_as_old_client: 2,
+            self.purge_with_plain_deletes: 0.7,
+            self.end_dead_letter_ignoring_its_tag: 2,
             self.compare_listings: 3,
         }
         self.model.tick(self.rng.choices((0, 1, 30, 400, -200), (30, 30, 30, 4, 1))[0])
@@ -280,7 +280,8 @@ class History:
         expected = sum(self.model.cancel(one) for one in reversed(waiting))
         assert run(self.control.purge_group(name)) == expected
 
-    def purge_as_old_client(self) -> None:
+    def purge_with_plain_deletes(self) -> None:
+        """Stored logs can contain such purges, and any client can delete keys."""
         keys = {key.removeprefix(PREFIX) for key in self.stored_keys()}
         for key in sorted(keys):
             if key.startswith(INDEX_KINDS) and TAKEN + key not in keys:
@@ -290,7 +291,7 @@ class History:
         for message in self.model.having("ready", "delayed"):
             message.state = "purged" if message.group else "gone"
 
-    def end_dead_letter_as_old_client(self) -> None:
+    def end_dead_letter_ignoring_its_tag(self) -> None:
         """A requeued message joins its group only at the next claim."""
         if (message := self.any_of("dead")) is None:
             return
@@ -360,7 +361,7 @@ class History:
         return [key for key, _ in items_of(self.replicas.stores["memory"])]
 
     def leaked_keys(self) -> list[bytes]:
-        """Omits a known leftover of a purge by release 0.1: a name, which rejects nothing."""
+        """Omits a known leftover of a purge with plain deletes: a name, which rejects nothing."""
         messages = self.model.messages.values()
         kept = {Name(stored_id(one.id), 0).encode() for one in messages if one.keeps_name}
         stored = items_of(self.replicas.stores["memory"])
