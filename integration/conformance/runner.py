@@ -26,7 +26,7 @@ _KINDS: tuple[tuple[frozenset[str], type[_Runner]], ...] = (
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class FileResult:
     """The result of one file. `report` is empty if the file passed."""
 
     path: Path
@@ -37,7 +37,7 @@ class Outcome:
         return not self.report
 
 
-def run_file(path: Path) -> Outcome:
+def run_file(path: Path) -> FileResult:
     """Runs a file up to its first difference. Later differences would only be consequences of the
     first one.
     """
@@ -46,12 +46,12 @@ def run_file(path: Path) -> Outcome:
         runner = _runner_for(directives)
         for directive in directives:
             if report := _difference(path, directive, runner):
-                return Outcome(path, report)
+                return FileResult(path, report)
     except OSError as error:
-        return Outcome(path, f"{path}: cannot be read: {error.strerror or error}\n")
+        return FileResult(path, f"{path}: cannot be read: {error.strerror or error}\n")
     except MalformedFile as error:
-        return Outcome(path, f"{path}:{error.line}: {error.reason}\n")
-    return Outcome(path)
+        return FileResult(path, f"{path}:{error.line}: {error.reason}\n")
+    return FileResult(path)
 
 
 def _runner_for(directives: Iterable[Directive]) -> _Runner:

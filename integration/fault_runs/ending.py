@@ -23,7 +23,7 @@ from integration.fault_runs.nemesis import Nemesis
 from integration.fault_runs.recipe_users import GUARDED, LEASES
 from integration.fault_runs.records import load
 from integration.fault_runs.workers import Auditor
-from integration.histories.history import Outcome
+from integration.histories.history import Completion
 from integration.support.replicas import wait_for_same_hash
 from metastore import Client, MetastoreError, prefix_range
 from metastore.testing.waiting import eventually
@@ -152,7 +152,7 @@ def longest_unavailable(history: Path) -> float:
         operation.returned
         for path in history.glob("round-*/*.operations")
         for operation in load(path)
-        if operation.outcome is Outcome.OK and not operation.changes_nothing
+        if operation.outcome is Completion.OK and not operation.changes_nothing
     )
     return max((late - early for early, late in pairwise(times)), default=0.0)
 

@@ -14,7 +14,7 @@ from typing import Any
 from integration.fault_runs.locks import FencedRegister, Holding, StaleToken, check_holdings
 from integration.fault_runs.records import note, notes
 from integration.fault_runs.workers import Worker
-from integration.histories.history import Outcome
+from integration.histories.history import Completion
 from metastore import Acquisition, Client, Leadership, Lease, create_revision, ops
 from metastore.client.errors import (
     ClientMisused,
@@ -211,7 +211,7 @@ class MachineUser(Worker):
         if self.rng.random() < 0.02:
             self._replica.close()
             self._replica = self.client.state_machine(MACHINE, Tally())
-        command, outcome, place = None, Outcome.OK, None
+        command, outcome, place = None, Completion.OK, None
         try:
             if self.rng.random() < 0.6:
                 self._count += 1
@@ -220,11 +220,11 @@ class MachineUser(Worker):
             else:
                 place = self._replica.read(lambda machine: machine.place)
         except Unavailable:
-            outcome = Outcome.FAILED
+            outcome = Completion.FAILED
         except OutcomeUnknown as error:
             if isinstance(error.__cause__, MachineStopped):
                 raise
-            outcome = Outcome.UNKNOWN
+            outcome = Completion.UNKNOWN
         self.shared.counts[f"machine {'commands' if command else 'reads'}: {outcome}"] += 1
         note(self._path, [command, outcome, place])
 
@@ -287,9 +287,9 @@ def check_commands(lines: Iterable[Sequence[Any]], last: Tally) -> list[str]:
     problems = []
     checksums = defaultdict(set, {last.place[0]: {last.place[1]}})
     for command, outcome, place in lines:
-        if command and outcome != Outcome.UNKNOWN:
+        if command and outcome != Completion.UNKNOWN:
             is_applied = bool(last.applied.get(command[0], 0) >> command[1] & 1)
-            if is_applied != (outcome == Outcome.OK):
+            if is_applied != (outcome == Completion.OK):
                 what = "was applied although it failed" if is_applied else "is lost"
                 problems.append(f"the command {command} {what}")
         if place:

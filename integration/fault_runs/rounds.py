@@ -20,10 +20,10 @@ from integration.fault_runs.workers import AUDITOR, SUFFIX
 from integration.histories.checking import check, check_origins
 from integration.histories.history import (
     Change,
+    Completion,
     Delete,
     History,
     Operation,
-    Outcome,
     Put,
     Result,
     Watch,
@@ -66,9 +66,9 @@ def _completed_by_events(operations: list[Operation], changes: list[Change]) -> 
     revisions = {Put(change.key, change.value): change.mod_revision for change in puts}
     for operation in operations:
         found = [revisions[step] for step in steps_of(operation.call) if step in revisions]
-        if operation.outcome is Outcome.UNKNOWN and found:
+        if operation.outcome is Completion.UNKNOWN and found:
             result = Result(succeeded=True, revision=found[0])
-            yield replace(operation, outcome=Outcome.OK, result=result, returned=audited_s)
+            yield replace(operation, outcome=Completion.OK, result=result, returned=audited_s)
         else:
             yield operation
     for change in changes:

@@ -29,10 +29,10 @@ from integration.fault_runs.records import (
 )
 from integration.histories.history import (
     Change,
+    Completion,
     Found,
     Get,
     Operation,
-    Outcome,
     Put,
     Result,
     done_steps,
@@ -159,19 +159,19 @@ class Worker(threading.Thread):
     def perform(self, kind: str, request: Any) -> Operation:
         """Performs a request of metastore.ops, and returns its record."""
         begun = Operation(client=self.name, call=call_of(request), invoked=time.monotonic())
-        outcome, result = Outcome.FAILED, None
+        outcome, result = Completion.FAILED, None
         try:
             (reply,) = self.client.batch([request], timeout_s=TIMEOUT_S)
-            outcome, result = Outcome.OK, result_of(reply)
+            outcome, result = Completion.OK, result_of(reply)
         except OutcomeUnknown:
-            outcome = Outcome.UNKNOWN
+            outcome = Completion.UNKNOWN
         except MetastoreError as error:
             if not isinstance(error, Unavailable):
                 self.shared.problems.append(f"{self.name}: {kind} was refused: {error!r}")
         ended = replace(begun, returned=time.monotonic(), outcome=outcome, result=result)
         self.shared.longest_s = max(self.shared.longest_s, ended.returned - ended.invoked)
         self.shared.log.add(self.number, kind, ended)
-        if outcome is not Outcome.OK:
+        if outcome is not Completion.OK:
             self.shared.stopping.wait(PAUSE_AFTER_FAILURE_S)
         return ended
 
@@ -340,7 +340,7 @@ class Auditor(threading.Thread):
             client=AUDITOR,
             invoked=invoked,
             returned=time.monotonic(),
-            outcome=Outcome.OK,
+            outcome=Completion.OK,
         )
         reads = [  # one for each key, so that the search can check the keys separately
             read(call=Get(key), result=Result((Found(item),), revision=found.revision))

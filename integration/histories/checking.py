@@ -6,11 +6,11 @@ from collections.abc import Iterator
 
 from integration.histories.findings import Anomaly, aligned, quoted, row_of
 from integration.histories.history import (
+    Completion,
     Found,
     Get,
     History,
     Operation,
-    Outcome,
     Put,
     Step,
     done_steps,
@@ -37,7 +37,7 @@ def check_origins(history: History) -> Iterator[Anomaly]:
     Unlike the search, this covers local reads and watches."""
     written: set[Step] = set()
     for operation in history.operations:
-        if operation.outcome is not Outcome.FAILED:
+        if operation.outcome is not Completion.FAILED:
             steps = done_steps(operation.call, operation.result)
             written.update(steps_of(operation.call) if steps is None else steps)
     seen = {Put(one.key, one.item.value): one for one in known_versions(history) if one.item}
@@ -61,8 +61,8 @@ def check_counting(history: History) -> Iterator[Anomaly]:
             other_keys |= {one.key for one in steps_of(operation.call) if not isinstance(one, Get)}
     for key in sorted(plain.keys() - other_keys):
         puts = [one for one in plain[key] if isinstance(one.call, Put)]
-        begun = sorted(one.invoked for one in puts if one.outcome is not Outcome.FAILED)
-        done = sorted(one.returned for one in puts if one.outcome is Outcome.OK)
+        begun = sorted(one.invoked for one in puts if one.outcome is not Completion.FAILED)
+        done = sorted(one.returned for one in puts if one.outcome is Completion.OK)
         for read in plain[key]:
             count = _version_or_none(read)
             least = bisect_left(done, read.invoked) if read.is_linearizable else 0

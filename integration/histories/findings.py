@@ -6,13 +6,13 @@ from dataclasses import dataclass
 
 from integration.histories.history import (
     Call,
+    Completion,
     Delete,
     Existed,
     Found,
     Get,
     Item,
     Operation,
-    Outcome,
     Put,
     Step,
     StepResult,
@@ -94,8 +94,8 @@ def _step_words(step: Step) -> str:
 
 def result_words(operation: Operation) -> str:
     result = operation.result
-    if operation.outcome is not Outcome.OK:
-        return "?" if operation.outcome is Outcome.UNKNOWN else "failed"
+    if operation.outcome is not Completion.OK:
+        return "?" if operation.outcome is Completion.UNKNOWN else "failed"
     if result is None:
         return "ok"
     parts = []

@@ -152,7 +152,7 @@ def done_steps(call: Call, result: Result | None) -> tuple[Step, ...] | None:
     return call.success if result.succeeded else call.failure
 
 
-class Outcome(StrEnum):
+class Completion(StrEnum):
     """The outcome of an operation. FAILED means that the operation was not applied and never will
     be. UNKNOWN means that the operation was applied at most once, possibly later."""
 
@@ -173,7 +173,7 @@ class Operation:
     call: Call
     invoked: float
     returned: float = math.inf
-    outcome: Outcome = Outcome.UNKNOWN
+    outcome: Completion = Completion.UNKNOWN
     result: Result | None = None
     is_linearizable: bool = True
 
@@ -181,7 +181,7 @@ class Operation:
         """Raises ValueError if no recorder could have seen this operation."""
         if not self.invoked <= self.returned:
             raise ValueError(f"it returned before it was invoked: {self}")
-        if self.outcome is Outcome.OK and math.isinf(self.returned):
+        if self.outcome is Completion.OK and math.isinf(self.returned):
             raise ValueError(f"it ended well, and never returned: {self}")
         steps = done_steps(self.call, self.result)
         answers = () if self.result is None else self.result.answers
@@ -192,7 +192,7 @@ class Operation:
     def changes_nothing(self) -> bool:
         """True if the operation certainly changed nothing. This is the case if it only read,
         deleted no key, or was not applied."""
-        if self.outcome is Outcome.FAILED:
+        if self.outcome is Completion.FAILED:
             return True
         steps = done_steps(self.call, self.result)
         if steps is None:

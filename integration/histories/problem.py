@@ -13,13 +13,13 @@ from dataclasses import dataclass, field, replace
 from integration.histories.history import (
     Call,
     Change,
+    Completion,
     Delete,
     Existed,
     Found,
     Get,
     Item,
     Operation,
-    Outcome,
     Put,
     Relation,
     Result,
@@ -70,9 +70,9 @@ def parts_of(operations: Iterable[Operation]) -> list[Part]:
 def is_relevant(operation: Operation) -> bool:
     """Returns whether the operation restricts the possible orders. Operations that were not applied
     do not, nor do reads without a result."""
-    if operation.outcome is Outcome.FAILED or not operation.is_linearizable:
+    if operation.outcome is Completion.FAILED or not operation.is_linearizable:
         return False
-    return operation.outcome is Outcome.OK or not operation.changes_nothing
+    return operation.outcome is Completion.OK or not operation.changes_nothing
 
 
 type KeyAndValue = tuple[str, str | None]  # a key and its value; None if the key does not exist
@@ -219,7 +219,7 @@ def _proofs(
         note((change.key, change.value), at, item)
     for operation in operations:
         # For an unanswered operation, only the fact that it was applied is certain, not the time.
-        before = operation.returned if operation.outcome is Outcome.OK else math.inf
+        before = operation.returned if operation.outcome is Completion.OK else math.inf
         for place, item in shown_to(operation):
             note(place, before, item)
     return dict(proofs)
@@ -373,7 +373,7 @@ def _task(
     mentioned: Mapping[str, set[str] | None],
 ) -> Task:
     slots = action.slots
-    is_known = operation.outcome is Outcome.OK
+    is_known = operation.outcome is Completion.OK
     returned = operation.returned if is_known else math.inf
     if proof is not None:
         # If the value was read before its write was invoked, the search will find the

@@ -15,6 +15,7 @@ from itertools import zip_longest
 
 from integration.histories.findings import Anomaly, aligned, quoted, row_of
 from integration.histories.history import (
+    Completion,
     Delete,
     Existed,
     Found,
@@ -22,7 +23,6 @@ from integration.histories.history import (
     History,
     Item,
     Operation,
-    Outcome,
     Put,
     changes_something,
     done_steps,
@@ -52,7 +52,7 @@ def check_revisions(history: History) -> list[Anomaly]:
 
 
 def _check(history: History) -> Iterator[Anomaly]:
-    done = [o for o in history.operations if o.outcome is Outcome.OK and o.result is not None]
+    done = [o for o in history.operations if o.outcome is Completion.OK and o.result is not None]
     versions = [*known_versions(history)]
     yield from _check_numbers(versions)
     yield from _check_versions(versions)
@@ -68,7 +68,7 @@ def _check(history: History) -> Iterator[Anomaly]:
 def known_versions(history: History) -> Iterator[Version]:
     """Yields everything that results and events show about a key at the revision of a change."""
     for operation in history.operations:
-        if operation.outcome is Outcome.OK and operation.result is not None:
+        if operation.outcome is Completion.OK and operation.result is not None:
             yield from _reported_versions(operation)
     for watch in history.watches:
         for _, batch in watch.batches:

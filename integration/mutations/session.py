@@ -15,10 +15,10 @@ from rich.table import Table
 from integration.mutations.copies import Copy
 from integration.mutations.faults import Fault, Misfit, position, problems
 from integration.mutations.trying import (
-    Outcome,
     Report,
     Result,
     Running,
+    Trial,
     Verdict,
     run_tests,
     try_fault,
@@ -26,7 +26,7 @@ from integration.mutations.trying import (
 
 ALL_CAUGHT, SOME_SURVIVED, WRONG_LIST = 0, 1, 2
 
-type Tried = tuple[Fault, Outcome]
+type Tried = tuple[Fault, Trial]
 
 
 def chosen(faults: Sequence[Fault], name: str, file: str) -> Sequence[Fault]:
@@ -100,11 +100,11 @@ def _pool(workers: int, running: Running) -> Iterator[ThreadPoolExecutor]:
         pool.shutdown(cancel_futures=True)
 
 
-def _trying(fault: Fault, limit_s: float, running: Running) -> Callable[[Copy], Outcome]:
+def _trying(fault: Fault, limit_s: float, running: Running) -> Callable[[Copy], Trial]:
     return lambda copy: try_fault(copy, fault, limit_s, running)
 
 
-def _in_free_copy(free: queue.SimpleQueue[Copy], act: Callable[[Copy], Outcome]) -> Outcome:
+def _in_free_copy(free: queue.SimpleQueue[Copy], act: Callable[[Copy], Trial]) -> Trial:
     copy = free.get()
     try:
         return act(copy)

@@ -16,10 +16,10 @@ from integration.mutations.copies import Copy
 from integration.mutations.faults import Fault, Misfit, mutated, problems, read_catalog
 from integration.mutations.trying import (
     Case,
-    Outcome,
     Report,
     Result,
     Running,
+    Trial,
     Verdict,
     judge,
     try_fault,
@@ -229,8 +229,8 @@ def test_the_summary_and_the_exit_code_report_faults_that_were_not_caught(tree: 
     shown = StringIO()
     survivor = by("test_nothing_at_all", name="nobody sees it")
     tried = [
-        (FAULT, Outcome(Verdict.CAUGHT, 0.5)),
-        (survivor, Outcome(Verdict.SURVIVED, 0.5, "the test passes with the fault")),
+        (FAULT, Trial(Verdict.CAUGHT, 0.5)),
+        (survivor, Trial(Verdict.SURVIVED, 0.5, "the test passes with the fault")),
     ]
     code = session.show(tried, tree, Console(file=shown, width=160))
     assert code == session.SOME_SURVIVED

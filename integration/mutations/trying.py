@@ -79,18 +79,18 @@ class Report:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class Trial:
     verdict: Verdict
     seconds: float
     explanation: str = ""
 
 
-def try_fault(copy: Copy, fault: Fault, limit_s: float, running: Running) -> Outcome:
+def try_fault(copy: Copy, fault: Fault, limit_s: float, running: Running) -> Trial:
     """Runs the named test with the fault in the copy, then removes the fault from the copy."""
     with copy.with_fault(fault):
         report = run_tests(copy, (fault.caught_by,), limit_s, running, stop_at_first=True)
     verdict, explanation = judge(fault, report)
-    return Outcome(verdict, report.seconds, explanation)
+    return Trial(verdict, report.seconds, explanation)
 
 
 def judge(fault: Fault, report: Report) -> tuple[Verdict, str]:

@@ -166,7 +166,7 @@ class Folder:
     def is_loading(self) -> bool:
         return self._user.is_loading(self.simulation.now)
 
-    def _report(self, *outcomes: client_machine.Outcome) -> None:
+    def _report(self, *outcomes: client_machine.ActionResult) -> None:
         """Tells all processes what their links to the node would."""
         for outcome in outcomes:
             self._user.handle(outcome, self.simulation.now)

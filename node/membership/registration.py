@@ -117,7 +117,7 @@ class _OwnAddress:
 
 
 type Retryable = _Redirect | NotAccepted | _OwnAddress
-type Outcome = FinalOutcome | Retryable
+type AddressResult = FinalOutcome | Retryable
 
 
 class _Task(Enum):
@@ -277,7 +277,7 @@ class Registrar:
         addresses = [leader, *self._addresses(), *self._clients.values()]
         return [address for address in dict.fromkeys(addresses) if address]
 
-    def _try_address(self, address: str, timeout_s: float) -> Outcome:
+    def _try_address(self, address: str, timeout_s: float) -> AddressResult:
         reason = NO_NODE_REPLIES
         for curve in self._ordered_curves():
             try:
@@ -304,7 +304,7 @@ class Registrar:
         curves: list[CurveClient | None] = list(self._curves())
         return sorted(curves, key=lambda curve: curve != self._accepted_curve)
 
-    def _on_welcome(self, welcome: Welcome, client: RequestClient) -> Outcome:
+    def _on_welcome(self, welcome: Welcome, client: RequestClient) -> AddressResult:
         if welcome.cluster_id != self._cluster_id:
             return NotAccepted(f"the node belongs to cluster {welcome.cluster_id}", is_foreign=True)
         known = {m.node_id: m.client for m in welcome.members[:ADDRESSES_MAX] if m.client}
@@ -325,7 +325,7 @@ class Registrar:
             return self._on_error(answer)
         return self._registration.interpret(answer.results)
 
-    def _on_error(self, error: Error) -> Outcome:
+    def _on_error(self, error: Error) -> AddressResult:
         if error.code == ErrorCode.NOT_LEADER:
             return self._redirect(error.leader_id)
         text = shortened(error.message or error.code)
@@ -333,7 +333,7 @@ class Registrar:
             return PermanentRefusal(JoinRefused(text))
         return NotAccepted(text, is_foreign=error.code in _FOREIGN)
 
-    def _redirect(self, leader_id: int) -> Outcome:
+    def _redirect(self, leader_id: int) -> AddressResult:
         self._leader_id = leader_id
         reason = f"node {leader_id} is the leader" if leader_id else "there is no leader"
         return _Redirect(self._clients.get(leader_id, ""), reason)

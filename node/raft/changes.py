@@ -19,7 +19,7 @@ from metastore.node.raft.model import (
 )
 from metastore.node.raft.progress import Inflights, Progress
 
-type Outcome = tuple[Configuration, dict[int, Progress]]
+type ChangedConfiguration = tuple[Configuration, dict[int, Progress]]
 
 
 class ChangeRefusal(StrEnum):
@@ -53,7 +53,7 @@ class _Draft:
         self.auto_leave = configuration.auto_leave
         self.progress = {node_id: peer.copy() for node_id, peer in progress.items()}
 
-    def finish(self) -> Outcome:
+    def finish(self) -> ChangedConfiguration:
         configuration = Configuration(
             frozenset(self.voters),
             frozenset(self.outgoing),
@@ -104,7 +104,7 @@ class Changer:
         self._count_max = count_max
         self._bytes_max = bytes_max
 
-    def make(self, change: ConfigurationChange) -> Outcome:
+    def make(self, change: ConfigurationChange) -> ChangedConfiguration:
         """Returns the configuration and the progress map after `change`, which comes from a log
         entry. Raises ChangeRefused if the change is not possible."""
         if change.is_leave_joint:
@@ -114,7 +114,7 @@ class Changer:
             return self.enter_joint(auto_leave, change.changes)
         return self.simple(change.changes)
 
-    def simple(self, changes: Iterable[Change]) -> Outcome:
+    def simple(self, changes: Iterable[Change]) -> ChangedConfiguration:
         """Applies changes that add or remove at most one voter, so that the old and new majorities
         overlap. Raises ChangeRefused if more than one voter changes, if no voter remains, or if the
         configuration is joint."""
@@ -126,7 +126,7 @@ class Changer:
             raise ChangeRefused(ChangeRefusal.SEVERAL_VOTERS)
         return draft.finish()
 
-    def enter_joint(self, auto_leave: bool, changes: Iterable[Change]) -> Outcome:
+    def enter_joint(self, auto_leave: bool, changes: Iterable[Change]) -> ChangedConfiguration:
         """Applies any number of changes and enters a joint configuration. The current voters remain
         as the outgoing half. Raises ChangeRefused if the configuration is already joint, or if
         there is no voter before or after the changes."""
@@ -140,7 +140,7 @@ class Changer:
         draft.auto_leave = auto_leave
         return draft.finish()
 
-    def leave_joint(self) -> Outcome:
+    def leave_joint(self) -> ChangedConfiguration:
         """Removes the outgoing half of a joint configuration. Raises ChangeRefused if the
         configuration is not joint."""
         if not self._configuration.is_joint:
@@ -212,7 +212,7 @@ class Changer:
 
 def restore(
     state: ConfigurationState, last_index: int, count_max: int, bytes_max: int = 0
-) -> Outcome:
+) -> ChangedConfiguration:
     """Returns the configuration from a snapshot or from before a restart, with new progress
     objects. Raises RaftFailed if no sequence of changes leads to `state`."""
     configuration = Configuration(

@@ -34,7 +34,7 @@ _STEP = re.compile(
 _MADE = re.compile(r"(?:lease |Member\s+)(?P<hex>[0-9a-f]+)|\"ID\" ?: ?(?P<decimal>\d+)")
 
 
-class Outcome(NamedTuple):
+class StepOutput(NamedTuple):
     """The result of a step. `code` is the exit code, or minus the signal number."""
 
     step: str
@@ -101,7 +101,7 @@ class Run:
     _beside: list[_Started] = field(default_factory=list)
     _made: dict[str, str] = field(default_factory=dict)
 
-    def play(self, steps: Sequence[str]) -> Iterator[Outcome]:
+    def play(self, steps: Sequence[str]) -> Iterator[StepOutput]:
         self._cluster = look_at(self.endpoints)
         self._words = Words(self._cluster, self._made, self.folder)
         self._number = 0
@@ -113,14 +113,14 @@ class Run:
                 started.process.kill()
                 started.process.wait()
 
-    def _take(self, step: str) -> Iterator[Outcome]:
+    def _take(self, step: str) -> Iterator[StepOutput]:
         parsed = _STEP.fullmatch(step)
         assert parsed, step
         words = parsed.groupdict()
         if step.startswith("POST "):
             _, path, fields = self._fill(step).split(" ", 2)
             answer = post(self._cluster.members[0].client, path, json.loads(fields))
-            yield Outcome(step, 0, self._words.normalize(json.dumps(answer)), "")
+            yield StepOutput(step, 0, self._words.normalize(json.dumps(answer)), "")
         elif step == "UNTIL ALARMED":
             statuses = [partial(post, at, "/v3/maintenance/status", {}) for at in self.endpoints]
             eventually("an alarm everywhere", lambda: all("errors" in ask() for ask in statuses))
@@ -138,7 +138,7 @@ class Run:
             if words["name"]:
                 self._made[words["name"]] = made_by(started.output("stdout"))
                 outcome = started.ended(self._words)
-            yield Outcome(step, outcome.code, "", "") if words["differs"] else outcome
+            yield StepOutput(step, outcome.code, "", "") if words["differs"] else outcome
 
     def _start(self, step: str, words: Mapping[str, str]) -> _Started:
         cluster = self._cluster
@@ -232,7 +232,7 @@ class _Started:
             COMMAND_S,
         )
 
-    def ended(self, words: Words, lines: int | None = None) -> Outcome:
+    def ended(self, words: Words, lines: int | None = None) -> StepOutput:
         """Waits for the process to exit and returns its outcome. With `lines`, waits for that many
         lines first and then sends SIGINT.
         """
@@ -246,4 +246,4 @@ class _Started:
         if "protobuf" in self._command:
             out = protobuf(out, self._command)
         reported = (words.normalize(text, self._command) for text in (out, err))
-        return Outcome(self._step, code, *reported)
+        return StepOutput(self._step, code, *reported)

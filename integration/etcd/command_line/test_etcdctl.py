@@ -15,7 +15,7 @@ import pytest
 from integration.etcd.command_line.access_scenarios import ACCESS
 from integration.etcd.command_line.cluster_scenarios import CLUSTER
 from integration.etcd.command_line.key_scenarios import KEYS
-from integration.etcd.command_line.runs import PROGRAMS, Outcome, Run, made_by, steps_of
+from integration.etcd.command_line.runs import PROGRAMS, Run, StepOutput, made_by, steps_of
 from integration.etcd.command_line.systems import NamedNodes
 from integration.etcd.etcd_starts import post
 from integration.support.etcd_tools import done, run
@@ -58,7 +58,7 @@ def nodes(request: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Na
 
 
 @pytest.fixture(scope="module")
-def of_etcd() -> dict[tuple[str, str], list[Outcome]]:
+def of_etcd() -> dict[tuple[str, str], list[StepOutput]]:
     """Returns the stored replies of etcd, so that the second engine does not need another run."""
     return {}
 
@@ -71,7 +71,7 @@ def wait_until_members_may_be_added(cluster: EtcdCluster) -> None:
     done(*at, "remove", made_by(added))
 
 
-def play(cluster: Any, version: str, scenario: str, folder: Path) -> list[Outcome]:
+def play(cluster: Any, version: str, scenario: str, folder: Path) -> list[StepOutput]:
     folder.mkdir()
     endpoints = [url.removeprefix("http://") for url in cluster.etcd_endpoints]
     prefix = f"{version}/{scenario.replace(' ', '-')}/"
@@ -84,7 +84,7 @@ def play(cluster: Any, version: str, scenario: str, folder: Path) -> list[Outcom
 def test_etcdctl_prints_the_same_output_as_with_etcd(
     etcd: EtcdCluster,
     nodes: NamedNodes,
-    of_etcd: dict[tuple[str, str], list[Outcome]],
+    of_etcd: dict[tuple[str, str], list[StepOutput]],
     version: str,
     scenario: str,
     tmp_path: Path,

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from integration.etcd.command_line.cluster_scenarios import FULL
-from integration.etcd.command_line.runs import Outcome, Run, steps_of
+from integration.etcd.command_line.runs import Run, StepOutput, steps_of
 from integration.etcd.command_line.systems import GrowingEtcd, GrowingNodes, NamedNodes
 from integration.support.etcd_process import EtcdProcess
 from integration.support.etcd_tools import BINARIES, all_keys, done, run
@@ -159,7 +159,7 @@ def test_etcdctl_reports_and_frees_a_full_store_in_the_same_way_as_with_etcd(
         assert one == other
 
 
-def play_full(endpoint: str, folder: Path) -> list[Outcome]:
+def play_full(endpoint: str, folder: Path) -> list[StepOutput]:
     folder.mkdir()
     to = ("etcdctl", "--endpoints", endpoint)
     number = 0

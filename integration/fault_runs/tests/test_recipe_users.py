@@ -16,7 +16,7 @@ from integration.fault_runs.recipe_users import (
     check_numbers,
     wait_for_progress,
 )
-from integration.histories.history import Outcome
+from integration.histories.history import Completion
 
 ONE = [ADDED, "a/1"]
 
@@ -44,13 +44,13 @@ def test_messages_are_done_once_unless_their_worker_was_in_doubt(
 @pytest.mark.parametrize(
     ("outcome", "applied", "problem"),
     [
-        (Outcome.OK, [1, 2], ""),
-        (Outcome.UNKNOWN, [1], ""),
-        (Outcome.UNKNOWN, [1, 2], ""),
-        (Outcome.OK, [1], "is lost"),
-        (Outcome.FAILED, [1, 2], "although it failed"),
-        (Outcome.OK, [1, 2, 2], "twice"),
-        (Outcome.OK, [2, 1], "differ"),
+        (Completion.OK, [1, 2], ""),
+        (Completion.UNKNOWN, [1], ""),
+        (Completion.UNKNOWN, [1, 2], ""),
+        (Completion.OK, [1], "is lost"),
+        (Completion.FAILED, [1, 2], "although it failed"),
+        (Completion.OK, [1, 2, 2], "twice"),
+        (Completion.OK, [2, 1], "differ"),
     ],
 )
 def test_commands_are_applied_once_and_in_one_order(
@@ -60,8 +60,8 @@ def test_commands_are_applied_once_and_in_one_order(
     places = [seen.apply(("a", number)) for number in (1, 2)]
     for number in applied:
         last.apply(("a", number))
-    second = [["a", 2], outcome, places[1] if outcome == Outcome.OK else None]
-    found = check_commands([[["a", 1], Outcome.OK, places[0]], second], last)
+    second = [["a", 2], outcome, places[1] if outcome == Completion.OK else None]
+    found = check_commands([[["a", 1], Completion.OK, places[0]], second], last)
     assert len(found) == bool(problem)
     assert all(problem in one for one in found)
 

@@ -8,14 +8,14 @@ import copy
 import itertools
 from collections.abc import Iterator, Sequence
 
-from integration.histories.history import Existed, Found, Operation, Outcome, Result
+from integration.histories.history import Completion, Existed, Found, Operation, Result
 from integration.histories.tests.sequential_store import SequentialStore
 
 
 def has_an_order(operations: Sequence[Operation]) -> bool:
     """Returns whether any order explains the operations. UNKNOWN operations may be left out."""
-    sure = [one for one in operations if one.outcome is Outcome.OK]
-    maybe = [one for one in operations if one.outcome is Outcome.UNKNOWN]
+    sure = [one for one in operations if one.outcome is Completion.OK]
+    maybe = [one for one in operations if one.outcome is Completion.UNKNOWN]
     last = 2 + len(operations) + max((_revision(one) for one in sure), default=0)
     for count in range(len(maybe) + 1):
         for some in itertools.combinations(maybe, count):
@@ -31,7 +31,7 @@ def _revision(operation: Operation) -> int:
 
 def _keeps_time(order: Sequence[Operation]) -> bool:
     return not any(
-        later.outcome is Outcome.OK and later.returned < earlier.invoked
+        later.outcome is Completion.OK and later.returned < earlier.invoked
         for earlier, later in itertools.combinations(order, 2)
     )
 

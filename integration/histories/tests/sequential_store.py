@@ -11,13 +11,13 @@ from dataclasses import dataclass, field
 from integration.histories.history import (
     Call,
     Compare,
+    Completion,
     Delete,
     Existed,
     Found,
     Get,
     Item,
     Operation,
-    Outcome,
     Put,
     Relation,
     Result,
@@ -127,11 +127,11 @@ def drawn_history(rng: random.Random, shape: Shape) -> list[Operation]:
         invoked = number - rng.uniform(0, shape.window)
         returned = number + rng.uniform(0, shape.window)
         draw = rng.random()
-        outcome, result = Outcome.OK, None
+        outcome, result = Completion.OK, None
         if draw < shape.failed:
-            outcome = Outcome.FAILED
+            outcome = Completion.FAILED
         elif draw < shape.failed + shape.unknown:
-            outcome = Outcome.UNKNOWN
+            outcome = Completion.UNKNOWN
             if rng.random() < 0.5:
                 late.append((number + rng.uniform(0, 4 * shape.window), call))
         else:

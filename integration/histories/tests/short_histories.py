@@ -6,12 +6,12 @@ from integration.histories.checking import check
 from integration.histories.history import (
     Call,
     Compare,
+    Completion,
     Found,
     Get,
     History,
     Item,
     Operation,
-    Outcome,
     Put,
     Relation,
     Result,
@@ -25,7 +25,7 @@ def ok(
     client: str, invoked: float, returned: float, call: Call, result: Result | None = None
 ) -> Operation:
     return Operation(
-        client=client, call=call, invoked=invoked, returned=returned, outcome=Outcome.OK,
+        client=client, call=call, invoked=invoked, returned=returned, outcome=Completion.OK,
         result=result,
     )  # fmt: skip
 
@@ -36,7 +36,7 @@ def unknown(client: str, invoked: float, call: Call, returned: float = math.inf)
 
 def failed(client: str, invoked: float, returned: float, call: Call) -> Operation:
     return Operation(
-        client=client, call=call, invoked=invoked, returned=returned, outcome=Outcome.FAILED
+        client=client, call=call, invoked=invoked, returned=returned, outcome=Completion.FAILED
     )
 
 

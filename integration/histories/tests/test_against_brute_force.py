@@ -12,10 +12,10 @@ import pytest
 
 from integration.histories.checking import check
 from integration.histories.history import (
+    Completion,
     Found,
     Item,
     Operation,
-    Outcome,
     Result,
     Txn,
     done_steps,
@@ -41,7 +41,7 @@ SHAPES = {
 def spoilt(operations: list[Operation], rng: random.Random) -> list[Operation]:
     """Returns the operations with a random change, which may make the history invalid."""
     operations = list(operations)
-    done = [n for n, one in enumerate(operations) if one.outcome is Outcome.OK]
+    done = [n for n, one in enumerate(operations) if one.outcome is Completion.OK]
     if not done:
         return operations
     number = rng.choice(done)
@@ -106,7 +106,7 @@ def test_the_search_agrees_with_a_check_of_every_possible_order(name: str) -> No
 
 
 def _has_unknown(operations: list[Operation]) -> bool:
-    return any(one.outcome is Outcome.UNKNOWN for one in operations)
+    return any(one.outcome is Completion.UNKNOWN for one in operations)
 
 
 def test_a_valid_history_is_still_valid_without_its_revisions() -> None:

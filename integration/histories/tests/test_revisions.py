@@ -4,11 +4,11 @@ from dataclasses import replace
 
 from integration.histories.history import (
     Change,
+    Completion,
     Delete,
     Existed,
     Get,
     Operation,
-    Outcome,
     Put,
     Result,
     Txn,
@@ -73,7 +73,7 @@ def test_a_revision_that_decreases_between_requests_for_different_keys_is_a_viol
 
 def test_a_local_read_may_be_of_an_earlier_revision() -> None:
     local = Operation(
-        client="c", call=Get("y"), invoked=1, returned=2, outcome=Outcome.OK,
+        client="c", call=Get("y"), invoked=1, returned=2, outcome=Completion.OK,
         result=found(None, revision=4), is_linearizable=False,
     )  # fmt: skip
     assert not sentences(get(0, "x", None, 5), local)
@@ -89,7 +89,7 @@ def test_a_read_shows_the_last_change_up_to_its_revision() -> None:
 
 def test_a_local_read_also_shows_the_last_change_up_to_its_revision() -> None:
     local = Operation(
-        client="c", call=Get("x"), invoked=9, returned=10, outcome=Outcome.OK,
+        client="c", call=Get("x"), invoked=9, returned=10, outcome=Completion.OK,
         result=found("1", mod_revision=2, revision=3), is_linearizable=False,
     )  # fmt: skip
     assert sentences(put(0, "x", "1", 2), put(1, "x", "2", 3), local) == [
@@ -122,7 +122,7 @@ def test_a_delete_with_an_unknown_outcome_explains_an_absence_only_if_it_can_pre
     assert sentences(written, replace(unknown, call=Delete("y")), read_as_absent(3)) == [
         "at revision 3 it was '1', and was read as absent"
     ]
-    assert sentences(written, replace(unknown, outcome=Outcome.FAILED), read_as_absent(3)) == [
+    assert sentences(written, replace(unknown, outcome=Completion.FAILED), read_as_absent(3)) == [
         "at revision 3 it was '1', and was read as absent"
     ]
 

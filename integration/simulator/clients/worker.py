@@ -176,7 +176,7 @@ class Records:
         self.operations[number] = replace(
             self.operations[number],
             returned=self._moment(),
-            outcome=history.Outcome(answer.outcome),
+            outcome=history.Completion(answer.outcome),
             result=result_of(answer.result)
             if answer.outcome == OK and answer.result is not None
             else None,

@@ -39,7 +39,7 @@ CLUSTER_ID = 77
 TURNS_MAX = 20 * ELECTION_TIMEOUT_TICKS  # until a request has its reply, including repetitions
 
 
-class Outcome(NamedTuple):
+class RequestResult(NamedTuple):
     """The outcome of one request at one node: a result, or a refusal whose code is an ErrorCode."""
 
     code: int | str
@@ -53,7 +53,7 @@ class Outcome(NamedTuple):
 class Recorder(Replies):
     """Passes the outcome of each request to `note`."""
 
-    def __init__(self, core: RaftCore, note: Callable[[Waiter, Outcome], None]) -> None:
+    def __init__(self, core: RaftCore, note: Callable[[Waiter, RequestResult], None]) -> None:
         self._core = core  # nothing is sent, so the rest of Replies is not needed
         self._note = note
 
@@ -62,11 +62,11 @@ class Recorder(Replies):
             ((code, *fields),) = unpack(result)
             if code != Code.OK:
                 fields = [schema.decode_only_result(Ok, result).message]
-            self._note(waiter, Outcome(code, tuple(fields)))
+            self._note(waiter, RequestResult(code, tuple(fields)))
 
     def refuse(self, waiters: Sequence[Waiter], code: ErrorCode, message: str) -> None:
         for waiter in waiters:
-            self._note(waiter, Outcome(code, (message,)))
+            self._note(waiter, RequestResult(code, (message,)))
 
 
 class MemberServer(Server):
@@ -80,7 +80,7 @@ class MemberServer(Server):
             first = Snapshot(1, 1, membership.configuration, membership.encode())
         super().__init__(node_id, voters=(), snapshot=first, **(PROTECTIONS | settings))
         self.changes: list[Membership] = []
-        self.outcomes: dict[Waiter, Outcome] = {}
+        self.outcomes: dict[Waiter, RequestResult] = {}
         replies = Recorder(self.core, self._note)
         self.manager = MembershipManager(
             self.core,
@@ -102,7 +102,7 @@ class MemberServer(Server):
     def on_join(self, join: JoinRequest) -> None:
         pass
 
-    def _note(self, waiter: Waiter, outcome: Outcome) -> None:
+    def _note(self, waiter: Waiter, outcome: RequestResult) -> None:
         assert waiter not in self.outcomes, "a request was answered twice"
         self.outcomes[waiter] = outcome
 
@@ -178,14 +178,14 @@ class MemberCluster(Network):
         self.settle()
         return waiter
 
-    def outcome(self, node_id: int, waiter: Waiter) -> Outcome | None:
+    def outcome(self, node_id: int, waiter: Waiter) -> RequestResult | None:
         return self.at(node_id).outcomes.get(waiter)
 
     def code(self, node_id: int, waiter: Waiter) -> int | str:
         """Returns the code of an outcome that must exist."""
         return self.at(node_id).outcomes[waiter].code
 
-    def ask(self, operation: Operation) -> Outcome:
+    def ask(self, operation: Operation) -> RequestResult:
         """Sends a request to the leader like a client, and repeats it as long as the reply asks for
         that. Returns the outcome.
         """
@@ -206,7 +206,7 @@ class MemberCluster(Network):
             self.run()
         raise AssertionError("the request was never answered")
 
-    def do(self, *changes: MemberChange, is_forced: bool = False) -> Outcome:
+    def do(self, *changes: MemberChange, is_forced: bool = False) -> RequestResult:
         """Makes a change that must succeed."""
         found = self.ask(member_change(changes, is_forced=is_forced))
         assert found.code == Code.OK, found
@@ -220,5 +220,5 @@ class MemberCluster(Network):
         assert isinstance(message, str)
         return message
 
-    def move(self, node_id: int = 0) -> Outcome:
+    def move(self, node_id: int = 0) -> RequestResult:
         return self.ask(MoveLeader(node_id))

@@ -27,9 +27,9 @@ from metastore.embedded.client_machine import (
     CONNECTED,
     SETTLED,
     WAITING,
+    ActionResult,
     ClientStateMachine,
     Event,
-    Outcome,
     State,
 )
 from metastore.embedded.messages import Attach, Failed, Leases, Outdated, Ready, Start, Stopping
@@ -234,7 +234,7 @@ class _Driver:
         # In the WAITING states, a node's malformed message can raise ValueError or TypeError.
         return self.machine.state not in WAITING
 
-    def _handle(self, outcome: Outcome) -> str:
+    def _handle(self, outcome: ActionResult) -> str:
         if not self._continues():
             return ""
         machine, reported = self.machine, self.machine.failure(time.monotonic())
@@ -247,7 +247,7 @@ class _Driver:
             self.close_connection()
         return "" if str(machine.error or "") in reported else str(machine.error)
 
-    def _perform(self) -> Outcome:
+    def _perform(self) -> ActionResult:
         match self.machine.state:
             case State.CONNECTING:
                 self._launcher.check_folder()
@@ -282,7 +282,7 @@ class _Driver:
                 self._restart_at = time.monotonic() + RESTART_S_MIN
         return Event.DONE
 
-    def _launch(self) -> Outcome:
+    def _launch(self) -> ActionResult:
         machine = self.machine
         with start_lock(self._folder) as has_waited:
             # After a crash or a deployment, many workers get here at once, and one start is enough.
@@ -291,14 +291,14 @@ class _Driver:
             failure = self._launcher.run(machine.start, machine.replaces)
         return failure or Event.DONE
 
-    def _ask(self, connection: socket.socket) -> Outcome:
+    def _ask(self, connection: socket.socket) -> ActionResult:
         connection.settimeout(self._launcher.wait_s)
         control_socket.send(connection, Attach(self.machine.start))
         observer = progress.Observer(self._folder, self._launcher.wait_s, self._shared.notify)
         self._received = observer.messages_of(connection)
         return self._await_reply(connection)
 
-    def _await_reply(self, connection: socket.socket) -> Outcome:
+    def _await_reply(self, connection: socket.socket) -> ActionResult:
         replies = (
             one for one in self._received if isinstance(one, Ready | Outdated | Failed | None)
         )

@@ -84,7 +84,7 @@ WAITING = (State.ASKING, State.LOADING)
 # Only these states keep the control connection open, because it keeps the node alive.
 CONNECTED = (*WAITING, State.REPLACING, State.ATTACHED)
 
-type Outcome = Event | Ready | Outdated | Failed | MetastoreError
+type ActionResult = Event | Ready | Outdated | Failed | MetastoreError
 
 
 @dataclass
@@ -111,7 +111,7 @@ class ClientStateMachine:
     _attached_at: float | None = None
     _progress_at: float | None = None
 
-    def handle(self, outcome: Outcome, now: float) -> None:
+    def handle(self, outcome: ActionResult, now: float) -> None:
         """Moves to the next state. Raises ValueError or TypeError for a malformed message."""
         event = self._event_of(outcome, now)
         transitions = IN_ANY_STATE | TRANSITIONS[self.state]
@@ -150,7 +150,7 @@ class ClientStateMachine:
         has_failed, since = self.state in (State.FAILED, State.REFUSED), self._progress_at
         return not has_failed and since is not None and now < since + PROGRESS_S
 
-    def _event_of(self, outcome: Outcome, now: float) -> Event:
+    def _event_of(self, outcome: ActionResult, now: float) -> Event:
         match outcome:
             case Ready():
                 return self._on_ready(outcome, now)

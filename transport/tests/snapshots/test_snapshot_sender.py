@@ -184,8 +184,8 @@ def test_the_sender_knows_which_receivers_it_can_reach(
     assert not sender.keep_connected({})
 
 
-class Outcome:
-    """The result of a transfer to `address`."""
+class StartedTransfer:
+    """A transfer to `address`, with its result once it is known."""
 
     def __init__(self, sender: SnapshotSender, address: str, find_path: Any) -> None:
         self.is_known = threading.Event()
@@ -211,12 +211,12 @@ def test_a_file_that_cannot_be_prepared_is_deleted_and_declined(
         raise Malformed("not a snapshot")
 
     receiving.prepare = refuse
-    outcome = Outcome(sender, receiving.server.address, lambda: source)
+    outcome = StartedTransfer(sender, receiving.server.address, lambda: source)
     assert outcome.wait() == (False, "declined: Malformed: not a snapshot")
     assert (paths[0].exists(), receiving.arrived.empty()) == (False, True)
     assert receiving.server.counters() == {"refused": 1, "declined": 1}
     receiving.prepare = lambda *arguments: None  # the next transfer succeeds
-    assert Outcome(sender, receiving.server.address, lambda: source).wait() == (True, "")
+    assert StartedTransfer(sender, receiving.server.address, lambda: source).wait() == (True, "")
     assert receiving.deaths == []
 
 
@@ -227,7 +227,7 @@ def test_a_sender_waits_while_the_receiver_prepares_the_file(
     monkeypatch.setattr(limits, "SNAPSHOT_STALL_MS", 500)
     go_on = threading.Event()
     receiving.prepare = lambda *arguments: go_on.wait(WAIT_S)
-    outcome = Outcome(sender, receiving.server.address, lambda: source)
+    outcome = StartedTransfer(sender, receiving.server.address, lambda: source)
     assert not outcome.is_known.wait(1.0), "the sender must keep waiting beyond the stall timeout"
     go_on.set()
     assert outcome.wait() == (True, "")
@@ -243,10 +243,10 @@ def test_another_offer_is_declined_while_a_file_is_being_prepared(
         go_on.wait(WAIT_S)
 
     receiving.prepare = work
-    first = Outcome(sender, receiving.server.address, lambda: source)
+    first = StartedTransfer(sender, receiving.server.address, lambda: source)
     assert begun.wait(WAIT_S)
     other = SnapshotSender(9, 3, 77, 5, context)
-    second = Outcome(other, receiving.server.address, lambda: source)
+    second = StartedTransfer(other, receiving.server.address, lambda: source)
     assert second.wait() == (False, "declined: another snapshot is being prepared")
     go_on.set()
     assert first.wait() == (True, "")
@@ -265,7 +265,7 @@ def test_a_sender_that_stops_does_not_open_a_socket_for_a_file_that_comes_late(
         go_on.wait(WAIT_S)
         return source
 
-    outcome = Outcome(sender, "tcp://127.0.0.1:1", write)
+    outcome = StartedTransfer(sender, "tcp://127.0.0.1:1", write)
     sender.close()  # returns without waiting for the file
     go_on.set()
     assert outcome.wait() == (False, "stopped")

@@ -28,7 +28,7 @@ ARRIVED_S_MAX = 1.0  # time limit for applying received commands, in case they k
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class CommandResult:
     result: object = None
     rejection: Exception | None = None
 
@@ -42,7 +42,7 @@ class MachineFollower:
         self.version, self._rejections = declarations_of(machine)
         self.log = CommandLog(backend, name, self.version)
         # Command ID -> outcome, for the commands that this process has submitted.
-        self.outcomes: dict[bytes, Outcome | None] = {}
+        self.outcomes: dict[bytes, CommandResult | None] = {}
         self.failed: KeyValue | None = None  # the command that last stopped this follower, if any
         # Must be the same in all processes, so that they choose the same save points.
         self.save_commands = SAVE_COMMANDS
@@ -189,9 +189,9 @@ class MachineFollower:
             if version > self.version:
                 raise self.outdated()
             try:
-                outcome = Outcome(self.machine.apply(command))
+                outcome = CommandResult(self.machine.apply(command))
             except self._rejections as rejection:
-                outcome = Outcome(rejection=rejection)
+                outcome = CommandResult(rejection=rejection)
         self._revision, self._last = item.mod_revision, item
         is_own = command_id in self.outcomes
         if item.mod_revision > self._marked_revision:

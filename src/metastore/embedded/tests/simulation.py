@@ -143,7 +143,7 @@ class User(Process):
         is_killed = self.folder.killed_count >= client_machine.KILLS_MAX - 1
         assert is_killed or "memory" not in error, "open blames memory without repeated kills"
 
-    def _perform(self) -> Generator[Wait, None, client_machine.Outcome]:
+    def _perform(self) -> Generator[Wait, None, client_machine.ActionResult]:
         folder, machine = self.folder, self.machine
         state, event = client_machine.State, client_machine.Event
         match machine.state:
