@@ -2,7 +2,7 @@
 
 The estimates count work instead of reading a clock, so they do not depend on the load of the
 machine and are reproducible in the simulator. They decide only when a node takes a snapshot, and
-may differ between replicas. The prices are CPU times, measured with Python 3.11 on a server core.
+may differ between replicas. The prices are CPU times on a server core.
 """
 
 from typing import NamedTuple

@@ -7,7 +7,7 @@ opening.py selects a binding and opens a database. "WAL" is RocksDB's write-ahea
 
 from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from itertools import islice
 from pathlib import Path
 from threading import Lock
@@ -282,10 +282,7 @@ def end_iterators(iterators: Sequence[Generator[Row]]) -> None:
     for iterator in iterators:
         while True:
             try:
-                # On Python 3.12, `close` keeps the arguments of a generator that has not started,
-                # and they would keep the database locked.
-                with suppress(GeneratorExit):
-                    iterator.throw(GeneratorExit)
+                iterator.close()
                 break
             except ValueError:  # another thread is inside the generator ("already executing")
                 sleep(ITERATOR_WAIT_S)

@@ -309,7 +309,7 @@ def test_the_end_of_a_program_releases_what_it_no_longer_uses(
     node: LocalCluster, name: str
 ) -> None:
     ending, left = ENDINGS[name]
-    quiet = "-Wignore:This process"  # since Python 3.12, a fork beside threads prints a warning
+    quiet = "-Wignore:This process"  # a fork beside threads prints a warning
     command = [sys.executable, quiet, "-c", PROGRAM + ending, ",".join(node.endpoints)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         if name == "signal":

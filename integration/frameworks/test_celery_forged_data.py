@@ -37,7 +37,7 @@ def message(body: object = ([1, 2], {}, {}), **headers: object) -> str:
 
 
 def too_deep_for_pickle() -> str:
-    """Returns nested JSON lists. The limit is about 500 levels on Python 3.11, and higher later."""
+    """Returns nested JSON lists. The limit depends on the size of the stack."""
     nested: list[Any] = []
     levels = 1
     with suppress(RecursionError):

@@ -119,7 +119,7 @@ def test_a_coroutine_is_cancelled_at_its_limit(node: LocalCluster, first: Client
         raise ValueError
 
     async def hang() -> None:
-        with suppress(ExceptionGroup):  # leaves the task marked as cancelled, before Python 3.13
+        with suppress(ExceptionGroup):  # the group cancels this task, which is no time limit
             async with asyncio.TaskGroup() as group:
                 group.create_task(fail())
         try:

@@ -374,7 +374,7 @@ def test_a_coroutine_that_cancels_all_other_tasks_completes_its_message(
 def test_a_coroutine_that_has_cancelled_itself_completes_its_message_during_a_stop(
     node: LocalCluster, second: Client
 ) -> None:
-    """Older timeouts, and a failed TaskGroup on Python 3.11, do not call `uncancel`."""
+    """Some libraries implement a timeout without a call of `uncancel`."""
 
     async def work(message: Any) -> None:
         asyncio.current_task().cancel()  # type: ignore[union-attr]

@@ -23,7 +23,7 @@ HEAD = """
 import multiprocessing, os, sys, threading, time, warnings
 from metastore import Client
 
-# Since Python 3.12, fork() warns in a process with threads.
+# fork() warns in a process with threads.
 warnings.filterwarnings("ignore", ".* use of fork", DeprecationWarning)
 store = Client(timeout_s=30)
 

@@ -11,9 +11,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
-from threading import Lock
-
-_PARSING = Lock()
 
 
 class Misfit(Exception):
@@ -53,11 +50,7 @@ def read_catalog() -> list[Fault]:
 
 @lru_cache(maxsize=16)
 def _parse(text: str) -> ast.Module:
-    """Parses in one thread at a time. Parallel calls would corrupt the recursion depth that CPython
-    3.11 counts.
-    """
-    with _PARSING:
-        return ast.parse(text)
+    return ast.parse(text)
 
 
 def position(fault: Fault, text: str) -> int:

@@ -65,7 +65,7 @@ class Authority:
     ) -> x509.CertificateBuilder:
         builder = x509.CertificateBuilder().subject_name(subject).issuer_name(self._name)
         builder = builder.public_key(key).serial_number(x509.random_serial_number())
-        # Since Python 3.13, clients require these identifiers and the key usage of the authority.
+        # Python's clients require these identifiers and the key usage of the authority.
         issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
         for identifier in (issuer, x509.SubjectKeyIdentifier.from_public_key(key)):
             builder = builder.add_extension(identifier, critical=False)

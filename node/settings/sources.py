@@ -179,9 +179,9 @@ def _parse(source: str, key: str, raw: object) -> Any:
 
 
 def _type_name(entry: Field[Any]) -> str:
-    if isinstance(entry.type, UnionType):  # an optional setting, `X | None`
-        return str(get_args(entry.type)[0].__name__)
-    return entry.type if isinstance(entry.type, str) else entry.type.__name__
+    is_optional = isinstance(entry.type, UnionType)  # `X | None`
+    kind: Any = get_args(entry.type)[0] if is_optional else entry.type
+    return str(kind.__name__)
 
 
 def _default_text(entry: Field[Any]) -> str:

@@ -18,6 +18,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
+from itertools import batched
 from pathlib import Path
 from typing import Any
 
@@ -114,8 +115,8 @@ def start_programs(cluster: Any, stack: contextlib.ExitStack) -> None:
             time.sleep(0.1)
 
     first, *others = (stack.enter_context(cluster.client()) for _ in range(3))
-    for start in range(0, len(KEYS), 1000):
-        first.batch([ops.put(*pair) for pair in KEYS[start : start + 1000]])
+    for pairs in batched(KEYS, 1000, strict=False):
+        first.batch([ops.put(*pair) for pair in pairs])
     for number, client in enumerate((first, *others)):
         held = (
             client.lock("invoices/2041"),

@@ -4,8 +4,8 @@ pytest imports this module wherever the package is installed, so the client and 
 imported only when a test uses a fixture or opens a store. The `metastore` marker configures the
 cluster for a test, class or module.
 
-For the same reason, the plugin must load in old versions of pytest, and all its names have a
-prefix. Annotations are not evaluated, because pytest 6 lacks most of the types.
+For the same reason, all its names have a prefix. Annotations must not be evaluated, because pytest
+reads the signatures of fixtures, and their types are not imported.
 """
 
 from __future__ import annotations
@@ -27,8 +27,7 @@ MARKER = (
     "configure the cluster of the metastore_cluster fixture; own=True gives this test a fresh "
     "cluster of its own"
 )
-# Used instead of `Config.stash`, which pytest 6 does not have.
-_redirections: dict[pytest.Config, Redirection] = {}
+_REDIRECTION = pytest.StashKey[Redirection]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -55,13 +54,12 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def _redirection_of(config: pytest.Config) -> Redirection:
-    if config not in _redirections:
-        made = _redirections[config] = Redirection(**_default_options(config))
-        config.add_cleanup(lambda: _redirections.__delitem__(config))
+    if _REDIRECTION not in config.stash:
+        made = config.stash[_REDIRECTION] = Redirection(**_default_options(config))
         config.add_cleanup(made.close)
         if config.getini("metastore_redirect"):
             made.begin()
-    return _redirections[config]
+    return config.stash[_REDIRECTION]
 
 
 @pytest.fixture(autouse=True)
@@ -176,12 +174,13 @@ def _number(text: Any) -> int:
         raise pytest.UsageError(f"metastore_nodes = {text!r}: expected a number") from None
 
 
-@pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
-    """Adds the last log lines of every node to the report of a failed test. This is an old-style
-    hook wrapper, so that the plugin also works with old versions of pytest."""
-    outcome = yield
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(
+    item: pytest.Item,
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Adds the last log lines of every node to the report of a failed test."""
+    report = yield
     cluster = (getattr(item, "funcargs", None) or {}).get("metastore_cluster")
-    report = outcome.get_result()
     if report.failed and cluster is not None and hasattr(cluster, "log_tail"):
         report.sections.append(("MetaStore nodes", cluster.log_tail()))
+    return report

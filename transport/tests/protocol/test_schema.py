@@ -190,7 +190,7 @@ def test_nesting_beyond_the_recursion_limit_is_refused() -> None:
 def test_a_problem_after_very_deep_nesting_is_refused(
     decode: Callable[[bytes], object], depth: int
 ) -> None:
-    """From Python 3.12 on, msgspec gets past the nesting, but the explanation does not."""
+    """msgspec gets past the nesting, but the explanation does not."""
     chain = b"\x94\x05\x90\x91" * depth + b"\x94\x05\x90\x90\x90" + b"\x90" * depth
     for data in (b"\x91\x94\x05\x90\x91" + chain + b"\x91\xc0", b"\x92" + chain + b"\xc0"):
         with pytest.raises(MalformedRequest):

@@ -7,7 +7,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import EnumType
 from functools import lru_cache
-from types import NoneType, UnionType
+from types import NoneType
 from typing import Any, Literal, Union, get_args, get_origin
 from uuid import UUID
 
@@ -18,7 +18,7 @@ from metastore.client.encoding.model_aliases import with_readable_names
 _MASKED = "*" * 10  # how pydantic shows a SecretStr or SecretBytes
 _BINARY = (bytes, bytearray, memoryview)
 _SCALARS = (str, int, float, bool, NoneType, date, datetime, time, timedelta, Decimal, UUID)
-_CONTAINERS = (list, tuple, set, frozenset, dict, Union, UnionType)
+_CONTAINERS = (list, tuple, set, frozenset, dict, Union)
 _NAN_OPTION = "ser_json_inf_nan"
 # Prefixes in a model's config. pydantic takes the first ones only from the outermost type.
 _CALL_OPTIONS = ("ser_json_", "polymorphic_serialization")

@@ -7,8 +7,6 @@ answered with WATCHED; the test itself sends all other frames to them (scripted_
 cluster stores the data.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

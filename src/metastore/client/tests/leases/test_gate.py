@@ -332,8 +332,4 @@ def test_tasks_that_were_abandoned_with_their_event_loop_do_not_keep_the_gate(
     loop.run_until_complete(asyncio.wait(tasks, timeout=0))
     loop.close()
     gate.leave(places[0])
-    # Python 3.11 can crash if the garbage collector closes a coroutine inside `asyncio.timeout`,
-    # and that timeout has the last reference to its task.
-    for wait in waits:
-        wait.close()
     assert places[-1].is_admitted
