@@ -28,9 +28,10 @@ MetaRow: TypeAlias = tuple[bytes, bytes]
 
 SORTED_AT_ONCE = 2_000  # items per sort call; a sort holds the GIL and blocks other threads
 SCALARS_ROW = b"scalars"
-# Release 0.1 would leave groups stuck. It does not know this row, and so refuses to load the state.
-TAGS_ROW = b"tags"
-PROPERTIES_ROW = b"properties"  # the same for release 0.3, which would ignore properties
+# These rows say that a cluster version is in use. A node that lacks the version would ignore its
+# keys, but it does not know the row either, and so refuses to load the state.
+TAGS_ROW = b"tags"  # version 2
+PROPERTIES_ROW = b"properties"  # version 3
 
 
 class Scalars(NamedTuple):

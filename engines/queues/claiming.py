@@ -64,7 +64,7 @@ class _Fate(Enum):
 
     TAKEN = auto()
     ENDED = auto()  # the message has no body
-    STRAY = auto()  # it is ordered but has no slot, as after a requeue by a client of release 0.1
+    STRAY = auto()  # it is ordered but has no slot, as after a requeue with plain writes in a log
     # A claim *passes* the following messages: they do not count towards the number that it takes.
     # Otherwise, a worker that takes one message at a time would need a request for each of them.
     EXPIRED = auto()

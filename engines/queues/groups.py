@@ -176,8 +176,8 @@ class Groups:
         return group._replace(next_position=next_position, blocked_since_ms=waiting.place.due_ms)
 
     def _has_lost_first(self, group: Group) -> bool:
-        """The `purge` of release 0.1 deletes first messages with plain deletes. The check must not
-        use up the budget, because an index key can have a long note."""
+        """Stored data and logs can have a group whose first message a plain delete has removed. The
+        check must not use up the budget, because an index key can have a long note."""
         if self._keys.meter.work_left < rules.WORK_MAX // 2:
             return False
         return self._index_record(group.first.message_id, group.first.priority, group) is None

@@ -57,12 +57,12 @@ class QueueKeys:
         return None if index_key.startswith(READY) else self.get(DELAYS + message_id)
 
     def tag(self, message_id: bytes) -> Tag | None:
-        """Until `has_tags` is set, a replica of release 0.1 may apply the same log. It ignores
-        tags, which any client can write, so all replicas must ignore them."""
+        """Ignores tags, which any client can write, until `has_tags` is set. Otherwise, a log of
+        cluster version 1 would replay to another state."""
         return self.stored_tag(message_id) if self.keys.has_tags else None
 
     def stored_tag(self, message_id: bytes) -> Tag | None:
-        """Works like `tag`, for the operations that release 0.1 cannot apply."""
+        """Works like `tag`, for the operations that need cluster version 2 or later."""
         record = self.get(TAGS + message_id)
         return record and Tag.parse(message_id, record[VALUE])
 

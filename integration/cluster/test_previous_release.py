@@ -20,7 +20,7 @@ import pytest
 
 import metastore
 from integration import ROOT
-from integration.support.node_processes import BOTH_ENGINES, NodeProcesses
+from integration.support.node_processes import NodeProcesses
 from integration.support.opened_folders import Programs
 from integration.support.replicas import (
     details,
@@ -28,7 +28,7 @@ from integration.support.replicas import (
     write_past_the_log,
 )
 from integration.support.workloads import application
-from metastore import Client, InvalidRequest, Unavailable
+from metastore import Client
 from metastore.node.exit_codes import NodeExitCode
 from metastore.testing.waiting import eventually
 
@@ -42,21 +42,6 @@ class Release(NamedTuple):
 
 
 CURRENT = Release(metastore.__version__, ())
-# Purges the queue `purged`, and then prints the messages of `events` as it finishes them.
-OLD_WORKER = """
-import sys, metastore
-
-with metastore.Client(sys.argv[1:], timeout_s=30) as client:
-    client.queue("purged").purge()
-    queue = client.queue("events", retry_delay_s=0.05, max_attempts=2)
-    while queue.count():
-        for message in queue.take_many(10, 1):
-            if message.text == "a1" and message.attempts == 1:
-                message.fail()
-            else:
-                message.done()
-                print(message.text)
-"""
 
 
 def revision() -> str:
@@ -164,60 +149,3 @@ def test_an_upgrade_from_the_previous_wheel_and_a_rollback_lose_nothing(
         assert [report["version"] for report in reports] == [one.version for one in releases]
         check_nothing_is_lost(client, reports)
         wait_for_same_hash(cluster, client.put("last", "").revision)
-
-
-def check_groups_are_refused(cluster: NodeProcesses, client: Client, old_id: int) -> None:
-    """Everything else in a queue keeps working, whichever release leads."""
-    queue = client.queue("events", max_attempts=1)
-    for leader, error in ((old_id, InvalidRequest), (cluster.others(old_id)[0], Unavailable)):
-        cluster.move_leader(client, leader)
-        with cluster.client(timeout_s=3) as impatient, pytest.raises(error, match="upgrade"):
-            impatient.queue("events").put("refused", group="a")
-        message_id = queue.put("plain")
-        queue.take(30).fail()
-        assert (queue.requeue(message_id), queue.purge()) == (True, 1)
-    wait_for_same_hash(cluster, client.put("checked", "").revision)
-
-
-@pytest.mark.long
-@BOTH_ENGINES
-def test_groups_need_new_nodes_but_work_with_old_workers(
-    previous: Release, make_cluster: Callable[..., NodeProcesses], programs: Programs
-) -> None:
-    if not previous.version.startswith("0.1."):
-        pytest.skip("the previous release has groups")
-    cluster, old_id = make_cluster(3, OPTIONS), 3
-
-    def launch(release: Release) -> None:
-        cluster.around[old_id] = release.prefix
-        cluster.launch(old_id)
-
-    cluster.around = {old_id: previous.prefix}
-    cluster.start()
-    cluster.leader()
-    with cluster.client(timeout_s=30) as client:
-        check_groups_are_refused(cluster, client, old_id)
-        cluster.kill(old_id)
-        launch(CURRENT)
-        for name in ("events", "purged"):
-            for text in ("a1", "a2", "b1", "a3", "b2"):
-                client.queue(name).put(text, group=text[0])
-        command = [*previous.prefix, sys.executable, "-P", "-c", OLD_WORKER, *cluster.endpoints]
-        done = programs.start_command(command).communicate(timeout=60)[0].split()
-        assert sorted(done, key=lambda text: text[0]) == ["a1", "a2", "a3", "b1", "b2"]
-        client.queue("purged").put("a4", group="a")
-        with client.queue("purged").take(30) as message:
-            assert message.text == "a2"
-
-        # Only the state, and no longer the log, shows that groups are in use.
-        cluster.kill(old_id)
-        others = cluster.others(old_id)
-        last_index = cluster.status(cluster.leader(among=others))["commit"]
-        write_past_the_log(cluster, client, last_index, others)
-        launch(CURRENT)
-        cluster.wait_started(old_id)
-        wait_for_same_hash(cluster, client.put("last", "").revision)
-        cluster.kill(old_id)
-        launch(previous)
-        assert cluster.wait_until_gone(old_id) == NodeExitCode.STORAGE
-        assert "unknown meta row b'tags'" in cluster.logs(old_id, of_this_start=True)

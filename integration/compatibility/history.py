@@ -23,7 +23,7 @@ def _clients(*operations: op.Operation) -> bytes:
 
 
 def _without_time(*operations: op.Operation) -> bytes:
-    """Release 0.1 wrote no time for a Cancel."""
+    """Logs of cluster version 1 have no time for a Cancel."""
     return schema.encode_batch([schema.encode_request(operations)])
 
 

@@ -37,7 +37,7 @@ LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 ELECTION = "apscheduler/_elections/leader/"
 TIMES = "apscheduler/#last-runs"
 HOURLY = {"trigger": "interval", "hours": 1}
-SHARED_NAME = "Process.note interval[1:00:00]"  # as release 0.2 names an hourly job
+SHARED_NAME = "Process.note interval[1:00:00]"  # a stored name without the arguments
 
 
 class Process:
@@ -260,7 +260,7 @@ def test_a_backlog_of_more_seconds_than_a_transaction_holds_runs_completely(star
 def test_nothing_is_repeated_beside_a_leader_that_does_not_list_its_jobs(
     start: Start, store: Client
 ) -> None:
-    """A leader of an earlier release has no registration, and stores only the names of jobs."""
+    """A leader that has just started has no registration. A stored name needs no fingerprint."""
     leadership = store.namespace("apscheduler/").lead_in_background(
         "leader", lambda one: one.lost.wait()
     )
@@ -288,7 +288,7 @@ def test_a_name_without_a_fingerprint_covers_its_run_also_after_later_runs(
 
     offer(first, 0)
     (name,) = store.get_json("apscheduler/#last-runs")
-    store.put("apscheduler/#last-runs", json={name: times[1].isoformat()})  # an earlier release
+    store.put("apscheduler/#last-runs", json={name: times[1].isoformat()})  # no fingerprint
     offer(first, 3)
     for number in range(4):
         offer(second, number)
@@ -328,12 +328,11 @@ def record_run(history: History, permit: Permit) -> bool:
     return history.record({"job": datetime.now(UTC)}, [], lambda _: True, permit, WAIT_S)
 
 
-@pytest.mark.parametrize("lost", ["leader", "candidate"])
-def test_a_run_is_recorded_only_with_a_current_history_and_permit(store: Client, lost: str) -> None:
+def test_a_run_is_recorded_only_with_a_current_history_and_permit(store: Client) -> None:
     permit, first, second = permit_in(store), History(store, []), History(store, [])
     assert record_run(first, permit)
     assert not record_run(second, permit)
-    store.delete(lost)
+    store.delete("candidate")
     with pytest.raises(LeaseLost):
         record_run(History(store, []), permit)
 
@@ -460,7 +459,7 @@ def test_a_name_covers_the_comparable_arguments_with_which_the_job_was_added(sta
 
 
 @pytest.mark.parametrize("has_run", [True, False])
-def test_jobs_with_arguments_continue_from_the_time_of_an_earlier_release(
+def test_jobs_with_arguments_continue_from_a_stored_time_without_arguments(
     start: Start, store: Client, has_run: bool
 ) -> None:
     due = datetime.now(UTC) + timedelta(minutes=10)

@@ -222,7 +222,7 @@ def test_celery_beat_neither_repeats_nor_drops_a_task_at_a_hand_over(programs: P
 TOKYO = timezone(timedelta(hours=9))
 
 
-# Release 0.2 has added the machine's zone to a naive time.
+# A stored time can have the machine's zone although `nowfun` is naive.
 @pytest.mark.parametrize(("zone", "stored_zone"), [(TOKYO, TOKYO), (None, None), (None, TOKYO)])
 def test_celery_beat_restores_a_last_run_in_the_zone_of_nowfun(
     programs: Programs, zone: timezone | None, stored_zone: timezone | None

@@ -172,7 +172,7 @@ def test_a_load_can_be_repeated_but_overwrites_no_other_messages_of_a_group(
 def test_a_load_does_not_take_another_key_for_a_tag(
     node: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delattr("metastore.cli.bulk.Requeue")  # it would end the rollback to release 0.1
+    monkeypatch.delattr("metastore.cli.bulk.Requeue")  # it needs cluster version 2
     keys = ("https://example.com/#attributes/python", f"_queues/a/#attributes/{'0' * 20}")
     (tmp_path / "keys").write_text("".join(f'{{"key": "{key}", "value": ""}}\n' for key in keys))
     command(node, "load", str(tmp_path / "keys"))

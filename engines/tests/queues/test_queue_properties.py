@@ -61,7 +61,7 @@ def machine():
 
 def test_a_claim_returns_the_properties_only_if_a_message_has_some(machine):
     machine.run(add(), add(), message(content=b"headers"))
-    assert len(machine.claim()) == 7, "the reply is that of release 0.1"
+    assert len(machine.claim()) == 7, "the reply is that of cluster version 1"
     assert machine.claim(2)[7:] == ((b"", b""), (b"", b"1000000 0 0 headers"), 0)
 
 

@@ -122,7 +122,7 @@ def test_a_claim_that_drops_a_first_message_finds_the_next_one_despite_its_curso
 def test_old_requeues_keep_their_places_beside_a_first_message_without_a_body(
     machine: Tagged,
 ) -> None:
-    """Release 0.1 requeues with plain writes. The group ends and begins again within one claim."""
+    """A log can requeue with plain writes. The group ends and begins again within one claim."""
     dead = [machine.send_id(grouped(body, priority=1)) for body in (b"1", b"2")]
     machine.run(ending(machine.claim(), Ending.DEAD))
     machine.run(ending(machine.claim(), Ending.DEAD), grouped(b"done"))
@@ -225,11 +225,11 @@ def test_the_puts_that_a_full_store_refuses_delete_expired_names(
         assert len(machine.keys()) == keys_left
 
 
-def test_tags_count_only_once_no_replica_of_release_0_1_can_load_the_state(machine: Tagged) -> None:
+def test_tags_count_only_once_the_store_has_used_cluster_version_2(machine: Tagged) -> None:
     message_id = machine.put(add()).message_id
     machine.run(schema.put(QUEUE + TAGS + message_id, Tag(message_id, 0, 0, b"", b"g").encode()))
     claimed = machine.claim()
-    assert (len(claimed), len(claimed[4])) == (7, 1), "the reply is that of release 0.1"
+    assert (len(claimed), len(claimed[4])) == (7, 1), "the reply is that of cluster version 1"
     assert TAGS_ROW not in dict(machine.state.meta_rows())
     machine.run(named())
     assert TAGS_ROW in dict(machine.state.meta_rows())

@@ -32,7 +32,7 @@ class ClusterState(NamedTuple):
     members from which the node expected messages but received none. `is_stalled` means that
     entries have waited for too long, as in the rule `stalled` of health/rules.py. `leader_id` is 0
     if the node receives no messages of a leader. `is_frozen` means that the node's own loop did not
-    run; release 0.2.0 does not record it. Release 0.3.0 does not record `learners`."""
+    run. Release 0.3.0 does not record `learners`."""
 
     uptime_s: float
     term: int

@@ -240,8 +240,8 @@ class _Unquoted(str):
 @dataclass(slots=True)
 class EtcdFlags:
     """The values by flag name, and warnings for the operator. `has_keys` means that the node has
-    MetaStore keys for the traffic between nodes. `guessed` has the text that release 0.2 made of
-    each unquoted word in the file that YAML takes for another type."""
+    MetaStore keys for the traffic between nodes. `guessed` has YAML's reading of each unquoted word
+    in the file that it takes for another type, because a data directory may be named after it."""
 
     values: dict[str, str] = field(default_factory=dict)
     given: set[str] = field(default_factory=set)

@@ -114,7 +114,7 @@ def _last_passed(state: RangeResult) -> int:
     if not state.items:
         return 0
     # No party can have passed before it arrived. This also holds for a key that was loaded from
-    # another store, and for the "open" or "closed" of an earlier release.
+    # another store, and for a stored "open" or "closed".
     value, written = state.items[0].value, state.items[0].mod_revision
     return min(int(value), written) if value.isdigit() else written
 

@@ -5,7 +5,7 @@ nobody holds, and may run it once it has seen that it is the only holder. It giv
 while the job is not running, so the executor of one process enforces `max_instances` for all.
 
 The value of a candidate is the name of its registration. A leader without a registration may have
-any job, because it has just started or is of an earlier release. Then nobody else runs anything.
+any job, because it has just started. Then nobody else runs anything.
 """
 
 import threading
@@ -41,7 +41,7 @@ class Claims(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Permit:
-    """This process's permission to run jobs, valid while both keys of the election exist."""
+    """This process's permission to run jobs, valid while its candidate's key exists."""
 
     leader: KeyValue
     candidate: KeyValue

@@ -301,8 +301,8 @@ class LeaderJobStore(MemoryJobStore):  # type: ignore[misc]
         return new
 
     def _inherited(self, jobs: list[Job], times: dict[str, datetime]) -> dict[str, datetime]:
-        """Release 0.2 stored one time for all arguments. It is copied to each job without a time
-        of its own, until a run with any arguments has outdated it."""
+        """A stored time can lack the arguments in its name, and then stands for all arguments. It
+        is copied to each job without a time of its own, until any run has outdated it."""
         origins = {name: name.rpartition(ARGUMENTS)[0] for name in times if FIRST not in name}
         outdated = {shared for name, shared in origins.items() if times[name] != times.get(shared)}
         outdated.update(self._recorded)  # these times belong to jobs without arguments
