@@ -8,12 +8,10 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.orm import Session
 
-from integration.frameworks.test_sqlalchemy import commit, engine, outbox, received, url
+from integration.frameworks.outbox.relays import commit, outbox, received
 from metastore import InvalidRequest
 from metastore.client.requests.enqueueing import HEADERS_BYTES_MAX, MessageOptions
 from metastore.integrations.sqlalchemy.table import Row
-
-__all__ = ["engine", "url"]  # fixtures
 
 
 def age_rows(engine, seconds):
