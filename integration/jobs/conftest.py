@@ -4,9 +4,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from integration.jobs.job_runs import WAIT_S
+from integration.jobs.job_runs import WAIT_S, Runs
 from metastore import Client, ops
 from metastore.client.jobs import periodic
+from metastore.client.runs import dispatcher, hang_report
 from metastore.testing import LocalCluster
 
 
@@ -39,3 +40,17 @@ def first(node: LocalCluster) -> Client:
 @pytest.fixture
 def second(node: LocalCluster) -> Client:
     return node.client(timeout_s=WAIT_S)
+
+
+@pytest.fixture
+def quick_hang_reports(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(hang_report, "POLL_S", 0.02)
+    monkeypatch.setattr(dispatcher, "BACKOFF_S_MIN", 0.02)
+
+
+@pytest.fixture
+def hung() -> Iterator[Runs]:
+    """Returns a function whose runs hang until its gate opens, at the latest after the test."""
+    runs = Runs(is_open=False)
+    yield runs
+    runs.gate.set()

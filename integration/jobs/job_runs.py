@@ -2,6 +2,7 @@
 
 import threading
 import time
+from collections.abc import Callable
 from itertools import pairwise
 from typing import Any
 
@@ -86,3 +87,24 @@ def wait_for_waiters(client: Client, count: int = 1) -> None:
 def revoke_leader(client: Client) -> None:
     """Ends the lease of the leader, whose process notices this only at its next keep-alive."""
     client.admin.revoke(job_of(client).leader.lease)
+
+
+def wait_for_findings(client: Client, *texts: str) -> None:
+    """Waits until there is exactly one finding for each of these parts of a text."""
+
+    def has_them() -> bool:
+        found = [one.text for one in client.activity().findings]
+        return len(found) == len(texts) and all(map(str.__contains__, found, texts, strict=True))
+
+    eventually(f"the findings are {texts}", has_them, WAIT_S)
+
+
+def in_thread(runs: Runs) -> Callable[[Tick], object]:
+    return runs
+
+
+def blocking_its_loop(runs: Runs) -> Callable[[Tick], object]:
+    async def work(tick: Tick) -> None:
+        runs(tick)
+
+    return work

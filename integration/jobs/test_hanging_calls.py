@@ -2,21 +2,19 @@
 
 import asyncio
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 
 import pytest
 from click.testing import CliRunner
 
-from integration.jobs.job_runs import WAIT_S, Runs
-from integration.jobs.test_hanging_runs import blocking_its_loop, in_thread, wait_for_findings
+from integration.jobs.job_runs import WAIT_S, Runs, blocking_its_loop, in_thread, wait_for_findings
 from integration.support.tenants import add_token, client_of
 from metastore import Client, ConsumedMessage, ops
 from metastore.activity.findings import judge_queue
 from metastore.activity.queues import AbandonedRecord
 from metastore.cli.main import cli
 from metastore.client.queues import consumer
-from metastore.client.runs import dispatcher, hang_report
 from metastore.integrations.celery.expiring import delete_if_expired
 from metastore.testing import LocalCluster
 from metastore.testing.waiting import eventually
@@ -27,17 +25,8 @@ STALLED = "so that consumer has stopped taking messages"
 
 
 @pytest.fixture(autouse=True)
-def short_thresholds(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hang_report, "POLL_S", 0.02)
+def short_thresholds(monkeypatch: pytest.MonkeyPatch, quick_hang_reports: None) -> None:
     monkeypatch.setattr(consumer, "HANG_GRACE_S", 0.05)
-    monkeypatch.setattr(dispatcher, "BACKOFF_S_MIN", 0.02)
-
-
-@pytest.fixture
-def hung() -> Iterator[Runs]:
-    runs = Runs(is_open=False)
-    yield runs
-    runs.gate.set()
 
 
 def once_per_message(hung: Runs) -> Callable[[ConsumedMessage], object]:

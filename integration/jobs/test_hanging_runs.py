@@ -3,18 +3,28 @@
 import asyncio
 import os
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 
 import pytest
 from msgspec.structs import replace
 
-from integration.jobs.job_runs import WAIT_S, Runs, job_of, revoke_leader, stored, wait_for_waiters
+from integration.jobs.job_runs import (
+    WAIT_S,
+    Runs,
+    blocking_its_loop,
+    in_thread,
+    job_of,
+    revoke_leader,
+    stored,
+    wait_for_findings,
+    wait_for_waiters,
+)
 from metastore import Client, LeaseLost, RequestRefused, Tick
 from metastore.activity import findings
 from metastore.activity.jobs import FAILED, INTERRUPTED, Record, Run
 from metastore.client.jobs import periodic
-from metastore.client.runs import dispatcher, hang_report
+from metastore.client.runs import hang_report
 from metastore.testing.waiting import eventually
 
 PERIOD_S = 0.02
@@ -22,39 +32,9 @@ HOUR_S = 3600
 
 
 @pytest.fixture(autouse=True)
-def short_thresholds(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hang_report, "POLL_S", 0.02)
+def short_thresholds(monkeypatch: pytest.MonkeyPatch, quick_hang_reports: None) -> None:
     monkeypatch.setattr(periodic, "LATE_MS_MIN", 100)
     monkeypatch.setattr(findings, "LATE_S", 0.1)
-    monkeypatch.setattr(dispatcher, "BACKOFF_S_MIN", 0.02)
-
-
-@pytest.fixture
-def hung() -> Iterator[Runs]:
-    runs = Runs(is_open=False)
-    yield runs
-    runs.gate.set()
-
-
-def wait_for_findings(client: Client, *texts: str) -> None:
-    """Waits until there is exactly one finding for each of these parts of a text."""
-
-    def has_them() -> bool:
-        found = [one.text for one in client.activity().findings]
-        return len(found) == len(texts) and all(map(str.__contains__, found, texts, strict=True))
-
-    eventually(f"the findings are {texts}", has_them, WAIT_S)
-
-
-def in_thread(runs: Runs) -> Callable[[Tick], object]:
-    return runs
-
-
-def blocking_its_loop(runs: Runs) -> Callable[[Tick], object]:
-    async def work(tick: Tick) -> None:
-        runs(tick)
-
-    return work
 
 
 @pytest.mark.parametrize("function_of", [in_thread, blocking_its_loop])
