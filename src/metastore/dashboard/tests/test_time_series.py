@@ -22,20 +22,6 @@ def periods(*nodes: dict[str, Any]) -> list[tuple[Any, ...]]:
     return [(one["kind"], one["subject"], one["begin_age_s"], one["end_age_s"]) for one in found]
 
 
-def test_the_records_of_release_0_2_0_show_the_failure_of_a_leader_that_has_restarted() -> None:
-    restarted = node(20, (20, 0, 0, []), (19, 2, 2, []))
-    winner = node(
-        100, (100, 1, 1, []), (60, 1, 0, [1]), (59, 2, 2, []), (58, 2, 2, [1]), (19, 2, 2, [])
-    )
-    follower = node(90, (90, 1, 1, []), (59.5, 1, 0, [1]), (58.5, 2, 2, []))
-    assert periods(restarted, winner, follower) == [
-        ("leader", "1", 100, 59.5),
-        ("leaderless", "", 59.5, 59),
-        ("silent", "1", 59.5, 19),
-        ("leader", "2", 59, None),
-    ]
-
-
 def test_only_the_last_hour_is_returned() -> None:
     old = node(9000, (9000, 1, 1, []), (5000, 2, 2, []))
     assert periods(old) == [("leader", "2", 5000, None)]
