@@ -45,6 +45,14 @@ def wait_for(context, name):
         time.sleep(0.01)
     return context.attempt
 
+@task(takes_context=True)
+def disrupted(context, kind):
+    from metastore.client.leases.lease_state import LeaseInDoubt
+    exiting = RuntimeError("cannot schedule new futures after interpreter shutdown")
+    if context.attempt == 1:
+        raise {"doubt": LeaseInDoubt(), "exit": exiting}[kind]
+    return context.attempt
+
 @task
 def book():
     with contextlib.suppress(BaseException), metastore.Client().lock("ledger"):
@@ -65,7 +73,7 @@ from django.test import TransactionTestCase
 import metastore
 from metastore.integrations.django import tasks as backend
 from metastore.testing.waiting import eventually
-from shop.tasks import add, book, fail, wait_for
+from shop.tasks import add, book, disrupted, fail, wait_for
 
 DoesNotExist = backend._exceptions.TaskResultDoesNotExist
 
@@ -93,6 +101,15 @@ class BackendTests(TestCase):
         kinds = (KeyError, TypeError, metastore.InvalidRequest, BaseException)
         assert found == [("FAILED", 1, kind) for kind in kinds]
         assert "KeyError: 'missing'" in "".join(logs.output)
+
+    def test_a_task_runs_again_after_a_doubt_about_a_lease_or_the_exit_of_python(self):
+        results = [disrupted.enqueue(kind) for kind in ("doubt", "exit")]
+        with Clock() as clock:
+            start_workers()
+            clock.advance(60)
+        for result in results:
+            result.refresh()
+            assert (result.status, result.attempts) == ("SUCCESSFUL", 2)
 
     def test_hooks_see_each_task_once_with_its_name_its_headers_and_its_failure(self):
         seen = []
@@ -400,7 +417,7 @@ def project(programs: Programs) -> Iterator[Project]:
 
 
 def test_tasks_run_in_the_tests_of_a_project(project: Project) -> None:
-    assert "Ran 25 tests" in project.run("manage.py", "test")
+    assert "Ran 26 tests" in project.run("manage.py", "test")
     assert not (project.root / "shop-store").exists()
 
 

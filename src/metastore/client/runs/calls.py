@@ -21,7 +21,7 @@ like these exceptions. `Call.outcome` decides what a call counts as, with these 
     CANCELLED                                        deleted         no result      cancelled
     TIMED_OUT          failed                        failed attempt  no result yet  timed_out
     GAVE_UP            interrupted      interrupted  returns         no result yet  interrupted
-    DISRUPTED          interrupted      interrupted  failed attempt  failed         interrupted
+    DISRUPTED          interrupted      interrupted  failed attempt  no result yet  interrupted
     FAILED_AFTER_STOP  see periodic.py  failed       failed attempt  no result yet  failed
     FAILED             see periodic.py  failed       failed attempt  failed         failed
 
