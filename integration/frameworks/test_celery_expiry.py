@@ -15,7 +15,7 @@ WAIT_S = 60
 NEWS = kombu.Exchange("news", type="fanout")
 USED = "_queues/server/#celery/used"
 
-Connect = Callable[[], kombu.Connection]
+type Connect = Callable[[], kombu.Connection]
 
 
 @pytest.fixture(scope="module")

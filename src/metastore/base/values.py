@@ -10,7 +10,6 @@ from importlib.util import find_spec
 from typing import (
     Any,
     Never,
-    TypeAliasType,
     get_args,
     get_origin,
     get_type_hints,
@@ -136,7 +135,7 @@ def _prepare(key: _Kind) -> tuple[_Reader, Any, type[Any]]:
     """Also returns a Struct with one field of this type. msgspec compiles a Struct only once, but a
     type such as `list[Literal["a"]]` in each call, and can then lose Ctrl-C (see `compile_now`)."""
     # The alias keeps a string from being evaluated as an annotation.
-    hidden = TypeAliasType("hidden", key.kind)  # type: ignore[name-defined]
+    type hidden = key.kind  # type: ignore[name-defined]
     return *_reader_of(key), msgspec.defstruct("Holder", [(_FIELD, hidden)])
 
 
