@@ -14,7 +14,7 @@ pytestmark = pytest.mark.smoke
     [
         ("import logging", True),
         ("from logging import getLogger", True),
-        ("from metastore.client import log", True),
+        ("from metastore.client.process import log", True),
         ("from metastore.client.process.log import LOG", True),
         ("from metastore.client.process.log import SafeLogger", True),
         ("from metastore.transport.refusals import LOG", True),
