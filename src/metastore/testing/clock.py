@@ -163,7 +163,12 @@ class Clock:
         self._application.frozen_s = (now_ms + 0.5) / 1000
 
     def _on_call_end(self, call: Call, failure: BaseException | None) -> None:
-        failed = (Outcome.FAILED, Outcome.FAILED_AFTER_STOP, Outcome.TIMED_OUT)
+        failed = (
+            Outcome.FAILED,
+            Outcome.FAILED_TRANSIENTLY,
+            Outcome.FAILED_AFTER_STOP,
+            Outcome.TIMED_OUT,
+        )
         if call.outcome(failure) in failed and failure is not None:
             self._failures.append(failure)
         self._runs_count += 1

@@ -1,4 +1,4 @@
-"""The transactions that change a stored message without one of the store's queue operations.
+"""The transactions that change one stored message without one of the store's queue operations.
 
 Enqueue, Claim, Settle, Cancel and Requeue keep the keys of a message consistent inside the store.
 Every other change must do that itself, so all of them are built here, and a new key of a message

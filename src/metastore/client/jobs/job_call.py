@@ -8,11 +8,14 @@ from collections.abc import Callable
 from typing import Any
 
 from metastore.activity.jobs import ABANDONED, Run
-from metastore.client.errors import TimedOut
+from metastore.base.exception_groups import stems_from
+from metastore.client.errors import OutcomeUnknown, TimedOut, Unavailable
 from metastore.client.hooks.events import Attempt
 from metastore.client.leases.lease_state import LeasedKey
 from metastore.client.leases.renewer import LeaseRenewer
-from metastore.client.runs.calls import Call
+from metastore.client.runs import signals
+from metastore.client.runs.calls import Call, Outcome
+from metastore.client.runs.dispatcher import Dispatcher
 from metastore.client.runs.function import Function
 from metastore.client.runs.hang_report import HangReport
 
@@ -41,3 +44,33 @@ class JobCall(Call):
 
     def report_until_done(self) -> None:
         self._report.add(self)
+
+
+class TickCall(JobCall):
+    """The call for a tick of `every`. A failed tick is never repeated, so this call tells apart the
+    errors that may be transient."""
+
+    def __init__(
+        self,
+        job: Dispatcher,
+        make_argument: Callable[[Call, Any], object],
+        leased: LeasedKey,
+        make_attempt: Callable[[], Attempt],
+        job_key: bytes,
+        run: Run,
+    ) -> None:
+        super().__init__(
+            job.function, make_argument, leased, make_attempt, job.renewer, job_key, run
+        )
+        self._job = job
+
+    def outcome(self, failure: BaseException | None) -> Outcome:
+        outcome = super().outcome(failure)
+        if failure is None or outcome not in (Outcome.FAILED, Outcome.FAILED_AFTER_STOP):
+            return outcome
+        is_outage = stems_from(failure, Unavailable, OutcomeUnknown)  # Celery, for one, wraps them
+        # A stop can close the function's connections, and a signal can end its child process.
+        is_stop = self._job.is_stopped and outcome is Outcome.FAILED_AFTER_STOP
+        if is_outage or is_stop or signals.has_caught():
+            return Outcome.FAILED_TRANSIENTLY
+        return outcome

@@ -18,17 +18,14 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from metastore.activity.jobs import AHEAD_MS_MAX, EVERY, FAILED, INTERRUPTED, OK, Record, Run
-from metastore.base.exception_groups import stems_from
 from metastore.client.arguments import NOT_GIVEN, check_flag, to_name
 from metastore.client.errors import (
     Compacted,
     InvalidRequest,
     LeaseLost,
-    OutcomeUnknown,
-    Unavailable,
 )
 from metastore.client.hooks.events import Attempt
-from metastore.client.jobs.job_call import JobCall
+from metastore.client.jobs.job_call import TickCall
 from metastore.client.jobs.record import Election, StoredRecord, result_of
 from metastore.client.jobs.schedule import Schedule, times_between, to_datetime, to_schedule
 from metastore.client.jobs.tick import make_tick
@@ -277,6 +274,9 @@ class Scheduler(Dispatcher):
         try:
             if self.can_begin and await self._update(leased, claim):
                 call, failure = await self._call(election, leased, run)
+                has_failed = call.outcome(failure) in (Outcome.FAILED, Outcome.FAILED_AFTER_STOP)
+                if has_failed and signals.is_catching():
+                    await self.rest(SIGNAL_LAG_S)
                 outcome = call.outcome(failure)
                 result = result_of(run, call, outcome, failure)
                 match outcome:
@@ -284,9 +284,7 @@ class Scheduler(Dispatcher):
                         await self._store_end(leased, give_back, None)
                     case Outcome.GAVE_UP | Outcome.DISRUPTED:
                         await self._store_interruption(leased, result, call)
-                    case Outcome.FAILED | Outcome.FAILED_AFTER_STOP if (
-                        failure is not None and await self._may_be_transient(outcome, failure)
-                    ):
+                    case Outcome.FAILED_TRANSIENTLY:
                         await self._store_interruption(leased, result, call, failure)
                     case _:
                         await self._store_result(leased, result, call, failure)
@@ -294,16 +292,6 @@ class Scheduler(Dispatcher):
             self.is_busy = False
             leased.protects_work = election.call is not None  # a call can outlast `close`
             leased.unprotect()
-
-    async def _may_be_transient(self, outcome: Outcome, error: BaseException) -> bool:
-        """Returns whether a failed tick counts as interrupted, because it would otherwise never be
-        repeated. Its error must come from an outage of the store, or possibly from a stop: that can
-        close its connections, and a signal can also end its child process."""
-        if stems_from(error, Unavailable, OutcomeUnknown):  # Celery, for one, wraps them
-            return True
-        if signals.is_catching() and not signals.has_caught():
-            await self.rest(SIGNAL_LAG_S)
-        return signals.has_caught() or (self.is_stopped and outcome is Outcome.FAILED_AFTER_STOP)
 
     def _late_after_ms(self, record: Record, now_ms: int) -> int:
         if self.time_limit_s != math.inf:
@@ -320,9 +308,7 @@ class Scheduler(Dispatcher):
         times = partial(times_between, self.schedule, covered_ms, run.tick_ms)
         argument = partial(make_tick, time, times, self._stored.revision, run.attempt)
         attempt = partial(Attempt, kind="job", name=self.name, number=run.attempt)
-        election.call = JobCall(
-            self.function, argument, leased, attempt, self.renewer, self.key, run
-        )
+        election.call = TickCall(self, argument, leased, attempt, self.key, run)
         self.begin(election.call, (run.late_after_ms or 0) / 1000)
         while not (ended := self.ended_calls()):
             await self.wait()

@@ -15,15 +15,16 @@ A function that returns has succeeded, unless it has *given up*: it has found `s
 client, `check` has raised LeaseLost, or its last `check` has raised LeaseInDoubt. Giving up counts
 like these exceptions. `Call.outcome` decides what a call counts as, with these effects:
 
-    outcome            tick of `every`  `once`       message         Django's task  hooks
-    NOT_BEGUN          no attempt       no attempt   no attempt
-    SUCCEEDED          ok               ok           done            successful     succeeded
-    CANCELLED                                        deleted         no result      cancelled
-    TIMED_OUT          failed                        failed attempt  no result yet  timed_out
-    GAVE_UP            interrupted      interrupted  returns         no result yet  interrupted
-    DISRUPTED          interrupted      interrupted  failed attempt  no result yet  interrupted
-    FAILED_AFTER_STOP  see periodic.py  failed       failed attempt  no result yet  failed
-    FAILED             see periodic.py  failed       failed attempt  failed         failed
+    outcome             tick of `every`  `once`       message         Django's task  hooks
+    NOT_BEGUN           no attempt       no attempt   no attempt
+    SUCCEEDED           ok               ok           done            successful     succeeded
+    CANCELLED                                         deleted         no result      cancelled
+    TIMED_OUT           failed                        failed attempt  no result yet  timed_out
+    GAVE_UP             interrupted      interrupted  returns         no result yet  interrupted
+    DISRUPTED           interrupted      interrupted  failed attempt  no result yet  interrupted
+    FAILED_TRANSIENTLY  interrupted                                                  failed
+    FAILED_AFTER_STOP   failed           failed       failed attempt  no result yet  failed
+    FAILED              failed           failed       failed attempt  failed         failed
 
 The exception of a failed attempt can postpone its message (queues/retries.py), and hooks then see
 "postponed". They see "failed" whenever a Django task has stored a failure.
@@ -61,6 +62,7 @@ class Outcome(Enum):
     TIMED_OUT = auto()  # it has exceeded its time limit, however its function ends afterwards
     GAVE_UP = auto()  # it was told to stop or has lost its lease, and has ended because of that
     DISRUPTED = auto()  # nobody has stopped it, but its lease was in doubt or Python is exiting
+    FAILED_TRANSIENTLY = auto()  # a tick, through an outage or a stop; see jobs/job_call.py
     FAILED_AFTER_STOP = auto()  # with an error of its own, which the stop may have caused
     FAILED = auto()
 
