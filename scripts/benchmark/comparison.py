@@ -39,7 +39,7 @@ MORE_ROWS = (
 )
 EARLIER = "earlier "  # before the name of a system that runs an earlier commit
 
-Samples = dict[str, list[float]]
+type Samples = dict[str, list[float]]
 
 
 def rows_with(text: str, *, with_more: bool) -> list[Row]:

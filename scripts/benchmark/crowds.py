@@ -25,7 +25,7 @@ FEW_TASKS, MANY_TASKS = 100, 10_000
 CALLS_MIN = 2000
 PERMITS_PER_S = 1000  # high, so that the tasks wait for the store rather than for the clock
 
-Recipe = Callable[[aio.Client], AbstractAsyncContextManager[object]]
+type Recipe = Callable[[aio.Client], AbstractAsyncContextManager[object]]
 RECIPES: dict[str, Recipe] = {
     "lock": lambda store: store.lock(NAME),
     "rate limit": lambda store: store.rate_limit(NAME, PERMITS_PER_S, per_s=1),

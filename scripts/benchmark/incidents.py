@@ -23,7 +23,7 @@ BEHIND = 20_000  # keys that a follower has to catch up with
 EMPTY_MB = "empty node, MB"
 PUTS = Row("puts", "put", CLIENTS, 1)
 
-Measured = dict[str, float]  # result by name
+type Measured = dict[str, float]  # result by name
 
 
 def run(seconds: float, keys: int, engines: tuple[str, ...]) -> dict[str, Measured]:

@@ -25,7 +25,7 @@ BEAT_KEY = b"soak/beat"
 RENEWED_LEASE = 1 << 40  # above the ids of all other leases
 LARGE_DELETE = (schema.delete_range(b"soak/large/", b"soak/large0"),)
 
-Request = Sequence[Operation]
+type Request = Sequence[Operation]
 
 
 def _queued(number: int) -> bytes:

@@ -13,7 +13,7 @@ from benchmark.programs.libraries import ATTEMPT_S
 from benchmark.rivals import rows as rivals
 from benchmark.rivals.libraries import SLOTS
 
-Results = Mapping[str, Any]
+type Results = Mapping[str, Any]
 
 TIE_SHARE = 0.1  # short rounds cannot rank figures that differ by less
 TITLES = {

@@ -14,7 +14,9 @@ from typing import Any
 
 SLOTS = 16  # tasks that a worker runs at once
 
-Send = Callable[[str | None], object]  # sends a task with this key, and waits until it is stored
+type Send = Callable[
+    [str | None], object
+]  # sends a task with this key, and waits until it is stored
 
 
 class Task:
