@@ -119,17 +119,16 @@ def test_each_extra_can_be_installed_alone(
         run(str(tmp_path / "bin" / "python"), "-c", "import metastore.testing.plugin")
 
 
-@pytest.mark.parametrize("version", ["6.2.5", "7.0.1"])
 def test_the_plugin_does_not_stop_pytest_in_other_projects(
-    archives: tuple[Path, Path], tmp_path: Path, version: str
+    archives: tuple[Path, Path], tmp_path: Path
 ) -> None:
     python = str(tmp_path / "venv" / "bin" / "python")
     run(sys.executable, "-m", "venv", "--without-pip", str(tmp_path / "venv"))
     install = (sys.executable, "-m", "pip", "--python", python, "install", "-q", "--no-compile")
-    run(*install, f"pytest=={version}")
+    run(*install, "pytest==7.0.1")  # the oldest version in which the plugin loads
     run(*install, "--no-deps", str(archives[1]))
     (tmp_path / "test_it.py").write_text("def test_it(): pass")
-    # These versions cannot rewrite assertions on recent versions of Python.
+    # This version cannot rewrite assertions on recent versions of Python.
     options = ("--assert=plain", "--setup-show", "test_it.py")
     assert "_metastore_redirection" in run(python, "-m", "pytest", *options, cwd=tmp_path)
 
