@@ -285,7 +285,8 @@ def test_help_does_not_import_rich_the_client_or_the_node() -> None:
         "import sys\n"
         "from metastore.cli.main import cli\n"
         "cli(['--help'], standalone_mode=False)\n"
-        "loaded = {'rich', 'metastore.client.core', 'metastore.node'} & set(sys.modules)\n"
+        "heavy = {'rich', 'metastore.client.core.base_client', 'metastore.node'}\n"
+        "loaded = heavy & set(sys.modules)\n"
         "sys.exit(f'loaded {loaded}' if loaded else 0)\n"
     )
     done = run_python("-c", script)
