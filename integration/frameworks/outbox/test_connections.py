@@ -1,4 +1,4 @@
-"""What each database needs of a relay's connection."""
+"""Tests the relay's connection with each database."""
 
 import pytest
 import sqlalchemy as sa
