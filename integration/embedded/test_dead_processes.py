@@ -98,6 +98,19 @@ def test_the_lock_of_a_forked_child_ends_with_the_child_and_not_with_the_parent(
     assert is_free(store, 30)
 
 
+def test_a_process_names_its_leases_before_it_can_take_a_lock(programs: Programs) -> None:
+    """The child has its lease before its connection, and blocks gevent once it has the lock."""
+    store = programs.open()
+    slow_child = """if os.fork(): sys.stdin.read()
+    from gevent import monkey, sleep; monkey.patch_all()
+    from metastore.embedded import attachment, control_socket
+    def slowly(step): return lambda argument: sleep(0.5) or step(argument)
+    control_socket.connect_or_none = slowly(control_socket.connect_or_none)
+    attachment._is_writable = slowly(attachment._is_writable)"""
+    os.kill(start_holder(programs, before=slow_child), signal.SIGKILL)
+    assert is_free(store, 30)
+
+
 def test_a_new_node_learns_the_leases_again(programs: Programs) -> None:
     store = programs.open()
     holder = programs.start(

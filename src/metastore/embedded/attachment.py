@@ -263,7 +263,6 @@ class _Driver:
             case State.GIVING_UP:
                 return _exits_every_time(self._folder)
             case State.ATTACHED:
-                self._send_leases()
                 news = (one for one in self._received if isinstance(one, Failed | Stopping))
                 found = next(news, Event.NO_NODE)
                 return Event.PROGRESS if isinstance(found, Stopping) else found
@@ -306,17 +305,15 @@ class _Driver:
             connection.settimeout(None)
             self._shared.address = reply.address
             self._shared.secret_file = files.secret_in(self._folder, reply.secret_file)
+            # Before the state ATTACHED lets this process take a lock, after which it may die.
+            self._send_leases()
         return reply or Event.PROGRESS
 
     def _send_leases(self) -> None:
         """A node that hangs must not block a client that uses the other members. A lease that the
         node has missed ends with its time to live, unless the next message names it."""
         with self._lock:
-            if (
-                self.machine.state is State.ATTACHED
-                and self._connection
-                and _is_writable(self._connection)
-            ):
+            if self._leases and self._connection and _is_writable(self._connection):
                 control_socket.send(self._connection, Leases([lease.id for lease in self._leases]))
 
     def _explain(self, error: Exception) -> MetastoreError:

@@ -27,11 +27,11 @@ _ERRORS = {error.__name__: error for error in (SettingsInvalid, BindFailed, Node
 class State(Enum):
     CONNECTING = auto()  # connects to the node's Unix socket in the folder
     STARTING = auto()  # launches a node process, and waits until a node listens on the socket
-    ASKING = auto()  # sends Attach, and waits for the reply
+    ASKING = auto()  # sends Attach, waits for the reply, and answers Ready with Leases
     LOADING = auto()  # keeps waiting for the reply, while the node loads its data
     REPLACING = auto()  # launches a new node, and waits until it takes over from the running node
     GIVING_UP = auto()  # reads the node's log to explain why all connection attempts failed
-    ATTACHED = auto()  # sends its lease IDs to the node, and waits until the node fails or exits
+    ATTACHED = auto()  # waits until the node fails or exits
     FAILED = auto()  # waits to retry until a client call needs the node or the retry delay ends
     REFUSED = auto()  # marks its leases as lost, and waits until files.REFUSAL is deleted
     DETACHED = auto()  # waits until the minimum interval between node restarts has passed
