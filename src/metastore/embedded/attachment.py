@@ -305,7 +305,7 @@ class _Driver:
             connection.settimeout(None)
             self._shared.address = reply.address
             self._shared.secret_file = files.secret_in(self._folder, reply.secret_file)
-            # Before the state ATTACHED lets this process take a lock, after which it may die.
+            # Once ATTACHED, this process can take a lock through this node, and die at once.
             self._send_leases()
         return reply or Event.PROGRESS
 
