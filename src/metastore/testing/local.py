@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from functools import partial
 from types import TracebackType
 from typing import Self
+from urllib.parse import urlencode
 
 import zmq
 
@@ -21,6 +22,7 @@ from metastore.client.cluster.status_client import ask_statuses
 from metastore.client.connections.client_keys import read_security
 from metastore.client.core.base_client import TIMEOUT_S
 from metastore.client.members import MemberRole
+from metastore.health.verdict import ALL_ALARMS
 from metastore.testing.node_process import NodeFailed
 from metastore.testing.nodes import ROLES, Engine, Nodes, allocate_ports, checked_settings
 from metastore.testing.ports import LOOPBACK
@@ -35,8 +37,7 @@ from metastore.transport.protocol.detailed_status import (
 
 REPLY_S_MAX = 0.5
 _HTTP_S_MAX = 2.0
-
-
+_HEALTH_DESPITE_ALARMS = "/health?" + urlencode({"exclude": ALL_ALARMS}, doseq=True)
 START_S_MAX = 60.0
 _REVOKED_AT_ONCE = 100
 # A node refuses a deletion that would take more than a fraction of a second.
@@ -239,13 +240,12 @@ class LocalCluster(Nodes):
     def _leads(self, leader: DetailedStatus, replies: Mapping[int, DetailedStatus]) -> bool:
         """Returns whether a majority of the voters follows this leader. Followers behind a cut link
         do not count, because they report the old leader until their election timeout."""
-        cut = self._wiring.cut_directions if self._wiring is not None else ()
         leader_id = leader.node_id
         following = {
             node_id
             for node_id, reply in replies.items()
             if (reply.leader_id, reply.term) == (leader_id, leader.term)
-            and not {(leader_id, node_id), (node_id, leader_id)} & {*cut}
+            and self._are_linked(leader_id, node_id)
         }
         voters = set(leader.configuration.voters)
         return len(following & voters) * 2 > len(voters)
@@ -344,11 +344,25 @@ class LocalCluster(Nodes):
 
         self.wait_for(f"nodes {sorted(left)} have started", all_reply, timeout_s)
         if self._has_etcd:
-            # A gateway cannot be healthy without a quorum.
-            page = "/health" if len(self.running) * 2 > len(self.node_ids) else "/version"
             for node_id in node_ids:
-                served = partial(self._gateway_has, node_id, page)
-                self.wait_for(f"the gateway of node {node_id} is serving", served, timeout_s)
+                started = partial(self._has_gateway_started, node_id)
+                self.wait_for(f"the gateway of node {node_id} is serving", started, timeout_s)
+
+    def _has_gateway_started(self, node_id: int) -> bool:
+        """A gateway must be as healthy as the faults of the test allow: a start clears no alarm,
+        and a node that can have no leader can only listen."""
+        page = _HEALTH_DESPITE_ALARMS if self._can_have_leader(node_id) else "/version"
+        return self._gateway_has(node_id, page)
+
+    def _can_have_leader(self, node_id: int) -> bool:
+        """Returns whether the node reaches the leader, or else enough voters to elect one."""
+        reached = {
+            n for n in self.running if self._are_linked(node_id, n) and not self.is_paused(n)
+        }
+        if leader := self.leader_or_zero():
+            return leader in reached
+        voters = {n for n in self.node_ids if self._ports[n].role == "voter"}
+        return len(reached & voters) * 2 > len(voters)
 
     def stop(self, *node_ids: int) -> None:
         """Sends SIGTERM to the nodes, resumes paused ones, and returns when they have exited.
@@ -497,6 +511,10 @@ class LocalCluster(Nodes):
     def heal(self) -> None:
         """Restores all links."""
         self._wired().heal()
+
+    def _are_linked(self, one: int, other: int) -> bool:
+        cut = self._wiring.cut_directions if self._wiring is not None else frozenset()
+        return cut.isdisjoint([(one, other), (other, one)])
 
     def _wired(self) -> Wiring:
         if self._wiring is None:

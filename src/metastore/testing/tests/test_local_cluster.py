@@ -16,7 +16,7 @@ import pytest
 from metastore import ALL_KEYS, Client, OutcomeUnknown, Unavailable
 from metastore.testing import LocalCluster, NodeFailed
 from metastore.testing.nodes import checked_settings
-from metastore.testing.waiting import eventually
+from metastore.testing.waiting import WAIT_S, eventually
 
 
 @pytest.fixture(scope="module")
@@ -367,3 +367,60 @@ def test_a_node_with_a_gateway_starts_without_a_quorum() -> None:
         assert not cluster.serves_etcd(1)
         cluster.start(2)
         assert cluster.serves_etcd(2)
+
+
+def restart_soon(cluster, node_id):
+    cluster.kill(node_id)
+    cluster.launch(node_id)
+    cluster.wait_until_started(node_id, timeout_s=WAIT_S)
+
+
+@pytest.mark.extended
+def test_a_node_with_a_gateway_starts_while_the_others_are_paused() -> None:
+    with LocalCluster(3, etcd=True) as cluster:
+        cluster.pause(2, 3)
+        restart_soon(cluster, 1)
+        assert not cluster.serves_etcd(1)
+        cluster.resume(2)
+        restart_soon(cluster, 1)
+        assert cluster.serves_etcd(1)
+
+
+@pytest.mark.extended
+def test_a_node_with_a_gateway_starts_on_each_side_of_a_partition() -> None:
+    with LocalCluster(3, etcd=True, partitions=True) as cluster:
+        cluster.isolate(1)
+        restart_soon(cluster, 1)
+        assert not cluster.serves_etcd(1)
+        restart_soon(cluster, 2)
+        assert cluster.serves_etcd(2)
+
+
+@pytest.mark.extended
+def test_a_node_with_a_gateway_starts_if_it_cannot_hear_the_leader() -> None:
+    with LocalCluster(
+        3, etcd=True, partitions=True, settings={"election_timeout_ms": 1000}
+    ) as cluster:
+        leader = cluster.leader()
+        follower = cluster.others(leader)[0]
+        cluster.cut(leader, follower)
+        restart_soon(cluster, follower)
+        assert not cluster.serves_etcd(follower)
+
+
+@pytest.mark.extended
+def test_a_learner_with_a_gateway_starts_without_the_voter() -> None:
+    with LocalCluster(1, etcd=True) as cluster:
+        learners = [cluster.add_node("learner") for _ in range(2)]
+        cluster.kill(1)
+        restart_soon(cluster, learners[0])
+        assert not cluster.serves_etcd(learners[0])
+
+
+@pytest.mark.extended
+def test_a_node_with_a_gateway_starts_with_a_full_store() -> None:
+    with LocalCluster(1, etcd=True, settings={"quota_bytes": 100_000}) as cluster:
+        cluster.client().put("large", bytes(200_000))
+        cluster.wait_for("the store is full", lambda: not cluster.serves_etcd(1))
+        restart_soon(cluster, 1)
+        assert cluster.client().get("large").value == bytes(200_000)
