@@ -317,10 +317,14 @@ class LocalCluster(Nodes):
     def start(self, *node_ids: int) -> None:
         """Starts the given nodes, or all stopped nodes if none are given.
 
-        Returns when each node replies and its gateway is serving. There may be no leader yet.
+        Returns when each node replies. There may be no leader yet, but a gateway is as healthy as
+        the test's faults allow: `serves_etcd` is false only during an alarm, or if stopped or
+        paused nodes or cut links keep its node from a leader.
 
         Raises:
             NodeFailed: A node exited during startup.
+            TimeoutError: A gateway is still unhealthy after 60 seconds, for example because the
+                only node that reaches a majority has an outdated log.
         """
         self._check(node_ids)
         chosen = [n for n in node_ids or self.node_ids if n not in self.running]
@@ -328,7 +332,7 @@ class LocalCluster(Nodes):
         self.wait_until_started(*chosen)
 
     def wait_until_started(self, *node_ids: int, timeout_s: float = START_S_MAX) -> None:
-        """Waits until launched nodes reply and their gateways are serving.
+        """Waits until launched nodes and their gateways have started, as `start` does.
 
         Raises:
             NodeFailed: A node exited during startup.
@@ -349,20 +353,23 @@ class LocalCluster(Nodes):
                 self.wait_for(f"the gateway of node {node_id} is serving", started, timeout_s)
 
     def _has_gateway_started(self, node_id: int) -> bool:
-        """A gateway must be as healthy as the faults of the test allow: a start clears no alarm,
-        and a node that can have no leader can only listen."""
         page = _HEALTH_DESPITE_ALARMS if self._can_have_leader(node_id) else "/version"
         return self._gateway_has(node_id, page)
 
     def _can_have_leader(self, node_id: int) -> bool:
-        """Returns whether the node reaches the leader, or else enough voters to elect one."""
-        reached = {
-            n for n in self.running if self._are_linked(node_id, n) and not self.is_paused(n)
-        }
+        """Returns whether the node reaches the leader or, if there is none, a voter that reaches
+        a majority."""
+        reached = self._reached_by(node_id)
         if leader := self.leader_or_zero():
             return leader in reached
-        voters = {n for n in self.node_ids if self._ports[n].role == "voter"}
-        return len(reached & voters) * 2 > len(voters)
+        status = self._parsed_statuses(node_id).get(node_id)
+        if status is None:
+            return True  # a late reply must not end the wait early
+        voters = set(status.configuration.voters or self.node_ids)  # a new node knows none yet
+        return any(len(self._reached_by(n) & voters) * 2 > len(voters) for n in reached & voters)
+
+    def _reached_by(self, node_id: int) -> set[int]:
+        return {n for n in self.running if self._are_linked(node_id, n) and not self.is_paused(n)}
 
     def stop(self, *node_ids: int) -> None:
         """Sends SIGTERM to the nodes, resumes paused ones, and returns when they have exited.

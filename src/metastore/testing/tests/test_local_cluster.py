@@ -369,7 +369,7 @@ def test_a_node_with_a_gateway_starts_without_a_quorum() -> None:
         assert cluster.serves_etcd(2)
 
 
-def restart_soon(cluster, node_id):
+def kill_and_start(cluster, node_id):
     cluster.kill(node_id)
     cluster.launch(node_id)
     cluster.wait_until_started(node_id, timeout_s=WAIT_S)
@@ -379,10 +379,10 @@ def restart_soon(cluster, node_id):
 def test_a_node_with_a_gateway_starts_while_the_others_are_paused() -> None:
     with LocalCluster(3, etcd=True) as cluster:
         cluster.pause(2, 3)
-        restart_soon(cluster, 1)
+        kill_and_start(cluster, 1)
         assert not cluster.serves_etcd(1)
         cluster.resume(2)
-        restart_soon(cluster, 1)
+        kill_and_start(cluster, 1)
         assert cluster.serves_etcd(1)
 
 
@@ -390,21 +390,21 @@ def test_a_node_with_a_gateway_starts_while_the_others_are_paused() -> None:
 def test_a_node_with_a_gateway_starts_on_each_side_of_a_partition() -> None:
     with LocalCluster(3, etcd=True, partitions=True) as cluster:
         cluster.isolate(1)
-        restart_soon(cluster, 1)
+        kill_and_start(cluster, 1)
         assert not cluster.serves_etcd(1)
-        restart_soon(cluster, 2)
+        kill_and_start(cluster, 2)
         assert cluster.serves_etcd(2)
 
 
 @pytest.mark.extended
 def test_a_node_with_a_gateway_starts_if_it_cannot_hear_the_leader() -> None:
-    with LocalCluster(
-        3, etcd=True, partitions=True, settings={"election_timeout_ms": 1000}
-    ) as cluster:
+    # A busy machine must not move the leadership to a node that the follower hears.
+    steady = {"election_timeout_ms": 2000}
+    with LocalCluster(3, etcd=True, partitions=True, settings=steady) as cluster:
         leader = cluster.leader()
         follower = cluster.others(leader)[0]
         cluster.cut(leader, follower)
-        restart_soon(cluster, follower)
+        kill_and_start(cluster, follower)
         assert not cluster.serves_etcd(follower)
 
 
@@ -413,7 +413,7 @@ def test_a_learner_with_a_gateway_starts_without_the_voter() -> None:
     with LocalCluster(1, etcd=True) as cluster:
         learners = [cluster.add_node("learner") for _ in range(2)]
         cluster.kill(1)
-        restart_soon(cluster, learners[0])
+        kill_and_start(cluster, learners[0])
         assert not cluster.serves_etcd(learners[0])
 
 
@@ -422,5 +422,30 @@ def test_a_node_with_a_gateway_starts_with_a_full_store() -> None:
     with LocalCluster(1, etcd=True, settings={"quota_bytes": 100_000}) as cluster:
         cluster.client().put("large", bytes(200_000))
         cluster.wait_for("the store is full", lambda: not cluster.serves_etcd(1))
-        restart_soon(cluster, 1)
+        kill_and_start(cluster, 1)
         assert cluster.client().get("large").value == bytes(200_000)
+
+
+@pytest.mark.extended
+def test_a_start_with_a_gateway_counts_a_promoted_learner_as_a_voter() -> None:
+    with LocalCluster(1, etcd=True) as cluster:
+        promoted = cluster.add_node("learner")
+        cluster.client().admin.member_promote(promoted)
+        cluster.wait_for("the promotion", lambda: cluster.has_role(promoted, "voter"))
+        cluster.settle()
+        cluster.kill(promoted)
+        kill_and_start(cluster, 1)
+        assert not cluster.serves_etcd(1)
+
+
+@pytest.mark.extended
+def test_a_start_with_a_gateway_waits_for_an_election_that_another_node_can_win() -> None:
+    # The election must take longer than the start of a gateway.
+    slow = {"election_timeout_ms": 4000}
+    with LocalCluster(5, etcd=True, partitions=True, settings=slow) as cluster:
+        cluster.settle()
+        cluster.kill()
+        cluster.partition([2], [3], [4], [5])
+        cluster.start(1)
+        cluster.start(2, 3)
+        assert cluster.serves_etcd(2)
