@@ -323,8 +323,8 @@ class LocalCluster(Nodes):
 
         Raises:
             NodeFailed: A node exited during startup.
-            TimeoutError: A gateway is still unhealthy after 60 seconds, for example because the
-                only node that reaches a majority has an outdated log.
+            TimeoutError: A gateway has not started after 60 seconds. A new cluster needs all its
+                nodes, and an election needs a current log at a node that reaches a majority.
         """
         self._check(node_ids)
         chosen = [n for n in node_ids or self.node_ids if n not in self.running]
@@ -362,10 +362,11 @@ class LocalCluster(Nodes):
         reached = self._reached_by(node_id)
         if leader := self.leader_or_zero():
             return leader in reached
-        status = self._parsed_statuses(node_id).get(node_id)
-        if status is None:
+        replies = self._parsed_statuses(node_id, *reached)
+        if replies.keys() != reached | {node_id}:
             return True  # a late reply must not end the wait early
-        voters = set(status.configuration.voters or self.node_ids)  # a new node knows none yet
+        newest = max(replies.values(), key=lambda status: status.applied)
+        voters = set(newest.configuration.voters or self.node_ids)  # a new node knows none yet
         return any(len(self._reached_by(n) & voters) * 2 > len(voters) for n in reached & voters)
 
     def _reached_by(self, node_id: int) -> set[int]:

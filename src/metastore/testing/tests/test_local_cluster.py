@@ -449,3 +449,18 @@ def test_a_start_with_a_gateway_waits_for_an_election_that_another_node_can_win(
         cluster.start(1)
         cluster.start(2, 3)
         assert cluster.serves_etcd(2)
+
+
+@pytest.mark.extended
+def test_a_start_with_a_gateway_counts_the_voters_that_its_node_has_missed() -> None:
+    # The election must take longer than the start of a gateway.
+    with LocalCluster(3, etcd=True, settings={"election_timeout_ms": 4000}) as cluster:
+        cluster.stop(3)
+        for old in (1, 2):
+            cluster.add_node()
+            cluster.remove_node(old)
+        cluster.settle()
+        cluster.kill()
+        cluster.launch(4, 5, 3)
+        cluster.wait_until_started(3)
+        assert cluster.serves_etcd(3)
